@@ -6,6 +6,7 @@
 //! the table, and the control thread ([`daemon`]) does everything that may block.
 
 mod admin;
+mod bridges;
 mod cli;
 mod clock;
 mod credentials;

@@ -22,7 +22,7 @@ struct Variant {
 }
 
 /// `.config/nextest.toml` leaves `versions` to the full run. The last variant has the shortest prefix.
-const VARIANTS: [Variant; 5] = [
+const VARIANTS: [Variant; 6] = [
     Variant {
         prefix: "proxies::versions::debian_13::",
         wrapper: &["./debian-13"],
@@ -33,13 +33,19 @@ const VARIANTS: [Variant; 5] = [
     Variant {
         prefix: "proxies::versions::debian_14::",
         wrapper: &["./debian-13", "--suite=forky"],
-        included: "takeover",
+        included: "takeover attach kit.Varnish",
         excluded: None,
     },
     Variant {
         prefix: "proxies::versions::newer_nginx::",
         wrapper: &["./newer-nginx"],
-        included: "nginx.Balancing nginx_reports.Reports nginx_workers",
+        included: "nginx.Balancing nginx_reports.Reports nginx_workers kit.Nginx",
+        excluded: None,
+    },
+    Variant {
+        prefix: "proxies::versions::oldest_nginx::",
+        wrapper: &["./newer-nginx", "--oldest"],
+        included: "kit.Nginx",
         excluded: None,
     },
     Variant {

@@ -24,6 +24,9 @@ pub struct FollowedProxy {
     /// The servers that the integration steers, or would steer after a trial, or null if that is unknown.
     #[serde(default)]
     pub coverage: Option<Coverage>,
+    /// The main file that nginx has loaded, if the agent ignores that load because it follows no such file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored_file: Option<String>,
 }
 
 /// The servers of a proxy to which verdicts apply and do not apply.

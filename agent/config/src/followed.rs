@@ -9,6 +9,7 @@ use toml::{Spanned, Table};
 pub use watchfire_host::dns::AddressFamily;
 
 use crate::limits::PROXY_SOURCES;
+pub use crate::mounts::Mounts;
 use crate::proxy_source::{PoolTemplate, parse_pool_templates};
 use crate::source::{ConfigError, Source};
 
@@ -68,6 +69,9 @@ pub struct ProxyFiles {
     /// The path to request from nginx's upstreams that have no check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_path: Option<String>,
+    /// The paths that differ between the proxy and the agent.
+    #[serde(default, skip_serializing_if = "Mounts::is_empty")]
+    pub mounts: Mounts,
 }
 
 impl ProxyFiles {
@@ -80,6 +84,7 @@ impl ProxyFiles {
             files,
             env,
             health_path: None,
+            mounts: Mounts::default(),
         }
     }
 }
@@ -138,6 +143,15 @@ pub(crate) struct RawFollowed {
     /// - Default: none, so such upstreams get a TCP check
     /// - Example: `"/health"`
     health_path: Option<Spanned<String>>,
+    /// For a [proxy in a container](../start/containers.md), the files and directories that have another path
+    /// there. Each key is an absolute path in the proxy, and its value is the agent's path. They apply to
+    /// included files and to certificates. `files` has the agent's paths.
+    ///
+    /// - Type: table of paths
+    /// - Default: none
+    /// - Example: `{ "/etc/nginx" = "/srv/proxy" }`
+    #[serde(default)]
+    mounts: BTreeMap<String, Spanned<PathBuf>>,
     /// If this server runs several instances of HAProxy, the socket with which
     /// `watchfire sync haproxy` is started for this one. Without it, a reload of any instance
     /// applies the files.
@@ -189,6 +203,21 @@ pub(crate) fn parse_followed(
             }
             proxy.health_path = Some(path.get_ref().clone());
         }
+        if let Some((inner, outer)) = raw.mounts.iter().find(|it| !it.0.starts_with('/')) {
+            let what =
+                format!("the key {inner:?} in origins.follow.mounts is not an absolute path");
+            let hint = "use the path in the proxy as the key, and the agent's path as the value";
+            return Err(source.error(outer.span(), what, hint));
+        }
+        let locate = |outer: &Spanned<PathBuf>| {
+            let outer = base.join(outer.get_ref());
+            std::path::absolute(&outer).unwrap_or(outer)
+        };
+        proxy.mounts = (raw
+            .mounts
+            .iter()
+            .map(|(inner, outer)| (inner.into(), locate(outer))))
+        .collect();
         let error = |what: &str, hint| Err(source.error(raw.files.span(), what, hint));
         if files.is_empty() || files.len() > 1 && raw.kind != Proxy::Haproxy {
             return error(

@@ -34,6 +34,7 @@ mod keys;
 mod known_keys;
 pub mod limits;
 mod metrics;
+mod mounts;
 mod named_files;
 #[cfg(feature = "nats")]
 mod nats;

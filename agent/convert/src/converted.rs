@@ -57,6 +57,8 @@ pub struct Converted {
     pub is_bootstrap: bool,
     /// Whether the input enables Watchfire's module for nginx, Envoy or Varnish.
     pub uses_module: bool,
+    /// The value of [`Options::mounts`](super::Options::mounts).
+    pub mounts: watchfire_config::followed::Mounts,
     /// The value of [`Options::health_path`](super::Options::health_path).
     pub health_path: Option<String>,
     /// The facts that decide how the integration is added to the configuration.

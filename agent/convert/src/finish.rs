@@ -123,17 +123,20 @@ fn rename_duplicates(converted: &mut Converted) {
     }
 }
 
-/// Makes relative paths absolute, so that the origins file works in any directory.
+/// Makes the proxy's paths absolute ones of this process, so that the origins file works in any directory.
 ///
 /// A path is resolved from the directory of `input`. It is resolved from the working directory
 /// if the input is a pipe, or if the file exists only there.
 fn make_paths_absolute(converted: &mut Converted, input: &Path) {
     let is_file = input != Path::new("-") && !input.starts_with("/dev");
+    let (mounts, input) = (&converted.mounts, converted.mounts.to_proxy(input));
     let directory = input.parent().filter(|_| is_file).unwrap_or(Path::new(""));
-    let resolve = |relative: &str| -> PathBuf {
-        let mut path = directory.join(relative);
-        if !path.exists() && Path::new(relative).exists() {
-            path = relative.into();
+    let resolve = |written: &str| -> PathBuf {
+        let mut path = mounts.to_agent(&directory.join(written));
+        if written.starts_with('/') {
+            return path;
+        } else if !path.exists() && Path::new(written).exists() {
+            path = written.into();
         }
         std::path::absolute(&path).unwrap_or(path)
     };
@@ -141,8 +144,7 @@ fn make_paths_absolute(converted: &mut Converted, input: &Path) {
     for origin in &mut converted.origins {
         for keys in std::iter::once(&mut origin.keys).chain(&mut origin.checks) {
             for key in PATH_KEYS {
-                let path = keys.get(key).and_then(toml::Value::as_str);
-                let Some(path) = path.filter(|path| !path.starts_with('/')) else {
+                let Some(path) = keys.get(key).and_then(toml::Value::as_str) else {
                     continue;
                 };
                 let absolute = resolved

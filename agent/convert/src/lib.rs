@@ -130,8 +130,8 @@ fn convert_text(
     let read = match program {
         Program::Haproxy => haproxy::read(text, &look_up),
         Program::Envoy => envoy::read(text, options.checks),
-        Program::Varnish => varnish::read(text, positions, options.checks),
-        Program::Nginx => nginx::read(text, path, options.health_path.as_deref()),
+        Program::Varnish => varnish::read(text, positions, options),
+        Program::Nginx => nginx::read(text, path, options),
     };
     let mut converted = read.map_err(|error| ConfigError {
         file: path.to_owned(),
@@ -145,6 +145,7 @@ fn convert_text(
     }
     converted.variables = variables;
     converted.health_path.clone_from(&options.health_path);
+    converted.mounts.clone_from(&options.mounts);
     converted.is_bootstrap = program == Program::Envoy
         && ["static_resources", "staticResources"]
             .iter()

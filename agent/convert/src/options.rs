@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use watchfire_config::followed::Mounts;
+
 /// The settings of [`Input::convert_with`](crate::Input::convert_with).
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -13,6 +15,8 @@ pub struct Options {
     pub checks: Checks,
     /// The path to request from the nginx upstreams that use HTTP or HTTPS and have no check.
     pub health_path: Option<String>,
+    /// The paths that differ between the proxy and this process.
+    pub mounts: Mounts,
 }
 
 /// Selects the servers of Envoy and Varnish that become origins without a check.

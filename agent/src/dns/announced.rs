@@ -16,6 +16,7 @@ use watchfire_wire::CheckId;
 
 use super::route::lacks_route;
 use super::subscriptions::Subscriptions;
+use crate::bridges::Bridges;
 use crate::limits::{ANNOUNCEMENT_WAIT, NAME_CHANGES_PER_TURN};
 use crate::links::Links;
 use crate::state::write_atomically;
@@ -35,6 +36,7 @@ pub(super) struct Announced {
     /// The templates with unroutable addresses, and the position of the next test among them.
     unroutable: BTreeSet<CheckId>,
     next_test: usize,
+    bridges: Bridges,
     /// The templates whose unchecked addresses have been logged.
     logged: BTreeSet<CheckId>,
     /// The marks that the gossip thread has not received yet.
@@ -53,6 +55,7 @@ impl Announced {
             awaited: BTreeMap::new(),
             unroutable: BTreeSet::new(),
             next_test: 0,
+            bridges: Bridges::current(),
             logged: BTreeSet::new(),
             marks: BTreeMap::new(),
         }
@@ -98,6 +101,9 @@ impl Announced {
     /// Handles the deadlines, and looks for new routes. Call it once a second.
     pub(super) fn tick(&mut self, addresses: &CheckAddresses) {
         self.links.expire_announcements();
+        if !self.subscriptions.is_empty() && self.bridges.update() {
+            self.subscriptions.invalidate_all();
+        }
         // Counting ticks excludes the time for loading the origins.
         let elapsed_s = if self.links.is_integration_starting() {
             0
@@ -166,6 +172,9 @@ impl Announced {
                 self.links
                     .announced_addresses(server.proxy?, &server.pool, host)?;
             addresses.retain(|address| server.port == 0 || address.port() == server.port);
+            addresses.retain(|address| {
+                !server.can_keep_own_check || !self.bridges.contain(address.ip())
+            });
             Some(addresses)
         }));
         if lists.is_empty() {

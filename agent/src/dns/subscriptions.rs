@@ -15,6 +15,8 @@ pub(crate) struct Subscription {
     pub(crate) pool: Arc<str>,
     /// The proxy whose announcements apply, or `None` if its integration cannot announce the server.
     pub(crate) proxy: Option<Proxy>,
+    /// Whether the proxy checks an address itself if that has no entry.
+    pub(crate) can_keep_own_check: bool,
     /// The server's port, or 0 if it is not fixed.
     pub(crate) port: u16,
     pub(crate) family: AddressFamily,
@@ -61,6 +63,7 @@ impl Subscriptions {
                     template,
                     pool: pool.clone(),
                     proxy: Some(proxy),
+                    can_keep_own_check: false,
                     port: 0,
                     family: AddressFamily::Any,
                 };
@@ -104,6 +107,11 @@ impl Subscriptions {
                 .take_while(|entry| *entry.pool == *pool)
                 .map(|entry| entry.template),
         );
+    }
+
+    pub(super) fn invalidate_all(&mut self) {
+        self.outdated
+            .extend(self.all.iter().map(|entry| entry.template));
     }
 
     pub(super) fn of_template(&self, template: CheckId) -> &[Subscription] {

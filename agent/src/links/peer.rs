@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::Instant;
 
 use watchfire_api::Dispute;
-use watchfire_config::followed::Proxy;
+use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_table::link::parse_records;
 
 use crate::limits::LINK_STATE_BYTES;
@@ -16,6 +18,8 @@ pub(crate) struct Load {
     pub(crate) proxy: Proxy,
     /// HAProxy's socket, the main file of nginx or Varnish, or an empty string.
     pub(crate) instance: String,
+    /// The device and the inode of nginx's main file, if its module reports them.
+    pub(crate) file_id: Option<[u64; 2]>,
     /// Whether another of the proxy's loaded configurations is the active one.
     pub(crate) is_standby: bool,
     /// The Unix times between which the proxy read its files, in milliseconds.
@@ -23,6 +27,20 @@ pub(crate) struct Load {
     pub(crate) ended_ms: u64,
     /// Whether each assumption about the proxy's environment holds.
     pub(crate) assumptions: BTreeMap<String, bool>,
+}
+
+impl Load {
+    /// Returns whether this load names the main file of `proxy`.
+    pub(crate) fn has_path_of(&self, proxy: &ProxyFiles) -> bool {
+        let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        resolve(&proxy.mounts.to_agent(self.instance.as_ref())) == resolve(&proxy.files[0])
+    }
+
+    /// Returns whether this load has read the main file of `proxy`, under any path.
+    pub(crate) fn has_inode_of(&self, proxy: &ProxyFiles) -> bool {
+        let file = proxy.files[0].metadata();
+        file.is_ok_and(|file| self.file_id == Some([file.dev(), file.ino()]))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -182,6 +200,7 @@ impl Peer {
                 .record(Kind::Property, "file")
                 .unwrap_or(instance)
                 .to_owned(),
+            file_id: self.figures("file"),
             is_standby: self.is_standby(),
             began_ms,
             ended_ms,

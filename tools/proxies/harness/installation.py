@@ -83,6 +83,8 @@ class Installation:
         unwanted += [option for option in re.findall(r"--[\w-]+", line) if option not in usage]
         # The servers have two networks, so the gossip needs the option that the manual gives for that case.
         line = f"{line.partition('--from')[0]}--interface gossip --json --from {' '.join(self.proxy.followed_files())}"
+        # No systemd has started Envoy, whose program is not a distribution's.
+        line += " --proxy-unit envoy" * (self.site.proxy == "envoy" and "--proxy-unit" in usage)
         for option in unwanted:
             line = re.sub(rf" {option}( /\S+)*", "", line)
         report = json.loads(self.server.run(line, (0, 1)))

@@ -219,14 +219,11 @@ fn retain_preferred(
 /// or dummy interface. Neither kind identifies this host.
 fn is_host_internal(address: &LocalAddress) -> bool {
     let (name, flags) = (address.device(), address.flags);
-    let is_docker_network = name
-        .strip_prefix("br-")
-        .is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()));
     let is_dummy = flags.contains(InterfaceFlags::IFF_NOARP)
         && !flags.contains(InterfaceFlags::IFF_POINTOPOINT);
     flags.contains(InterfaceFlags::IFF_LOOPBACK)
         || is_dummy && address.has_host_prefix()
-        || is_docker_network
+        || address.container_network().is_some()
         || CONTAINER_INTERFACES.iter().any(|it| name.starts_with(it))
 }
 

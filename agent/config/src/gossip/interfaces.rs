@@ -56,6 +56,23 @@ impl LocalAddress {
         Network::new(self.ip, self.prefix_bits)
     }
 
+    /// Returns the address's network if the interface is a bridge of Docker or Podman. Other container
+    /// networks are routed, so their addresses identify one container in the whole POP.
+    pub fn container_network(&self) -> Option<Network> {
+        let has_id =
+            |prefix, is_id: fn(&str) -> bool| self.device().strip_prefix(prefix).is_some_and(is_id);
+        let is_number = |id: &str| id.parse::<u32>().is_ok();
+        let is_bridge = ["docker", "podman", "cni-podman"]
+            .into_iter()
+            .any(|prefix| has_id(prefix, is_number))
+            || self.device() == "docker_gwbridge"
+            || has_id("br-", |id| {
+                id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+            });
+        let is_link_local = matches!(self.ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        (is_bridge && !is_link_local).then(|| self.network())
+    }
+
     /// Returns whether the address is a /32 or a /128.
     pub(super) const fn has_host_prefix(&self) -> bool {
         self.prefix_bits == if self.ip.is_ipv4() { 32 } else { 128 }
@@ -86,6 +103,40 @@ fn parse_unstable_addresses(table: &str) -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_bridges_of_docker_and_podman_are_local_to_a_server() {
+        let is_local = |interface: &str| {
+            let address = LocalAddress {
+                interface: interface.to_owned(),
+                ip: [172, 17, 0, 1].into(),
+                prefix_bits: 16,
+                flags: InterfaceFlags::empty(),
+                is_stable: true,
+            };
+            address.container_network().is_some()
+        };
+        for name in [
+            "docker0",
+            "docker_gwbridge",
+            "br-0123456789ab",
+            "podman12",
+            "cni-podman0",
+        ] {
+            assert!(is_local(name), "{name}");
+        }
+        for name in [
+            "cni0",
+            "flannel.1",
+            "cilium_host",
+            "cali12345",
+            "br-lan",
+            "br0",
+            "eth0",
+        ] {
+            assert!(!is_local(name), "{name}");
+        }
+    }
 
     #[test]
     fn temporary_and_tentative_addresses_are_unstable() {

@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
 use glob::{MatchOptions, Pattern};
+use watchfire_config::followed::Mounts;
 
 use super::layout::Context;
 use super::report::Report;
@@ -72,8 +73,9 @@ pub(super) struct Files {
     pub(super) dependencies: Vec<Dependency>,
     /// The pattern of each `include` directive, with the context that it is in.
     pub(super) includes: Vec<(Context, PathBuf)>,
-    /// The directory that relative paths start from.
+    /// The proxy's path of the directory that relative paths start from.
     pub(super) prefix: PathBuf,
+    mounts: Mounts,
     next_line: usize,
     include_paths: usize,
     loaded_bytes: usize,
@@ -81,7 +83,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn new(text: &str, path: &Path) -> Result<Self, ConvertError> {
+    pub(super) fn new(text: &str, path: &Path, mounts: &Mounts) -> Result<Self, ConvertError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let is_dump = (text.lines())
             .find(|line| !line.trim().is_empty() && !is_log_line(line))
@@ -115,9 +117,14 @@ impl Files {
             is_parsed: false,
         });
         let files: Vec<File> = files.collect();
-        let main = &files[usize::from(is_dump)].path;
+        let main = if is_dump {
+            &files[1].path
+        } else {
+            &mounts.to_proxy(path)
+        };
         Ok(Self {
             prefix: main.parent().unwrap_or(main).to_owned(),
+            mounts: mounts.clone(),
             files,
             dumped,
             from_disk: HashMap::new(),
@@ -247,7 +254,7 @@ impl Files {
         if !directive.name.starts_with("init_") {
             return;
         }
-        let path = self.prefix.join(directive.arg(0));
+        let path = self.mounts.to_agent(&self.prefix.join(directive.arg(0)));
         match self.load(&path, directive.line) {
             Ok(index) => {
                 self.files[index].is_parsed = true;
@@ -352,40 +359,50 @@ impl Files {
             let Some(pattern) = parse_glob(&text).ok().filter(|_| text.contains(WILDCARDS)) else {
                 paths.iter_mut().for_each(|path| path.push(component));
                 self.include_paths += paths.len();
-                paths.retain(|path| !follows_wildcard || path.exists());
+                paths.retain(|path| !follows_wildcard || self.exists(path));
                 continue;
             };
             for directory in std::mem::take(&mut paths) {
-                self.record_dependency(&directory, line, None);
-                let entries = match std::fs::read_dir(directory.join(".")) {
-                    Ok(entries) => entries,
-                    Err(_) if follows_wildcard && !directory.is_dir() => continue,
-                    Err(error) if is_absent(error.kind()) => continue,
+                let local = self.mounts.to_agent(&directory);
+                self.record_dependency(&local, line, None);
+                let entries = match std::fs::read_dir(local.join(".")) {
+                    Ok(entries) => Some(entries),
+                    Err(_) if follows_wildcard && !local.is_dir() => None,
+                    Err(error) if is_absent(error.kind()) => None,
                     Err(error) => {
-                        self.record_failure(name, &directory, line, &error);
-                        found.push(Err(format!("{:?}: {error}", directory.join(component))));
+                        self.record_failure(name, &local, line, &error);
+                        found.push(Err(format!("{:?}: {error}", local.join(component))));
                         continue;
                     }
                 };
-                for entry in entries.flatten() {
+                let entries = entries.into_iter().flatten().flatten();
+                let mounted = self.mounts.list_entries(&directory).map(ToOwned::to_owned);
+                for entry in entries.map(|entry| entry.file_name()).chain(mounted) {
                     self.include_paths += 1;
                     if self.include_paths > INCLUDE_PATHS_MAX {
                         return Vec::new();
                     }
-                    if pattern.matches_with(&entry.file_name().to_string_lossy(), GLOB_OPTIONS) {
-                        paths.push(directory.join(entry.file_name()));
+                    if pattern.matches_with(&entry.to_string_lossy(), GLOB_OPTIONS) {
+                        paths.push(directory.join(entry));
                     }
                 }
             }
             follows_wildcard = true;
         }
         paths.sort();
+        paths.dedup();
         for path in paths {
+            let path = self.mounts.to_agent(&path);
             let index = self.load(&path, line);
             let index = index.inspect_err(|error| self.record_failure(name, &path, line, error));
             found.push(index.map_err(|error| format!("{path:?}: {error}")));
         }
         found
+    }
+
+    /// Returns whether the proxy has a file or a directory at `path`.
+    fn exists(&self, path: &Path) -> bool {
+        self.mounts.to_agent(path).exists() || self.mounts.list_entries(path).next().is_some()
     }
 
     /// Records that the directive `include name;` on `line` has failed to read `path`.

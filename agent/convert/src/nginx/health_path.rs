@@ -171,7 +171,11 @@ mod tests {
             "upstream shop {{ server 192.0.2.1; }} \
              server {{ proxy_set_header Host $host; {directives} location / {{ proxy_pass {target}; }} }}\n"
         );
-        let converted = super::super::read(&text, "-".as_ref(), Some("/health")).unwrap();
+        let options = crate::Options {
+            health_path: Some("/health".to_owned()),
+            ..Default::default()
+        };
+        let converted = super::super::read(&text, "-".as_ref(), &options).unwrap();
         let origin = &converted.origins[0];
         let values = ["kind", "host", "headers"]
             .into_iter()

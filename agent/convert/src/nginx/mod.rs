@@ -45,9 +45,10 @@ const LOOPBACK_COMMENT: &str = "\
 pub(super) fn read(
     text: &str,
     path: &Path,
-    health_path: Option<&str>,
+    options: &crate::Options,
 ) -> Result<Converted, ConvertError> {
-    let mut files = Files::new(text, path)?;
+    let health_path = options.health_path.as_deref();
+    let mut files = Files::new(text, path, &options.mounts)?;
     let mut report = Report::default();
     let result = files.parse(&mut report).and_then(|directives| {
         let mut converted = convert(&directives, &files.prefix, health_path, &mut report)?;

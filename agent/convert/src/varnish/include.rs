@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use watchfire_config::followed::Mounts;
+
 use super::tokens::{self, Text, Token};
 use crate::input::Positions;
 use crate::options::Dependency;
@@ -20,6 +22,7 @@ const SHARED_DIRECTORY: &str = "/usr/share/varnish/vcl";
 pub(super) fn expand(
     mut tokens: &[Token],
     positions: &mut Positions,
+    mounts: &Mounts,
     depth: usize,
     into: &mut Vec<Token>,
 ) -> Result<(), ConvertError> {
@@ -31,14 +34,12 @@ pub(super) fn expand(
         };
         let (file, line) = positions.locate(first.line);
         let (file, mut is_complete) = (file.to_owned(), true);
-        let mut paths = vec![resolve(name, &file, positions.first_file())];
+        let written = resolve(name, &file, positions.first_file(), mounts);
+        let mut paths = vec![mounts.to_agent(&written)];
         if is_glob {
             let directory = paths[0].parent().map(|it| Dependency::new(it, None));
             positions.dependencies.extend(directory);
-            let matches = glob::glob(&paths[0].to_string_lossy())
-                .into_iter()
-                .flatten();
-            let matches = Vec::from_iter(matches.flatten().take(FILES_MAX));
+            let matches = find_matches(&written, mounts);
             // Varnish rejects a pattern without a match.
             paths = if matches.is_empty() { paths } else { matches };
         }
@@ -61,7 +62,7 @@ pub(super) fn expand(
             match read {
                 Ok((text, lines_before)) => {
                     let included = tokens::read_from_line(&text, lines_before + 1)?;
-                    expand(&included, positions, depth + 1, into)?;
+                    expand(&included, positions, mounts, depth + 1, into)?;
                 }
                 Err(cause) => {
                     (dependency.error, is_complete) = (Some(cause), false);
@@ -92,16 +93,34 @@ fn parse_statement(tokens: &[Token]) -> Option<(&str, bool, usize)> {
     }
 }
 
-/// Returns the path of the file `name`, which the file `includer` includes.
-fn resolve(name: &str, includer: &Path, main: &Path) -> PathBuf {
+/// Returns the files that match the proxy's `pattern`, in the proxy's order.
+fn find_matches(pattern: &Path, mounts: &Mounts) -> Vec<PathBuf> {
+    let found = glob::glob(&mounts.to_agent(pattern).to_string_lossy());
+    let found = found.into_iter().flatten().flatten().take(FILES_MAX);
+    let mut paths = Vec::from_iter(found.map(|path| mounts.to_proxy(&path)));
+    // A file can be mounted by itself.
+    if let Some((directory, name)) = pattern.parent().zip(pattern.file_name())
+        && let Ok(name) = glob::Pattern::new(&name.to_string_lossy())
+    {
+        let entries = mounts.list_entries(directory);
+        let entries = entries.filter(|entry| name.matches(&entry.to_string_lossy()));
+        paths.extend(entries.map(|entry| directory.join(entry)));
+    }
+    paths.sort();
+    paths.dedup();
+    paths.iter().map(|path| mounts.to_agent(path)).collect()
+}
+
+/// Returns the proxy's path of the file `name`, which the file `includer` includes.
+fn resolve(name: &str, includer: &Path, main: &Path, mounts: &Mounts) -> PathBuf {
     if let Some(relative) = name.strip_prefix("./") {
-        return includer.with_file_name(relative);
+        return mounts.to_proxy(includer).with_file_name(relative);
     }
     let (own, shared) = (
-        main.with_file_name(name),
+        mounts.to_proxy(main).with_file_name(name),
         Path::new(SHARED_DIRECTORY).join(name),
     );
-    if !own.exists() && shared.exists() {
+    if !mounts.to_agent(&own).exists() && mounts.to_agent(&shared).exists() {
         shared
     } else {
         own

@@ -39,10 +39,11 @@ const FASTLY: &[&str] = &[
 pub(super) fn read(
     text: &str,
     positions: &mut Positions,
-    checks: Checks,
+    options: &crate::Options,
 ) -> Result<Converted, ConvertError> {
-    let mut tokens = Vec::new();
-    include::expand(&tokens::read_from_line(text, 1)?, positions, 0, &mut tokens)?;
+    let (mut tokens, checks) = (Vec::new(), options.checks);
+    let own = tokens::read_from_line(text, 1)?;
+    include::expand(&own, positions, &options.mounts, 0, &mut tokens)?;
     let mut out = Converted::default();
     let declarations = syntax::parse(&tokens, &mut out)?;
     let is_fastly = declarations

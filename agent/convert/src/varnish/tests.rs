@@ -244,7 +244,7 @@ proptest! {
 
 fn read_alone(text: &str) -> Result<Converted, ConvertError> {
     let mut input = crate::Input::from_text("/nonexistent/default.vcl".as_ref(), text);
-    read(text, &mut input.positions, Checks::Required)
+    read(text, &mut input.positions, &crate::Options::default())
 }
 
 #[test]

@@ -13,6 +13,7 @@ use watchfire_probe::{Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions,
 
 use super::finding::{Finding, Severity};
 use super::join;
+use crate::bridges::{self, Bridges};
 use crate::cli::text::{MANUAL_DIR, count_with_noun};
 use crate::daemon::{check_config, nearest_existing_ancestor};
 
@@ -67,6 +68,10 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
         Ok(reading) if reading.read.as_ref().is_none_or(|it| it.held.is_empty()) => {
             let origins = reading.read.map(|it| it.origins).unwrap_or_default();
             let names = origins.origins.names.len();
+            let on_bridge = bridges::describe(&Bridges::current().find_origins(&origins.origins));
+            findings.extend(
+                on_bridge.map(|found| Finding::advice("configuration", found, bridges::REMEDY)),
+            );
             let warnings = origins.warnings.iter().take(WARNINGS_SHOWN);
             findings.extend(warnings.map(|it| Finding {
                 weight: Severity::Advice,

@@ -1,6 +1,6 @@
 //! The findings of `watchfire doctor` about the integrations that read the agent's table.
 
-use watchfire_api::{IntegrationStatus, Status};
+use watchfire_api::{FollowedProxy, IntegrationStatus, Status};
 
 use super::finding::Finding;
 use crate::cli::text::{MANUAL_DIR, count_with_noun, runbook_reference};
@@ -31,6 +31,17 @@ pub(super) fn diagnose_modules(status: &Status) -> impl Iterator<Item = Finding>
 pub(super) fn diagnose_coverage(status: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     for proxy in &status.local.followed {
+        if let Some(file) = &proxy.ignored_file {
+            let found = format!(
+                "the agent follows {}, and ignores nginx's loads of {file}",
+                proxy.source
+            );
+            findings.push(Finding::problem(
+                "proxy",
+                escape_for_terminal(found.as_bytes()),
+                "correct `files` in [[origins.follow]]; if nginx runs in a container, set `mounts`",
+            ));
+        }
         let Some(covered) = &proxy.coverage else {
             continue;
         };
@@ -97,11 +108,15 @@ pub(super) fn diagnose_integrations(status: &Status) -> Vec<Finding> {
         if let Some(user) = integration.untrusted_user {
             let found =
                 format!("{name} runs as user {user}, whose reports the agent does not accept");
-            findings.push(Finding::advice(
-                "proxy",
-                found,
-                "if you trust that user, set `user` in [[origins.follow]]",
-            ));
+            let next =
+                format!("if you trust that user, set `user = \"{user}\"` in [[origins.follow]]");
+            // The agent would keep checking the servers that this proxy had before its last load.
+            let is_followed =
+                |proxy: &FollowedProxy| integration.kind.as_ref() == Some(&proxy.kind);
+            findings.push(match status.local.followed.iter().any(is_followed) {
+                true => Finding::problem("proxy", found, next),
+                false => Finding::advice("proxy", found, next),
+            });
         }
     }
     findings

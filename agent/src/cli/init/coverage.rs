@@ -14,6 +14,7 @@ use watchfire_host::dns::Hosts;
 use watchfire_probe::CheckSpec;
 use watchfire_table::HeapReader;
 
+use crate::bridges::{self, Bridges};
 use crate::cli::text::count_with_noun;
 use crate::cli::transcript::escape_for_terminal;
 use crate::daemon::check_config;
@@ -63,6 +64,8 @@ impl Coverage {
             pools,
             // The steps add any missing socket.
             has_integration: true,
+            is_module_inactive: false,
+            bridges: Bridges::current(),
         };
         let mut evaluation = Inventory::new(converted).evaluate(proxy_of(program), &agent);
         if loaded.is_none() {
@@ -166,6 +169,8 @@ pub(super) fn check_written_config(
         .collect();
 
     let mut origins = set.origins;
+    let on_bridge = bridges::describe(&Bridges::current().find_origins(&origins));
+    warnings.extend(on_bridge.map(|found| format!("{found}\n  help: {}", bridges::REMEDY)));
     let placeholders = Vec::from_iter(origins.templates().map(|(id, spec)| {
         let address = |name: &str| placeholder_address(name, spec.target.port());
         (

@@ -35,6 +35,7 @@ impl Plan {
         let variables = import.converted.variables.clone();
         let mut proxy = ProxyFiles::new(proxy_of(import.program), &options.from, variables);
         proxy.health_path.clone_from(&options.health_path);
+        proxy.mounts.clone_from(&import.setup.mounts);
         if !follow::are_files(&options.from) || proxy.files.iter().any(|it| it.to_str().is_none()) {
             return Err("the input is not a regular file with a UTF-8 path".to_owned());
         }
@@ -67,6 +68,13 @@ impl Plan {
         let mut section = format!("\n[[origins.follow]]\nkind = \"{kind}\"\nfiles = {files}\n");
         if let Some(path) = &proxy.health_path {
             let _ = writeln!(section, "health_path = {}", Value::from(&**path));
+        }
+        if let Some(user) = &import.setup.reporter {
+            let _ = writeln!(section, "user = {}", Value::from(&**user));
+        }
+        if !proxy.mounts.is_empty() {
+            let mounts = Value::try_from(&proxy.mounts).map_err(|it| it.to_string())?;
+            let _ = writeln!(section, "mounts = {mounts}");
         }
         if !proxy.env.is_empty() {
             let _ = writeln!(section, "env = {}", Value::from(proxy.env.clone()));

@@ -6,6 +6,7 @@ mod files;
 mod follow;
 mod probes;
 mod proxy;
+mod setup;
 mod signals;
 mod steps;
 
@@ -19,6 +20,7 @@ use watchfire_convert::{Converted, Input, OwnCheck, Program, Remark};
 
 use self::coverage::Coverage;
 use self::files::{Entry, Outcome};
+use self::setup::Setup;
 use self::steps::Step;
 use super::convert::print_remarks;
 use super::output::{Failure, Format, print_json};
@@ -73,6 +75,8 @@ pub(super) struct Options {
     #[arg(long)]
     avoid: bool,
     #[command(flatten)]
+    setup: setup::Flags,
+    #[command(flatten)]
     format: Format,
 }
 
@@ -98,6 +102,8 @@ struct Report<'a> {
     probes: Vec<probes::Probe>,
     /// The signals that the proxy stops providing when the trial ends.
     lost_signals: &'static [signals::Signal],
+    /// The way in which the proxy runs on this server.
+    proxy: Option<&'a Setup>,
     /// The remaining steps for this server, in order.
     steps: Vec<Step>,
 }
@@ -108,12 +114,15 @@ struct Import {
     /// The first file.
     from: PathBuf,
     converted: Converted,
+    setup: Setup,
     is_snapshot: bool,
 }
 
 pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     // Convert the input first, so that an invalid input leaves no files behind.
-    let import = (!options.from.is_empty()).then(|| import_proxy_config(options));
+    let mut report = Report::default();
+    let import =
+        (!options.from.is_empty()).then(|| import_proxy_config(options, &mut report.warnings));
     let mut import = import.transpose()?;
     let (config, origins_dir) = (
         options.dir.join("agent.toml"),
@@ -121,7 +130,6 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     );
     files::create_dir(&options.dir)?;
 
-    let mut report = Report::default();
     let plan = import.as_ref().filter(|_| options.follow);
     let plan = plan
         .map(|it| follow::Plan::new(options, it, &config))
@@ -262,7 +270,7 @@ fn has_settings(options: &Options) -> bool {
         || options.avoid
 }
 
-fn import_proxy_config(options: &Options) -> Result<Import, Failure> {
+fn import_proxy_config(options: &Options, warnings: &mut Vec<String>) -> Result<Import, Failure> {
     const HELP: &str = "add --proxy haproxy, --proxy nginx, --proxy envoy or --proxy varnish";
     let input = Input::read(&options.from)?;
     let from = input.path().to_owned();
@@ -278,6 +286,8 @@ fn import_proxy_config(options: &Options) -> Result<Import, Failure> {
     }
     let mut settings = watchfire_convert::Options::default();
     settings.health_path.clone_from(&options.health_path);
+    let setup = Setup::find(program, &from, &options.setup, warnings);
+    settings.mounts.clone_from(&setup.mounts);
     let converted = input
         .convert_with(program, &settings)
         .map_err(|mut error| {
@@ -293,6 +303,7 @@ fn import_proxy_config(options: &Options) -> Result<Import, Failure> {
         program,
         from,
         converted,
+        setup,
         is_snapshot: true,
     })
 }
@@ -332,6 +343,7 @@ fn write_converted_origins<'a>(
     report: &mut Report<'a>,
 ) -> Result<(), Failure> {
     let (program, converted) = (import.program, &import.converted);
+    report.proxy = Some(&import.setup);
     report.remarks = &converted.remarks;
     report.own_checks = &converted.own_checks;
     report.proxy_lines = Some(steps::proxy_lines(import));
@@ -365,6 +377,9 @@ fn print_report(options: &Options, report: &Report<'_>, import: Option<&Import>)
         outln!("{action} {}", path.display());
     }
     if let Some(import) = import {
+        if let Some(line) = import.setup.describe(import.program) {
+            outln!("{line}");
+        }
         if report.origins > 0 {
             let origins = count_with_noun(report.origins, "origin");
             let paths = Vec::from_iter(options.from.iter().map(|it| it.display().to_string()));

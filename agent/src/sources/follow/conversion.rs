@@ -10,6 +10,7 @@ use watchfire_convert::{Checks, Converted, ConvertedOrigin, Input, Options, Prog
 use watchfire_table::link::format_assumption;
 
 use super::keys::Keys;
+use crate::bridges::Bridges;
 
 /// The maximum number of tenants' files that one conversion omits because of their errors. Each costs
 /// another attempt, and a further one fails the conversion.
@@ -101,6 +102,7 @@ pub(crate) fn convert(proxy: &ProxyFiles, checks: Checks) -> Result<Converted, C
     let mut options = Options::default();
     (options.variables, options.checks) = (Some(proxy.env.clone()), checks);
     options.health_path.clone_from(&proxy.health_path);
+    options.mounts.clone_from(&proxy.mounts);
     let mut omitted: Vec<ConfigError> = Vec::new();
     loop {
         let input = Input::read_without(&proxy.files, &omitted);
@@ -213,6 +215,20 @@ pub(super) fn differ_only_by_release(saved: &[u8], current: &[u8]) -> bool {
 }
 
 impl Server {
+    /// Returns whether `proxy` checks this server itself while it has no usable verdict.
+    pub(super) fn can_keep_own_check(&self, proxy: Proxy) -> bool {
+        self.has_check && matches!(proxy, Proxy::Haproxy | Proxy::Varnish)
+    }
+
+    /// Returns whether the server is left to `proxy`, because its address is on one of the `bridges`.
+    pub(super) fn is_left_on(&self, bridges: &Bridges, proxy: Proxy) -> bool {
+        let is_on_bridge =
+            |keys: toml::Table| Some(bridges.contain_address(keys.get("address")?.as_str()?));
+        !bridges.is_empty()
+            && self.can_keep_own_check(proxy)
+            && is_on_bridge(self.keys.to_table()) == Some(true)
+    }
+
     /// Returns the tenant's file that defines this server, if there is one.
     pub(super) fn tenant(&self) -> Option<&str> {
         self.keys.get("tenant")?.as_str()

@@ -17,9 +17,13 @@ use watchfire_wire::Unmeasured;
 pub(crate) use super::inventory::Inventory;
 use super::inventory::Listed;
 use super::pools::PoolIndex;
+use crate::bridges::Bridges;
 
 /// The port that represents the ports of an SRV name's targets.
 const PLACEHOLDER_PORT: u16 = 80;
+
+const ON_BRIDGE: &str =
+    "the address is on a local container bridge, so the proxy keeps its own check";
 
 /// An agent's table, and the settings that decide which servers have an entry in it.
 pub(crate) struct Agent<'a> {
@@ -32,6 +36,9 @@ pub(crate) struct Agent<'a> {
     pub(crate) pools: &'a [PoolTemplate],
     /// Whether an integration is running, which proves that it has found a socket.
     pub(crate) has_integration: bool,
+    /// Whether the proxy has loaded the module, but the module cannot work.
+    pub(crate) is_module_inactive: bool,
+    pub(crate) bridges: Bridges,
 }
 
 /// The result of [`Inventory::evaluate`].
@@ -79,18 +86,33 @@ impl Inventory {
                     _ => placeholder_address(host, port),
                 },
             };
+            let is_on_bridge = agent
+                .bridges
+                .contain_address(server.check.map_or(server.host, |(host, _)| host));
+            if is_on_bridge
+                && !server.details.is_unchecked
+                && matches!(proxy, Proxy::Haproxy | Proxy::Varnish)
+            {
+                coverage
+                    .uncovered
+                    .push(UncoveredServer::new(server.origin, ON_BRIDGE));
+                continue;
+            }
             let found = server.find_origin(agent, &resolve);
             let entry = found.as_ref().and_then(|found| found.lookup.entry());
-            if server.details.has_health_path
-                && let Some((found, entry)) = found.as_ref().zip(entry)
+            if let Some((found, entry)) = found
+                .as_ref()
+                .zip(entry)
+                .filter(|_| server.details.has_health_path)
             {
                 let is_degraded = entry.flags.contains(Flags::DEGRADED);
                 coverage
                     .without_health_path
                     .extend(is_degraded.then(|| server.origin.to_owned()));
+                let origin = String::from_utf8_lossy(found.origin.as_bytes());
                 if is_degraded
                     || entry.verdict == TableVerdict::Down
-                    || (agent.is_redirected)(&String::from_utf8_lossy(found.origin.as_bytes()))
+                    || (agent.is_redirected)(&origin)
                 {
                     failing_pools.insert(server.pool);
                 } else if entry.verdict == TableVerdict::Up {
@@ -102,15 +124,7 @@ impl Inventory {
                     .find_obstacle(proxy, agent, &found)
                     .or_else(|| self.find_missing_step(proxy, agent, &server)),
                 None => {
-                    let pool = if server.pool.is_empty() {
-                        server.origin
-                    } else {
-                        server.pool
-                    };
-                    let is_skipped = pools
-                        .find(pool)
-                        .is_some_and(|index| agent.pools[index].skip);
-                    Some(server.explain_missing_origin(proxy, is_skipped))
+                    Some(server.explain_missing_origin(proxy, server.is_skipped(&pools, agent)))
                 }
             };
             let cause = match cause {
@@ -144,6 +158,8 @@ impl Inventory {
     ) -> Option<Cause> {
         let cause = if server.details.lacks_socket && !agent.has_integration {
             "HAProxy has no Unix socket with `level admin` yet"
+        } else if agent.is_module_inactive {
+            "the module is inactive; `watchfire doctor` gives the cause"
         } else if server.details.lacks_module && self.uses_module {
             match proxy {
                 Proxy::Nginx => {
@@ -189,6 +205,17 @@ impl Listed<'_> {
         .with_origin(self.explicit_origin.as_bytes())
         .with_check_address(check.as_bytes());
         (agent.match_server)(&server)
+    }
+
+    fn is_skipped(&self, pools: &PoolIndex<'_>, agent: &Agent<'_>) -> bool {
+        let pool = if self.pool.is_empty() {
+            self.origin
+        } else {
+            self.pool
+        };
+        pools
+            .find(pool)
+            .is_some_and(|index| agent.pools[index].skip)
     }
 
     fn explain_missing_origin(&self, proxy: Proxy, is_skipped: bool) -> Cause {

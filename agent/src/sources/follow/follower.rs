@@ -16,6 +16,7 @@ use super::memo::Memo;
 use super::origins::{Rendered, parse_origins, render_within_quotas};
 use super::retained::Retained;
 use super::version::{Version, Versions};
+use crate::bridges::Bridges;
 use crate::clock::wall_ms;
 use crate::limits::NOTICES_PER_SOURCE;
 use crate::sources::briefing::ConvertedFile;
@@ -37,6 +38,9 @@ pub(super) struct Follower {
     loaded: Loaded,
     retained: Retained,
     reporting: Reporting,
+    bridges: Bridges,
+    /// The main file of the last load, which remains that load's file after an edit has replaced it.
+    pub(super) file_id: Option<[u64; 2]>,
     /// The last time at which the origins were known to describe the loaded version.
     verified_ms: Option<u64>,
     /// The time since which the files have differed from the loaded version.
@@ -87,7 +91,13 @@ impl Follower {
         let mut is_new_load = self.loaded.update(evidence, is_reporting);
         let is_reload = matches!(mode, ReadMode::Reload { .. });
         let find_uses = |pool: &str| evidence.links.find_pool_uses(followed.proxy.kind, pool);
+        self.file_id = evidence
+            .reported
+            .as_ref()
+            .map_or(self.file_id, |load| load.file_id);
+        let have_bridges_changed = self.bridges.update();
         let is_forced = self.retained.update(Instant::now(), find_uses)
+            || have_bridges_changed
             || is_reload
             || mode == ReadMode::Start
             || is_new_load && (self.has_defects || self.error.is_some());

@@ -35,6 +35,7 @@ use self::follower::Follower;
 use self::loaded::Evidence;
 use super::files::ReadMode;
 use super::source::{ActiveFile, OriginSource, Refreshed};
+use crate::bridges::Bridges;
 use crate::links::Load;
 use crate::sync_monitor::SyncMonitor;
 
@@ -71,6 +72,20 @@ impl Described {
         integration.kind.as_ref() == Some(&self.proxy.kind)
             && socket.is_none_or(|socket| integration.name.ends_with(socket))
     }
+}
+
+/// Returns the main file of a load of nginx that belongs to no section, if there is one.
+fn find_ignored_file(agent: &AgentConfig, loads: &[Load]) -> Option<String> {
+    let is_ignored = |load: &&Load| {
+        let is_of = |section: &Followed| {
+            load.has_path_of(&section.proxy) || load.has_inode_of(&section.proxy)
+        };
+        load.proxy == Proxy::Nginx && !agent.followed.iter().any(is_of)
+    };
+    loads
+        .iter()
+        .find(is_ignored)
+        .map(|load| load.instance.clone())
 }
 
 /// Returns the file beside `table` whose modification time is the last time at which `proxy` loaded
@@ -130,13 +145,15 @@ impl FollowedFiles {
     fn collect_evidence(
         &self,
         followed: &Followed,
-        is_bootstrap: bool,
+        follower: &Follower,
         loads: &[Load],
     ) -> Evidence {
-        let proxy = followed.proxy.kind;
-        let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let has_file =
-            |load: &Load| resolve(load.instance.as_ref()) == resolve(&followed.proxy.files[0]);
+        let (proxy, is_bootstrap) = (followed.proxy.kind, follower.is_bootstrap);
+        let is_same_file = |load: &Load| {
+            load.has_inode_of(&followed.proxy)
+                || load.file_id.is_some() && load.file_id == follower.file_id
+        };
+        let has_file = |load: &Load| is_same_file(load) || load.has_path_of(&followed.proxy);
         let loads = loads
             .iter()
             .filter(|load| load.proxy == proxy)
@@ -151,8 +168,11 @@ impl FollowedFiles {
                 _ => true,
             });
         let is_certain = |load: &Load| !load.is_standby && has_file(load);
+        // Two containers can have different files at the same path.
+        let is_in_own_container =
+            |load: &Load| !followed.proxy.mounts.is_empty() && is_same_file(load);
         let mut reported = loads
-            .max_by_key(|load| (is_certain(load), load.began_ms))
+            .max_by_key(|load| (is_in_own_container(load), is_certain(load), load.began_ms))
             .cloned();
         // Envoy reports its start and its last update of a cluster.
         if proxy == Proxy::Envoy
@@ -173,6 +193,7 @@ impl FollowedFiles {
             reported = began_ms.map(|began_ms| Load {
                 proxy,
                 instance: String::new(),
+                file_id: None,
                 is_standby: false,
                 began_ms,
                 ended_ms: began_ms,
@@ -215,7 +236,7 @@ impl OriginSource for FollowedFiles {
         for (path, followed) in paths.into_iter().zip(&agent.followed) {
             let follower = followers.entry(path.clone());
             let follower = follower.or_insert_with_key(|path| Follower::new(path));
-            let evidence = self.collect_evidence(followed, follower.is_bootstrap, &loads);
+            let evidence = self.collect_evidence(followed, follower, &loads);
             if mode == ReadMode::DryRun {
                 follower.plan(followed, agent, &evidence, refreshed);
                 continue;
@@ -225,15 +246,19 @@ impl OriginSource for FollowedFiles {
                 matches!(mode, ReadMode::Reload { .. }) && evidence.reported.is_some();
             while awaits_load && follower.staged_ms.is_some() && Instant::now() < deadline {
                 std::thread::sleep(LOAD_WAIT / 40);
-                let evidence =
-                    self.collect_evidence(followed, follower.is_bootstrap, &links.loads());
+                let evidence = self.collect_evidence(followed, follower, &links.loads());
                 follower.refresh(followed, agent, ReadMode::Load, &evidence);
             }
             refreshed.converted.push(follower.converted.clone());
             refreshed.held.extend(follower.held.clone());
+            let mut proxy = follower.describe_proxy(followed, agent);
+            if followed.proxy.kind == Proxy::Nginx && proxy.uses_module {
+                proxy.ignored_file =
+                    find_ignored_file(agent, &loads).filter(|_| evidence.reported.is_none());
+            }
             let described = Described {
                 source: follower.status(followed),
-                proxy: follower.describe_proxy(followed, agent),
+                proxy,
                 followed: Arc::new(followed.clone()),
                 inventory: follower.inventory.clone(),
                 avoids_by_default: agent
@@ -318,6 +343,12 @@ impl OriginSource for FollowedFiles {
             // HAProxy uses agent-check, whose names are not in the inventory.
             return;
         }
+        let own = Vec::from_iter(status.integrations.iter().filter(|it| described.has(it)));
+        // Such a module of nginx has never seen a server.
+        let is_inactive = |it: &&IntegrationStatus| it.problem.is_some() && it.servers == 0;
+        let is_module_inactive = described.followed.proxy.kind == Proxy::Nginx
+            && has_integration
+            && own.iter().all(is_inactive);
         // A failure leaves the last table in use.
         let _ = table.refresh();
         let now_ns = monotonic_ns();
@@ -328,6 +359,8 @@ impl OriginSource for FollowedFiles {
             is_redirected: &|origin| redirected.contains(origin),
             pools: &described.followed.pools,
             has_integration: proxy.state != "absent",
+            is_module_inactive,
+            bridges: Bridges::current(),
         };
         let mut coverage = inventory
             .evaluate(described.followed.proxy.kind, &agent)

@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::conversion::{Conversion, Server};
 use super::memo::{Memo, Outcome};
 use super::pools::PoolIndex;
+use crate::bridges::Bridges;
 use crate::dns::Subscription;
 use crate::sources::briefing::{describe_check, find_effective_defaults};
 use crate::sources::notices::Notices;
@@ -117,7 +118,7 @@ pub(super) fn render(
             .iter()
             .map(|pool| xxh3_64(format!("{:?}{:?}", pool.keys(), pool.port).as_bytes())),
     );
-    let mut outcomes = memo.open();
+    let (mut outcomes, bridges) = (memo.open(), Bridges::current());
     for (position, server) in conversion.servers.iter().enumerate() {
         let strikes = strikes.get(&*server.name).copied().unwrap_or(0);
         let index = pools
@@ -125,6 +126,9 @@ pub(super) fn render(
             .inspect(|index| is_used[*index] = true);
         let template = index.map(|index| &followed.pools[index]);
         if template.is_some_and(|template| template.skip) {
+            continue;
+        } else if server.is_left_on(&bridges, proxy) {
+            skipped.push(server.name.as_str().into());
             continue;
         }
         let seed = index.map_or(0, |index| seeds[index])
@@ -279,8 +283,7 @@ fn validate(
     warn_about_settings(server, proxy, settings, &keys, warnings);
     restrict_tenant(server, &keys, &origin, defaults)?;
     let is_hand_written = settings.contains_key("kind") || settings.contains_key("check");
-    let is_converted =
-        server.has_check && !is_hand_written && matches!(proxy, Proxy::Haproxy | Proxy::Varnish);
+    let is_converted = server.can_keep_own_check(proxy) && !is_hand_written;
     let check = is_converted.then(|| {
         let mut additions = find_effective_defaults(&keys, defaults, file.path());
         additions.extend(settings.clone());
@@ -309,6 +312,7 @@ fn subscribe(
             template,
             pool: server.pool.as_str().into(),
             proxy: resolution.is_announced.then_some(proxy),
+            can_keep_own_check: server.can_keep_own_check(proxy),
             port: resolution.port,
             family: AddressFamily::from_key(&resolution.family),
         })

@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::conversion::{Conversion, convert, proxy_of};
 use super::origins::parse_origins;
 use super::version::Stamps;
+use crate::bridges::Bridges;
 use crate::sources::briefing::{ConvertedFile, describe_check, find_effective_defaults};
 
 /// The content of the comment.
@@ -123,6 +124,7 @@ pub(crate) fn render(
     let text = watchfire_convert::file(converted, program, first);
     let mut proxy = ProxyFiles::new(proxy_of(program), paths, converted.variables.clone());
     proxy.health_path.clone_from(&converted.health_path);
+    proxy.mounts.clone_from(&converted.mounts);
     let record = || {
         super::are_files(paths).then_some(())?;
         let conversion = match proxy.kind {
@@ -148,13 +150,14 @@ pub(crate) fn render(
     }
 }
 
-/// Leaves each server of `snapshot` to the proxy if its check in `source` cannot be reproduced. An older
-/// release may have converted it nevertheless.
-fn withdraw_unfaithful_checks(snapshot: &mut ConvertedFile, source: &Conversion) {
+/// Leaves each server of `snapshot` to the proxy if its check in `source` cannot be reproduced, which
+/// an older release may have overlooked, or if it is on a local container bridge.
+fn withdraw_unfaithful_checks(snapshot: &mut ConvertedFile, source: &Conversion, proxy: Proxy) {
+    let bridges = Bridges::current();
     let unfaithful = source
         .servers
         .iter()
-        .filter(|server| server.defect.is_some());
+        .filter(|server| server.defect.is_some() || server.is_left_on(&bridges, proxy));
     let names: HashSet<&str> = unfaithful.map(|server| &*server.name).collect();
     for (name, check) in &mut snapshot.checks {
         check.is_unconfirmed = names.contains(&**name);
@@ -176,6 +179,7 @@ pub(crate) struct Snapshots {
     files: Vec<Snapshot>,
     /// The agent's defaults, on which the descriptions of the checks depend.
     defaults: OriginDefaults,
+    bridges: Bridges,
 }
 
 impl Snapshots {
@@ -217,6 +221,7 @@ impl Snapshots {
 
     /// Examines each source that has changed, and logs the new warnings.
     pub(crate) fn compare_with_sources(&mut self) {
+        let have_bridges_changed = self.bridges.update();
         for it in &mut self.files {
             let (proxy, path) = (&it.record.proxy, it.content.path().display());
             let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
@@ -226,14 +231,14 @@ impl Snapshots {
                     .iter()
                     .any(|file| modified(file) > modified(it.content.path()))
             };
-            if !it.stamps.have_changed() {
+            if !it.stamps.have_changed() && !have_bridges_changed {
                 continue;
             }
             // A source that the agent's user cannot read is compared by its modification time.
             let change = match it.stamps.convert(proxy) {
                 Ok((now, _)) => {
                     if let Some(converted) = &mut it.converted {
-                        withdraw_unfaithful_checks(Arc::make_mut(converted), &now);
+                        withdraw_unfaithful_checks(Arc::make_mut(converted), &now, proxy.kind);
                     }
                     let digest = Digest::new(&now, proxy.kind);
                     it.record.digest.differs_from(&digest).then(String::new)

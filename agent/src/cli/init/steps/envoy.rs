@@ -4,15 +4,18 @@ use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
-use watchfire_convert::EnvoyCluster;
+use watchfire_convert::{EnvoyCluster, Program};
 
+use super::change::{Change, Load};
+use super::modules::{build_with_kit, install_packages};
 use super::{
-    Edit, Host, Import, Phase, Step, add_drop_in, grant_access, guard, install, quote_path,
+    Edit, Host, Import, Phase, Step, add_drop_in, explain_manual_step, grant_access, quote_path,
 };
 
 const USER: &str = "envoy";
 /// The factor with which half of a cluster's hosts receive all of its requests.
 const OVERPROVISIONING: u64 = 200;
+const MODULES_DIR: &str = "/usr/lib/envoy";
 const SEARCH_PATH: &str = "ENVOY_DYNAMIC_MODULES_SEARCH_PATH=/usr/lib/envoy";
 
 const HEALTH_CHECK: &str = r#"health_checks:
@@ -58,33 +61,22 @@ pub(super) fn plan(
     if edits.is_empty() {
         return Vec::new();
     }
-    // Only a bootstrap file can be validated. Envoy itself rejects an invalid CDS file.
-    let bootstrap = match import.converted.is_bootstrap {
-        true => main.map(quote_path),
-        false => None,
-    };
-    let backup = main.map(|main| quote_path(main) + ".before-watchfire");
-
-    let mut commands = Vec::new();
-    if !host.has_file("/usr/lib/envoy/libwatchfire.so") {
-        commands.push(install(&["envoy-mod-watchfire"]));
-    }
-    commands.extend(grant_access(USER, host));
-    commands.extend(add_drop_in(
-        "envoy",
-        "watchfire-module",
-        &[format!("Environment={SEARCH_PATH}")],
-    ));
-    commands.push("systemctl daemon-reload".to_owned());
-    let mut text = "Prepare the unit `envoy` and its user `envoy` for the module, and keep a copy of the configuration.".to_owned();
-    if let Some((main, backup)) = main.zip(backup.as_ref()) {
-        commands.push(format!("cp {} {backup}", quote_path(main)));
-    }
-    if bootstrap.is_none() {
-        text +=
-            " Then test Envoy's bootstrap file with `envoy --mode validate`, and restart Envoy.";
-    }
-    let mut steps = vec![Step::new(Phase::Steering, text, commands)];
+    let setup = &import.setup;
+    let known = main
+        .zip(setup.program.as_deref())
+        .zip(setup.unit.as_deref());
+    let mut steps = vec![match known {
+        Some(((file, program), unit)) => prepare(import, file, program, unit, host),
+        None => {
+            let text = format!(
+                "Install the module, set {SEARCH_PATH} for Envoy, and add Envoy's user to the group \
+                 watchfire-readers. After the following edits, test the configuration with `envoy --mode \
+                 validate`, and restart Envoy. {}",
+                explain_manual_step(setup, main.is_some())
+            );
+            Step::new(Phase::Steering, text, [])
+        }
+    }];
 
     let text = "Replace these fields in each cluster. Do not keep a second health check beside the module, \
                 because Envoy 1.40 can then crash.";
@@ -96,28 +88,64 @@ pub(super) fn plan(
         steps.extend(raise_overprovisioning(import));
     }
     let text = "To report failed requests, add this to the `typed_config` of each router filter.";
-    let edits = vec![Edit {
-        target: "router",
-        name: String::new(),
-        lines: LOGGER.to_owned(),
-    }];
-    steps.push(Step {
-        edits,
-        ..Step::new(Phase::Steering, text, [])
-    });
+    steps.push(Step::manual(
+        Phase::Steering,
+        text.to_owned(),
+        "router",
+        LOGGER.to_owned(),
+    ));
 
-    if let Some((file, backup)) = bootstrap.zip(backup) {
-        let test = format!("{SEARCH_PATH} envoy --mode validate -c {file}");
-        let undo = format!("cp {file} {file}.rejected; cp {backup} {file}");
-        let text = "Restart Envoy, which closes its connections. If the test fails, the command restores the \
-                    copy, and keeps your edit with the suffix .rejected.";
-        steps.push(Step::new(
-            Phase::Steering,
-            text,
-            [guard(&test, "systemctl restart envoy", &undo)],
+    // Only a bootstrap file can be validated. Envoy itself rejects an invalid CDS file.
+    if let Some(((file, program), unit)) = known.filter(|_| import.converted.is_bootstrap) {
+        let file = quote_path(file);
+        let test = format!(
+            "{SEARCH_PATH} {} --mode validate -c {file}",
+            quote_path(program)
+        );
+        let mut change = Change::default();
+        change.add_undo(format!(
+            "cp {file} {file}.rejected; cp {file}.before-watchfire {file}"
         ));
+        let text = "Restart Envoy, which closes its connections. After a failure, the command restores the \
+                    copy, and keeps your edit with the suffix .rejected.";
+        let commands = change.finish(&test, &Load::restart(unit, setup.pid.is_some()));
+        steps.push(Step::new(Phase::Steering, text, commands));
     }
     steps
+}
+
+/// Returns the step that lets the `program` in `unit` load the module, and copies its `file`.
+fn prepare(import: &Import, file: &Path, program: &Path, unit: &str, host: &dyn Host) -> Step {
+    let setup = &import.setup;
+    let mut commands = if host.has_file(&format!("{MODULES_DIR}/libwatchfire.so")) {
+        Vec::new()
+    } else if setup.has_package {
+        vec![install_packages(&["envoy-mod-watchfire"])]
+    } else {
+        build_with_kit(
+            Program::Envoy,
+            program,
+            Some(MODULES_DIR.as_ref()),
+            setup,
+            host,
+        )
+    };
+    commands.extend(grant_access(setup.user.as_deref().unwrap_or(USER), host));
+    commands.extend(add_drop_in(
+        unit,
+        "watchfire-module",
+        &[format!("Environment={SEARCH_PATH}")],
+    ));
+    commands.push("systemctl daemon-reload".to_owned());
+    commands.push(format!("cp {0} {0}.before-watchfire", quote_path(file)));
+    let mut text =
+        "Prepare Envoy's unit and its user for the module, and keep a copy of the configuration."
+            .to_owned();
+    if !import.converted.is_bootstrap {
+        text +=
+            " Then test Envoy's bootstrap file with `envoy --mode validate`, and restart Envoy.";
+    }
+    Step::new(Phase::Steering, text, commands)
 }
 
 /// Returns the step that keeps Envoy from sending requests to an avoided host, if a cluster needs it.

@@ -5,10 +5,8 @@ use std::path::{Path, PathBuf};
 
 use watchfire_convert::AdminSocket;
 
-use super::{
-    Edit, Host, MARK, Phase, Step, add_drop_in, guard, quote_path, quote_target,
-    remove_marked_lines,
-};
+use super::change::{Change, Load};
+use super::{Host, MARK, Phase, Setup, Step, add_drop_in, explain_manual_step, quote_path};
 use crate::credentials::service_user::HIDDEN_DIRS;
 
 /// The socket that the packaged units use.
@@ -23,24 +21,38 @@ pub(super) fn socket_lines(path: &str) -> String {
     format!("global\n    stats socket {path} mode 660 group {DEFAULT_GROUP} level admin\n")
 }
 
-pub(super) fn plan(sockets: &[AdminSocket], files: &[PathBuf], host: &dyn Host) -> Vec<Step> {
+pub(super) fn plan(
+    sockets: &[AdminSocket],
+    files: &[PathBuf],
+    setup: &Setup,
+    host: &dyn Host,
+) -> Vec<Step> {
     let mut steps = Vec::new();
-    let usable = sockets
+    let reachable = Vec::from_iter(sockets.iter().filter_map(|socket| locate(socket, setup)));
+    let usable = reachable
         .iter()
         .filter_map(|socket| Some((&*socket.path, find_group(socket)?)));
-    let (path, group) = usable
-        .min_by_key(|(path, _)| *path != DEFAULT_SOCKET)
-        .unwrap_or_else(|| {
-            let is_taken = host.has_file(DEFAULT_SOCKET)
-                || sockets.iter().any(|socket| socket.path == DEFAULT_SOCKET);
-            let path = if is_taken || !host.has_file("/run/haproxy") {
-                SPARE_SOCKET
-            } else {
-                DEFAULT_SOCKET
-            };
-            steps.push(add_socket(path, files));
-            (path, DEFAULT_GROUP.to_owned())
-        });
+    let best = usable.min_by_key(|(path, _)| *path != DEFAULT_SOCKET);
+    if best.is_none() && setup.is_in_container {
+        let text = format!(
+            "Add an admin socket in a directory that the container mounts from this server. Reload HAProxy, and \
+             run `watchfire init` again. {}",
+            explain_manual_step(setup, true)
+        );
+        let lines = "global\n    stats socket /var/lib/haproxy/admin.sock mode 660 level admin\n";
+        return vec![Step::manual(Phase::Trial, text, "global", lines.to_owned())];
+    }
+    let (path, group) = best.unwrap_or_else(|| {
+        let is_taken = host.has_file(DEFAULT_SOCKET)
+            || sockets.iter().any(|socket| socket.path == DEFAULT_SOCKET);
+        let path = if is_taken || !host.has_file("/run/haproxy") {
+            SPARE_SOCKET
+        } else {
+            DEFAULT_SOCKET
+        };
+        steps.push(add_socket(path, files, setup));
+        (path, DEFAULT_GROUP.to_owned())
+    });
 
     let mut settings = Vec::new();
     if path != DEFAULT_SOCKET {
@@ -73,6 +85,18 @@ pub(super) fn plan(sockets: &[AdminSocket], files: &[PathBuf], host: &dyn Host) 
         sync,
     ));
     steps
+}
+
+/// Returns `socket` as this server sees it, or `None` if it exists only in a container.
+fn locate(socket: &AdminSocket, setup: &Setup) -> Option<AdminSocket> {
+    let mut located = socket.clone();
+    if setup.is_in_container {
+        let path = setup.all_mounts.find(socket.path.as_ref())?;
+        // The container has other names for its groups.
+        located.group = Some(path.metadata().ok()?.gid().to_string());
+        path.to_str()?.clone_into(&mut located.path);
+    }
+    Some(located)
 }
 
 /// Returns the group with which the units can open `socket`, or `None` if they cannot.
@@ -108,40 +132,32 @@ fn find_group(socket: &AdminSocket) -> Option<String> {
     }
 }
 
-fn add_socket(path: &str, files: &[PathBuf]) -> Step {
+fn add_socket(path: &str, files: &[PathBuf], setup: &Setup) -> Step {
     let lines = socket_lines(path);
-    let Some(file) = files
-        .iter()
-        .find(|file| file.is_file())
-        .cloned()
-        .or_else(|| Some(files.first()?.join("watchfire.cfg")))
-    else {
-        let mut step = Step::new(
-            Phase::Trial,
-            "Add an admin socket for Watchfire. Test the configuration with `haproxy -c`, and then reload HAProxy.",
-            [],
+    let file = files.iter().find(|file| file.is_file()).cloned();
+    let file = file.or_else(|| Some(files.first()?.join("watchfire.cfg")));
+    let (Some(file), Some(program), Some(unit)) = (file, &setup.program, &setup.unit) else {
+        let text = format!(
+            "Add an admin socket for Watchfire. Test the configuration with `haproxy -c`, and then reload HAProxy. {}",
+            explain_manual_step(setup, !files.is_empty())
         );
-        step.edits.push(Edit {
-            target: "global",
-            name: String::new(),
-            lines,
-        });
-        return step;
+        return Step::manual(Phase::Trial, text, "global", lines);
     };
-    let file = quote_target(&file);
-    let marked = lines.lines().map(|line| format!(" '{line} {MARK}'"));
-    let options = files.iter().map(|file| format!(" -f {}", quote_path(file)));
-    let test = format!("haproxy -c{}", String::from_iter(options));
+    let marked = Vec::from_iter(lines.lines().map(|line| format!("{line} {MARK}")));
+    let mut change = Change::default();
+    change.append(&file, marked.iter().map(String::as_str));
+    let loaded = if setup.files.is_empty() {
+        files
+    } else {
+        &setup.files
+    };
+    let options = loaded
+        .iter()
+        .map(|file| format!(" -f {}", quote_path(file)));
+    let test = format!("{} -c{}", quote_path(program), String::from_iter(options));
     Step::new(
         Phase::Trial,
-        "Add an admin socket that Watchfire can open, and reload HAProxy.",
-        [
-            format!("printf '%s\\n' ''{} >> {file}", String::from_iter(marked)),
-            guard(
-                &test,
-                "systemctl reload haproxy",
-                &remove_marked_lines(MARK, &file),
-            ),
-        ],
+        "Add an admin socket that Watchfire can open, and reload HAProxy. After a failure, the last command undoes the change.",
+        change.finish(&test, &Load::reload(unit, setup.pid.is_some())),
     )
 }

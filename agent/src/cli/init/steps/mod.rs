@@ -1,10 +1,13 @@
 //! Plans the commands with which this server begins and ends its trial.
 //!
-//! A command that edits the proxy's configuration is followed by a test of it. If that test fails,
-//! the edit is undone and the proxy is not reloaded.
+//! A command that edits the proxy's configuration is followed by a test with the proxy's own program.
+//! If that test or the reload fails, the edit is undone. If the proxy's setup is unknown, the steps
+//! only list the lines to add.
 
+mod change;
 mod envoy;
 mod haproxy;
+mod modules;
 mod nginx;
 #[cfg(test)]
 mod tests;
@@ -16,6 +19,7 @@ use nix::unistd::Group;
 use serde::Serialize;
 use watchfire_convert::Program;
 
+use super::setup::Setup;
 use super::{Import, Options, PACKAGED_DIR};
 use crate::cli::text::{MANUAL_DIR, shell_quote};
 use crate::cli::transcript::escape_for_terminal;
@@ -69,6 +73,19 @@ impl Step {
             text: text.into(),
             commands: commands.into_iter().collect(),
             edits: Vec::new(),
+        }
+    }
+
+    /// Creates a step in which the operator adds `lines` to the part `target` of the configuration.
+    fn manual(phase: Phase, text: String, target: &'static str, lines: String) -> Self {
+        let name = String::new();
+        Self {
+            edits: vec![Edit {
+                target,
+                name,
+                lines,
+            }],
+            ..Self::new(phase, text, [])
         }
     }
 }
@@ -140,17 +157,29 @@ fn plan_for_proxy(import: &Import, options: &Options, host: &dyn Host) -> Vec<St
     } else {
         Vec::new()
     };
-    let converted = &import.converted;
+    let (converted, setup, main) = (
+        &import.converted,
+        &import.setup,
+        files.first().map(|file| &**file),
+    );
     match import.program {
-        Program::Haproxy => haproxy::plan(&converted.layout.admin_sockets, &files, host),
-        Program::Nginx => nginx::plan(converted, files.first().map(|file| &**file), host),
-        Program::Envoy => envoy::plan(
-            import,
-            options.avoid,
-            files.first().map(|file| &**file),
-            host,
-        ),
-        Program::Varnish => varnish::plan(converted, files.first().map(|file| &**file), host),
+        Program::Haproxy => haproxy::plan(&converted.layout.admin_sockets, &files, setup, host),
+        Program::Nginx => nginx::plan(converted, main, setup, host),
+        Program::Envoy => envoy::plan(import, options.avoid, main, host),
+        Program::Varnish => varnish::plan(converted, main, setup, host),
+    }
+}
+
+/// Returns the sentence that says why a step has no commands, and where to continue.
+fn explain_manual_step(setup: &Setup, has_file: bool) -> String {
+    if setup.is_in_container {
+        format!("The proxy runs in a container, which {MANUAL_DIR}/start/containers.md describes.")
+    } else if has_file {
+        "For exact commands, run `watchfire init` as root while the proxy is running, or add --proxy-program \
+         and --proxy-unit."
+            .to_owned()
+    } else {
+        "For exact commands, run `watchfire init` with the proxy's main file.".to_owned()
     }
 }
 
@@ -223,28 +252,12 @@ fn quote_path(path: &Path) -> String {
     shell_quote(&path.to_string_lossy())
 }
 
-/// Returns the word by which `sed -i` edits `file`, without replacing a symlink.
-fn quote_target(file: &Path) -> String {
-    quote_path(&file.canonicalize().unwrap_or_else(|_| file.to_owned()))
-}
-
-/// Returns the command that removes the lines that end with `mark` from `file`, which is a quoted word.
-fn remove_marked_lines(mark: &str, file: &str) -> String {
-    format!("sed -i '/{mark}$/d' {file}")
-}
-
-/// Returns the command that runs `apply` if `test` passes, and `undo` otherwise.
-fn guard(test: &str, apply: &str, undo: &str) -> String {
-    format!("if {test}; then {apply}; else {undo}; fi")
-}
-
-/// Returns the command that installs the module `packages` from the current directory.
-fn install(packages: &[&str]) -> String {
-    let files = packages.iter().map(|package| format!(" ./{package}_*.deb"));
-    format!(
-        "apt-get install -y ./libwatchfire-table_*.deb{}",
-        String::from_iter(files)
-    )
+/// Returns the command that runs `program` with `arguments`.
+fn format_command(program: &Path, arguments: &[&str]) -> String {
+    let words = arguments
+        .iter()
+        .map(|word| format!(" {}", shell_quote(word)));
+    quote_path(program) + &String::from_iter(words)
 }
 
 /// Returns the command that lets `user` read the table, unless it can already.
@@ -260,7 +273,7 @@ fn grant_access(user: &str, host: &dyn Host) -> Option<String> {
 
 /// Returns the commands that add `settings` to the section `[Service]` of `unit`.
 fn add_drop_in(unit: &str, name: &str, settings: &[String]) -> [String; 2] {
-    let directory = format!("/etc/systemd/system/{unit}.service.d");
+    let directory = shell_quote(&format!("/etc/systemd/system/{unit}.service.d"));
     [
         format!("mkdir -p {directory}"),
         format!(

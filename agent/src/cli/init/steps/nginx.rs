@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use glob::Pattern;
-use watchfire_convert::{Converted, NginxBlock, NginxLayout};
+use watchfire_convert::{Converted, NginxBlock, NginxLayout, Program};
 
-use super::{
-    Edit, Host, MARK, Phase, Step, grant_access, guard, install, quote_path, quote_target,
-    remove_marked_lines,
-};
+use super::change::{Change, Load};
+use super::modules::{build_with_kit, install_packages};
+use super::{Host, MARK, Phase, Setup, Step, explain_manual_step, format_command, grant_access};
 
 pub(super) const HTTP_DIRECTIVES: [&str; 3] = [
     "watchfire;",
@@ -19,98 +18,135 @@ pub(super) const HTTP_DIRECTIVES: [&str; 3] = [
 /// The number of [`HTTP_DIRECTIVES`] that also exist in a `stream` block.
 const STREAM_DIRECTIVE_COUNT: usize = 2;
 
-const DEFAULT_FILE: &str = "/etc/nginx/nginx.conf";
-const MODULES_DIR: &str = "/usr/lib/nginx/modules";
 /// A file like those with which Debian's packages load their modules.
 const PACKAGED_LOADER: &str = "/etc/nginx/modules-enabled/70-mod-watchfire.conf";
 /// The workers' user if the configuration sets none.
 const DEFAULT_USER: &str = "nobody";
 
 /// `main` is the file that `watchfire init` has read, unless that was a pipe.
-pub(super) fn plan(converted: &Converted, main: Option<&Path>, host: &dyn Host) -> Vec<Step> {
+pub(super) fn plan(
+    converted: &Converted,
+    main: Option<&Path>,
+    setup: &Setup,
+    host: &dyn Host,
+) -> Vec<Step> {
     let layout = &converted.layout.nginx;
     let blocks = Vec::from_iter(layout.blocks.iter().filter(|block| block.lacks_module));
     if converted.pools_without_module.is_empty() {
         return Vec::new();
     }
     let is_editable = |block: &&NginxBlock| block.file.is_file();
-    if blocks.is_empty() || !blocks.iter().all(is_editable) {
-        let text = "Install and load the nginx module, and add these directives to the `http` block. A `stream` \
-                    block needs the first two. Run `nginx -t` before you reload nginx. For exact commands, run \
-                    `watchfire init` with nginx's main file.";
-        let mut step = Step::new(Phase::Steering, text, []);
-        let lines = HTTP_DIRECTIVES.join("\n");
-        step.edits.push(Edit {
-            target: "http",
-            name: String::new(),
-            lines,
-        });
-        return vec![step];
-    }
-
-    let module_file = |block: &NginxBlock| format!("ngx_{}_watchfire_module.so", block.name);
-    let is_loaded = |block: &NginxBlock| {
-        layout
-            .modules
-            .iter()
-            .any(|path| path.ends_with(&module_file(block)))
+    let has_files = !blocks.is_empty() && blocks.iter().all(is_editable);
+    let Some(program) = setup.program.as_deref().filter(|_| has_files) else {
+        let text = format!(
+            "Install and load the nginx module, and add these directives to the `http` block. A `stream` \
+             block needs the first two. Run `nginx -t` before you reload nginx. {}",
+            explain_manual_step(setup, has_files)
+        );
+        return vec![Step::manual(
+            Phase::Steering,
+            text,
+            "http",
+            HTTP_DIRECTIVES.join("\n"),
+        )];
     };
-    let mut packages = Vec::new();
-    let mut loaders = Vec::new();
-    for block in blocks.iter().filter(|block| !is_loaded(block)) {
-        let path = format!("{MODULES_DIR}/{}", module_file(block));
-        let is_installed = host.has_file(&path);
-        if !is_installed {
-            packages.push(format!("libnginx-mod-{}-watchfire", block.name));
+
+    let (mut preparations, loaders) = install_modules(layout, &blocks, program, setup, host);
+    let text = match setup.has_package || preparations.is_empty() {
+        true => "Install any missing module, and let nginx's workers read the verdicts.",
+        false => {
+            "Build the module, and let nginx's workers read the verdicts. The kit needs the source of this nginx. \
+             Unless that is in nginx-VERSION, here or in /usr/local/src, add `--source DIRECTORY`."
         }
-        // A new package enables its module, and nginx rejects a module that is loaded twice.
-        if is_installed || !matches_any(&layout.includes, Path::new(PACKAGED_LOADER)) {
-            loaders.push(format!("load_module {path};"));
-        }
-    }
+    };
+    let user = setup.user.as_deref().or(layout.user.as_deref());
+    let user = user
+        .or(setup.nginx.option("--user"))
+        .unwrap_or(DEFAULT_USER);
+    preparations.extend(grant_access(user, host));
     let mut steps = Vec::new();
-    let mut preparations = Vec::new();
-    if !packages.is_empty() {
-        preparations.push(install(&Vec::from_iter(
-            packages.iter().map(String::as_str),
-        )));
-    }
-    preparations.extend(grant_access(
-        layout.user.as_deref().unwrap_or(DEFAULT_USER),
-        host,
-    ));
     if !preparations.is_empty() {
-        let text = "Install any missing module, and let nginx's workers read the verdicts.";
         steps.push(Step::new(Phase::Steering, text, preparations));
     }
+
+    let mut arguments = setup.arguments.select(&["-p", "-e", "-g"]);
+    // A dump from `nginx -T` describes the default file.
+    let main = main.filter(|_| !layout.is_dump).and_then(Path::to_str);
+    if let Some(main) = main.filter(|main| Some(*main) != setup.nginx.option("--conf-path")) {
+        arguments.extend(["-c", main]);
+    }
+    let nginx = format_command(program, &arguments);
+    let load = match &setup.unit {
+        Some(unit) => Load::reload(unit, setup.pid.is_some()),
+        None => Load {
+            command: if setup.pid.is_some() {
+                format!("{nginx} -s reload")
+            } else {
+                "true".to_owned()
+            },
+            recovery: None,
+        },
+    };
     let names = Vec::from_iter(blocks.iter().map(|block| format!("`{}`", block.name)));
     let text = format!(
-        "Enable the module for the upstreams in {}, and reload nginx. If the test fails, the last command undoes the change.",
+        "Enable the module for the upstreams in {}, and reload nginx. After a failure, the last command undoes the change.",
         names.join(" and ")
     );
-    steps.push(Step::new(
-        Phase::Steering,
-        text,
-        enable(layout, &blocks, &loaders, main),
-    ));
+    let commands = enable(layout, &blocks, &loaders).finish(&format!("{nginx} -t"), &load);
+    steps.push(Step::new(Phase::Steering, text, commands));
     steps
 }
 
-/// Returns the commands that add `loaders` to the main context and the directives to `blocks`.
-fn enable(
+/// Returns the commands that install the modules for `blocks`, and the directives that load them.
+fn install_modules(
     layout: &NginxLayout,
     blocks: &[&NginxBlock],
-    loaders: &[String],
-    main: Option<&Path>,
-) -> Vec<String> {
-    // The names keep the lines of an earlier run when this one is undone.
+    program: &Path,
+    setup: &Setup,
+    host: &dyn Host,
+) -> (Vec<String>, Vec<String>) {
+    let directory = setup.nginx.modules_dir();
+    let (mut packages, mut loaders) = (Vec::new(), Vec::new());
+    for block in blocks {
+        let file = format!("ngx_{}_watchfire_module.so", block.name);
+        if layout.modules.iter().any(|path| path.ends_with(&file)) {
+            continue;
+        }
+        let path = directory.join(file).display().to_string();
+        let needs_package = setup.has_package && !host.has_file(&path);
+        if needs_package {
+            packages.push(format!("libnginx-mod-{}-watchfire", block.name));
+        }
+        // A new package enables its module, and nginx rejects a module that is loaded twice.
+        if !needs_package || !matches_any(&layout.includes, Path::new(PACKAGED_LOADER)) {
+            loaders.push(format!("load_module {path};"));
+        }
+    }
+    let commands = if !packages.is_empty() {
+        vec![install_packages(&Vec::from_iter(
+            packages.iter().map(String::as_str),
+        ))]
+    } else if setup.has_package || loaders.is_empty() {
+        Vec::new()
+    } else {
+        build_with_kit(Program::Nginx, program, Some(&directory), setup, host)
+    };
+    (commands, loaders)
+}
+
+/// Returns the change that adds `loaders` to the main context and the directives to `blocks`.
+fn enable(layout: &NginxLayout, blocks: &[&NginxBlock], loaders: &[String]) -> Change {
     let comment = blocks.iter().fold(MARK.to_owned(), |comment, block| {
         format!("{comment} {}", block.name)
     });
-    let mark = |line: &str| format!("\\n{line} {comment}");
+    let escape = |line: &str| {
+        line.replace('\\', "\\\\")
+            .replace('&', "\\&")
+            .replace('|', "\\|")
+    };
+    let mark = |line: &str| format!("\\n{} {comment}", escape(line));
     let mut scripts = BTreeMap::<&Path, Vec<String>>::new();
-    let mut commands = Vec::new();
-    let mut undo = Vec::new();
+    let mut change = Change::default();
     // nginx accepts `load_module` only before the first block.
     if !loaders.is_empty()
         && let Some(first) = layout.blocks.first()
@@ -134,13 +170,7 @@ fn enable(
         };
         let directives = HTTP_DIRECTIVES[..count].iter().filter(is_missing);
         if let Some(file) = find_included_file(layout, block) {
-            let file = quote_path(&file);
-            let lines = directives.map(|line| format!(" '{line}'"));
-            commands.push(format!(
-                "printf '%s\\n'{} > {file}",
-                String::from_iter(lines)
-            ));
-            undo.push(format!("rm {file}"));
+            change.append(&file, directives.copied());
         } else {
             let lines = String::from_iter(directives.map(|line| mark(&format!("    {line}"))));
             let keyword = if block.brace_line == block.line {
@@ -153,25 +183,9 @@ fn enable(
         }
     }
     for (file, scripts) in scripts {
-        let options = scripts
-            .iter()
-            .map(|script| format!(" -e {}", super::shell_quote(script)));
-        commands.push(format!(
-            "sed -i{} {}",
-            String::from_iter(options),
-            quote_target(file)
-        ));
-        undo.push(remove_marked_lines(&comment, &quote_target(file)));
+        change.substitute(file, &scripts);
     }
-    let test = match main {
-        // A dump from `nginx -T` describes the default file.
-        Some(main) if main != Path::new(DEFAULT_FILE) && !layout.is_dump => {
-            format!("nginx -t -c {}", quote_path(main))
-        }
-        _ => "nginx -t".to_owned(),
-    };
-    commands.push(guard(&test, "systemctl reload nginx", &undo.join("; ")));
-    commands
+    change
 }
 
 /// Returns a new file in a directory such as `conf.d`, which `block` and no other context includes.

@@ -27,8 +27,43 @@ fn import(program: Program, text: &str) -> Import {
         )
         .unwrap(),
         from,
+        setup: Setup::default(),
         is_snapshot: false,
     }
+}
+
+fn running(program: &str, unit: &str) -> Setup {
+    Setup {
+        pid: Some(1),
+        program: Some(program.into()),
+        unit: Some(unit.to_owned()),
+        ..Setup::default()
+    }
+}
+
+#[test]
+fn a_varnish_without_a_package_gets_the_kit_and_the_distributions_headers() {
+    let vcl = import(
+        Program::Varnish,
+        r#"vcl 4.1; backend a { .host = "192.0.2.1"; .probe = {} }"#,
+    );
+    let plan = |setup: &Setup, host: &Files| {
+        let steps = varnish::plan(&vcl.converted, Some("/etc/a.vcl".as_ref()), setup, host);
+        Vec::from_iter(steps.into_iter().flat_map(|step| step.commands)).join("\n")
+    };
+    let commands = plan(
+        &running("/usr/sbin/varnishd", "cache"),
+        &Files(&["/usr/bin/dnf"]),
+    );
+    for part in [
+        "dnf install -y gcc make pkgconf-pkg-config python3 varnish-devel\n",
+        "/build-module varnish --program /usr/sbin/varnishd\n",
+        "&& systemctl restart cache; then",
+        "/etc/a.vcl; systemctl start cache; false; fi",
+    ] {
+        assert!(commands.contains(part), "{part}\n{commands}");
+    }
+    assert_eq!(plan(&Setup::default(), &Files(&["/usr/bin/dnf"])), "");
 }
 
 fn haproxy_commands(global: &str, host: &Files) -> String {
@@ -37,7 +72,12 @@ fn haproxy_commands(global: &str, host: &Files) -> String {
         .converted
         .layout
         .admin_sockets;
-    let steps = haproxy::plan(&sockets, &["/etc/lb".into()], host);
+    let steps = haproxy::plan(
+        &sockets,
+        &["/etc/lb".into()],
+        &running("/opt/haproxy", "lb"),
+        host,
+    );
     Vec::from_iter(steps.into_iter().flat_map(|step| step.commands)).join("\n")
 }
 
@@ -86,7 +126,7 @@ fn the_units_get_a_socket_that_they_can_open() {
             "{commands}"
         );
         assert!(
-            commands.contains("if haproxy -c -f /etc/lb; then systemctl reload"),
+            commands.contains("if /opt/haproxy -c -f /etc/lb && systemctl reload lb;"),
             "{commands}"
         );
     }

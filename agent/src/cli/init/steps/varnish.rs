@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
-use watchfire_convert::Converted;
+use watchfire_convert::{Converted, Program};
 
+use super::change::{Change, Load};
+use super::modules::{build_with_kit, install_packages};
 use super::{
-    Edit, Host, MARK, Phase, Step, grant_access, guard, install, quote_target, remove_marked_lines,
+    Host, MARK, Phase, Setup, Step, explain_manual_step, format_command, grant_access, quote_path,
 };
 
 /// The jail's worker user.
@@ -21,56 +23,84 @@ pub(super) fn lines(arguments: &str) -> [String; 2] {
 }
 
 /// `main` is the file that `watchfire init` has read, unless that was a pipe.
-pub(super) fn plan(converted: &Converted, main: Option<&Path>, host: &dyn Host) -> Vec<Step> {
+pub(super) fn plan(
+    converted: &Converted,
+    main: Option<&Path>,
+    setup: &Setup,
+    host: &dyn Host,
+) -> Vec<Step> {
     if converted.uses_module && !converted.layout.has_dry_run {
         return Vec::new();
     }
-    let Some(file) = main.map(quote_target) else {
-        let text = "Install the VMOD, and add these lines before your own `vcl_init`. Test the VCL with `varnishd \
-                    -C` before you restart Varnish, which empties its cache. For a trial and for exact commands, \
-                    run `watchfire init` with the VCL's file.";
-        let mut step = Step::new(Phase::Steering, text, []);
-        step.edits.push(Edit {
-            target: "vcl",
-            name: String::new(),
-            lines: lines("").join("\n"),
-        });
-        return vec![step];
+    let (Some(file), Some(program), Some(unit)) = (main, &setup.program, &setup.unit) else {
+        let text = format!(
+            "Install the VMOD, and add these lines before your own `vcl_init`. Test the VCL with `varnishd -C` \
+             before you restart Varnish, which empties its cache. For a trial, pass `{DRY_RUN}` to `attach()`. {}",
+            explain_manual_step(setup, main.is_some())
+        );
+        return vec![Step::manual(
+            Phase::Steering,
+            text,
+            "vcl",
+            lines("").join("\n"),
+        )];
     };
-    // The running Varnish compiles the file with its own search paths, and does not use it.
-    let test = format!(
-        "varnishadm -t 120 vcl.load watchfire-test {file} cold && varnishadm vcl.discard watchfire-test"
-    );
+    let (test, is_running) = (format_test(program, file, setup), setup.pid.is_some());
     let mut steps = Vec::new();
     if !converted.uses_module {
         let mut commands = Vec::new();
-        if !host.has_file("/var/lib/dpkg/info/varnish-vmod-watchfire.list") {
-            commands.push(install(&["varnish-vmod-watchfire"]));
+        if !setup.has_package {
+            commands = build_with_kit(Program::Varnish, program, None, setup, host);
+        } else if !host.has_file("/var/lib/dpkg/info/varnish-vmod-watchfire.list") {
+            commands.push(install_packages(&["varnish-vmod-watchfire"]));
         }
-        commands.extend(grant_access(USER, host));
+        commands.extend(grant_access(setup.user.as_deref().unwrap_or(USER), host));
         // Directly after the version, the call precedes any `return` in the operator's `vcl_init`.
         let marked = String::from_iter(lines(DRY_RUN).map(|line| format!("\\n{line} {MARK}")));
-        commands.push(format!(
-            "sed -i '0,/^\\s*vcl [0-9.]*\\s*;/s//&{marked}\\n/' {file}"
-        ));
-        commands.push(guard(
-            &test,
-            "systemctl restart varnish",
-            &remove_marked_lines(MARK, &file),
-        ));
+        let mut change = Change::default();
+        change.substitute(
+            file,
+            &[format!("0,/^\\s*vcl [0-9.]*\\s*;/s//&{marked}\\n/")],
+        );
+        commands.extend(change.finish(&test, &Load::restart(unit, is_running)));
         let text = "Compare the verdicts with Varnish's probes. Varnish must restart to join the table's group, \
-                    which empties its cache. If the test fails, the last command undoes the change.";
+                    which empties its cache. After a failure, the last command undoes the change.";
         steps.push(Step::new(Phase::Trial, text, commands));
     }
-    let replace =
-        |old, new| format!("sed -i 's/watchfire.attach({old})/watchfire.attach({new})/' {file}");
+    let mut change = Change::default();
+    change.substitute(
+        file,
+        &[format!("s/watchfire.attach({DRY_RUN})/watchfire.attach()/")],
+    );
     steps.push(Step::new(
         Phase::Steering,
         "Let the verdicts decide. Keep the probes, because they define the checks.",
-        [
-            replace(DRY_RUN, ""),
-            guard(&test, "systemctl reload varnish", &replace("", DRY_RUN)),
-        ],
+        change.finish(&test, &Load::reload(unit, is_running)),
     ));
     steps
+}
+
+/// Returns the command that compiles `file`.
+fn format_test(program: &Path, file: &Path, setup: &Setup) -> String {
+    let file = quote_path(file);
+    if setup.pid.is_none() {
+        return format!("{} -C -f {file} 2> /dev/null", quote_path(program));
+    }
+    // The running Varnish compiles the file with its own search paths, and does not use it.
+    let name = if program.ends_with("vinyld") {
+        "vinyladm"
+    } else {
+        "varnishadm"
+    };
+    let in_prefix = program
+        .ancestors()
+        .nth(2)
+        .map(|prefix| prefix.join("bin").join(name));
+    let client = in_prefix
+        .filter(|path| path.exists())
+        .unwrap_or_else(|| program.with_file_name(name));
+    let client = format_command(&client, &setup.arguments.select(&["-n"]));
+    format!(
+        "{client} -t 120 vcl.load watchfire-test {file} cold && {client} vcl.discard watchfire-test"
+    )
 }

@@ -91,6 +91,18 @@ impl Link {
             // Frequent reloads must not extend the wait for an agent that applies none of them.
             let since_ns = self.pending_load.map_or(now_ns, |(_, since_ns)| since_ns);
             self.pending_load = Some((began_ms, since_ns));
+            self.identify_file(&instance);
+        }
+    }
+
+    /// Reports the device and the inode of the loaded `file`, which the agent may know by another path.
+    fn identify_file(&mut self, file: &str) {
+        use std::os::unix::fs::MetadataExt as _;
+        if let Some(file) = std::fs::metadata(file)
+            .ok()
+            .filter(std::fs::Metadata::is_file)
+        {
+            self.set("figures", "file", &format!("{} {}", file.dev(), file.ino()));
         }
     }
 
