@@ -151,7 +151,7 @@ pub(crate) const BATCH_DATAGRAMS: usize = 6;
 
 /// Maximum number of datagrams that wait for batches. With more, the POP pulls in rounds instead.
 /// The takeover of a crashed member's checks must fit, because rounds delay every other verdict.
-pub(crate) const BATCH_BACKLOG: usize = 16 * BATCH_DATAGRAMS;
+pub(crate) const BATCH_BACKLOG: usize = 8 * BATCH_DATAGRAMS;
 
 /// Maximum number of changed verdicts in that backlog. More of them indicate a mass failure.
 pub(crate) const BATCH_BACKLOG_CHANGES: usize = 110;
