@@ -26,8 +26,6 @@ services:
         BASE: ${BASE_IMAGE:-debian:13-slim}
     # The agent takes its name and its address from the server, and probes along the same path as the proxy.
     network_mode: host
-    ulimits:
-      nofile: 16384
     volumes:
       - ./watchfire:/etc/watchfire:ro
       - ./haproxy:/usr/local/etc/haproxy:ro
