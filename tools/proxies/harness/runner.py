@@ -15,7 +15,7 @@ from pathlib import Path
 from proxies.fixtures.builds import Build
 from proxies.harness import faults, judge, operations
 from proxies.harness.judge import Reading, Record
-from proxies.harness.scenario import Event, Scenario
+from proxies.harness.scenario import ALONE, Event, Scenario
 from proxies.harness.testbed import RECORDS, Testbed
 
 EVENTS = {
@@ -27,8 +27,8 @@ EVENTS = {
 # A machine is overloaded if it delays a thread of normal priority by LATE_S in this share of the samples. An
 # agent considers itself overloaded from that delay on.
 LATE_S, LATE_SHARE = 0.05, 0.05
-# If the origins and clients need a core for this share of the time, their requests queue although no timer is late.
-BUSY_SHARE = 0.98
+# It is also overloaded if the proxy alone leaves this many requests unanswered in the last seconds before any event.
+EARLY_TIMEOUTS, EARLY_S = 100, 10
 
 
 @dataclasses.dataclass
@@ -82,18 +82,17 @@ def measure(bed: Testbed, logs: Path) -> Result:
     time.sleep(scenario.warm_up_s)
     delays: list[float] = []
     threading.Thread(target=sample_delays, args=[delays], daemon=True).start()
-    began, busy_s = time.monotonic(), read_busy_s(bed.traffic.pid)
+    began = time.monotonic()
     starts = play_events(bed, [event for event in scenario.events if event.at_s >= 0])
     time.sleep(scenario.traffic.timeout_s)
-    busy_share = (read_busy_s(bed.traffic.pid) - busy_s) / (time.monotonic() - began)
     offset = time.time() - time.monotonic()
     lines = (f"{at:.3f} {time.strftime('%T', time.gmtime(at + offset))} {event.kind} {event.args}\n" for event, at in starts)
-    (logs / "events").write_text("".join(lines) + f"# The origins and clients were busy for {busy_share:.0%} of the time.\n")
+    (logs / "events").write_text("".join(lines))
 
     for proxy in bed.proxies:
         assert proxy.process and proxy.process.poll() is None, f"a proxy has exited:\n{proxy.server.read_log('proxy')[-1000:]}"
     records = bed.read_records()
-    if void := find_overload(list_stalls(records, began), delays, scenario.stall_s, busy_share):
+    if void := find_overload(list_stalls(records, began), delays, scenario.stall_s, count_early_timeouts(scenario, records, began)):
         return Result(void=void)
     by_subject: dict[str, list[Record]] = collections.defaultdict(list)
     for record in records:
@@ -143,22 +142,25 @@ def sample_delays(delays: list[float]) -> None:
         delays.append(time.monotonic() - began - 0.1)
 
 
-def read_busy_s(pid: int) -> float:
-    """Returns the time for which the main thread of `pid` has run or has waited for a core, or 0 if the kernel does not count it."""
-    file = Path(f"/proc/{pid}/schedstat")
-    return sum(map(int, file.read_text().split()[:2])) / 1e9 if file.exists() else 0
-
-
 def list_stalls(records: Sequence[Record], since: float) -> list[float]:
     return [float(record.detail) for record in records if record.figure == "stall" and record.at > since]
 
 
-def find_overload(stalls: Sequence[float], delays: Sequence[float], stall_s: float, busy_share: float = 0) -> str:
+def count_early_timeouts(scenario: Scenario, records: Sequence[Record], began: float) -> int:
+    """Returns 0 if an event has prepared the site, because that can be a fault."""
+    if any(event.at_s < 0 for event in scenario.events):
+        return 0
+    end = began - scenario.traffic.timeout_s
+    failed = (record for record in records if record.figure == "failed" and record.side == ALONE)
+    return sum(end - EARLY_S < record.at < end and record.detail.endswith(":0") for record in failed)
+
+
+def find_overload(stalls: Sequence[float], delays: Sequence[float], stall_s: float, early_timeouts: int = 0) -> str:
     """Returns the evidence that the machine was overloaded, if there is any."""
     if (longest := max(stalls, default=0)) > stall_s:
         return f"the machine stalled the origins for {longest:.2f} s"
-    if busy_share > BUSY_SHARE:
-        return f"the origins and clients were busy for {busy_share:.0%} of the time"
+    if early_timeouts >= EARLY_TIMEOUTS:
+        return f"the proxy alone left {early_timeouts} requests unanswered before the first event"
     # A scenario that tolerates longer stalls also tolerates longer delays.
     late_s = LATE_S * stall_s / Scenario.stall_s
     if (share := sum(delay > late_s for delay in delays) / max(len(delays), 1)) > LATE_SHARE:

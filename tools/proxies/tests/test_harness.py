@@ -35,7 +35,7 @@ class Harness(unittest.TestCase):
         self.assertFalse(runner.find_overload([0.1], [0.002] * 99 + [0.2], 0.3))
         self.assertTrue(runner.find_overload([0.4], [0.002] * 100, 0.3))
         self.assertTrue(runner.find_overload([], [0.002] * 90 + [0.06] * 10, 0.3))
-        self.assertTrue(runner.find_overload([], [0.002] * 100, 0.3, busy_share=0.99))
+        self.assertTrue(runner.find_overload([], [0.002] * 100, 0.3, early_timeouts=500))
 
     def test_every_preset_is_valid_and_survives_its_file(self):
         scenarios = failover.select([fault.name for fault in failover.FAULTS]) + [mixed.create(seed, [*PROXIES]) for seed in range(30)]
