@@ -11,7 +11,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
 use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate, RecentHead, Route};
-use watchfire_wire::message::replica::Head;
+use watchfire_wire::message::replica::{Delta, Head};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::context::Ctx;
@@ -191,6 +191,8 @@ impl Ctx<'_> {
         digests.retain(|_| state.is_supported);
         // No author must always lose its turn in a backlog.
         self.rng.shuffle(&mut deltas);
+        // A takeover repeats hundreds of verdicts, which a changed one must not wait for.
+        deltas.sort_by_key(|delta| count_changes(delta) == 0);
         let packets = BatchPacket::pack(me, deltas, digests, bytes);
         match collector {
             Some(peer) if !needs_rounds(&packets, slowdown) => {
@@ -310,14 +312,20 @@ impl Ctx<'_> {
     }
 }
 
+/// Returns the number of verdicts in `delta` that its author has decided, and not inherited.
+fn count_changes(delta: &Delta) -> usize {
+    let slots = delta.slots.iter();
+    slots
+        .filter(|slot| slot.value.confirmed_by == delta.actor.node)
+        .count()
+}
+
 /// Returns whether pull rounds would spread `packets` sooner than batches.
 fn needs_rounds(packets: &[BatchPacket], slowdown: Slowdown) -> bool {
     let deltas = packets.iter().flat_map(|packet| &packet.deltas);
-    let slots = deltas.flat_map(|delta| delta.slots.iter().map(|slot| (delta.actor, slot)));
-    let changes = slots.filter(|(author, slot)| slot.value.confirmed_by == author.node);
     let factor = slowdown.0 as usize;
     packets.len() > limits::BATCH_BACKLOG * factor
-        || changes.count() > limits::BATCH_BACKLOG_CHANGES * factor
+        || deltas.map(count_changes).sum::<usize>() > limits::BATCH_BACKLOG_CHANGES * factor
 }
 
 #[cfg(test)]

@@ -203,8 +203,11 @@ pub(crate) struct Probing {
     pub(crate) confirmed: Option<(u8, u8)>,
     /// The time at which this node became overloaded, if that overload delays a Down verdict.
     pub(crate) held_since: Option<Time>,
-    /// The time at which to re-evaluate a Down that waits for a test of the path or for the owner.
+    /// The time at which to re-evaluate a write that waits for a test of the path, for the owner or
+    /// for `repeat_at`.
     pub(crate) waits_until: Option<Time>,
+    /// The earliest time to write a slot that only repeats the verdict of a crashed owner.
+    pub(crate) repeat_at: Time,
     /// The review of the verdict, while that is Down.
     pub(crate) review: Option<Review>,
     pub(crate) streak: Option<Streak>,
@@ -403,6 +406,7 @@ impl Probing {
             confirmed: None,
             held_since: None,
             waits_until: None,
+            repeat_at: Time::ZERO,
             review: None,
             streak: None,
             expedited_until: None,

@@ -276,6 +276,9 @@ impl Reconciler<'_, '_> {
         }
         self.checks.change_role(ix, |check| {
             (self.assignments).start_probing(self.ctx, check, slots, basis, timing);
+            if was_abandoned && check.is_current {
+                self.assignments.pace_takeover(self.ctx, check);
+            }
         });
         self.set_timer(ix, Time::NEVER);
     }
@@ -323,6 +326,7 @@ impl Reconciler<'_, '_> {
             fresh: probing.fresh || self.ctx.config.mutations.is_enabled(Mutation::WriteOnPull),
             is_retry,
         };
+        let is_repetition = !probing.is_avoided && slot_writes::repeats_winner(&measured, slots);
         let votes = match decide_write(&measured, &known) {
             WriteDecision::Nothing => {
                 // Votes that arrive after the Down was written must not confirm a later one.
@@ -342,6 +346,9 @@ impl Reconciler<'_, '_> {
             }
             WriteDecision::Restart => return self.restart_probing(ix),
             WriteDecision::Later => return Assignments::request_next_result(self.ctx, check),
+            WriteDecision::Verdict if self.ctx.now < probing.repeat_at && is_repetition => {
+                return probing.waits_until = Some(probing.repeat_at);
+            }
             WriteDecision::Verdict => (0, 0),
             WriteDecision::Down => match self.try_confirm_down(ix, slots, held_since) {
                 Some(votes) => votes,

@@ -6,6 +6,7 @@ use watchfire_wire::{CheckId, First, NodeId, Time, Verdict};
 
 use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output, Report, ReportKind};
+use crate::limits::{TAKEOVER_SLOT_GAP, TAKEOVER_WINDOW};
 use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::slot_view::SlotView;
@@ -101,6 +102,20 @@ impl Assignments {
             inherit: inherited_state(slots, timing),
             first,
         });
+    }
+
+    /// Spreads the slots of a takeover, so that they leave room in the batches for changed verdicts.
+    /// The next member in rank allows a probe its whole timeout, so it does not notice the delay.
+    pub(crate) fn pace_takeover(&self, ctx: &Ctx<'_>, check: &mut Check) {
+        // The crashed member probably had as many checks as this one.
+        let needed = TAKEOVER_SLOT_GAP.saturating_mul(self.probing as u32);
+        let allowed = (check.meta.timeout / 8 * 7).min(check.meta.interval / 4);
+        let window = needed.min(allowed).min(TAKEOVER_WINDOW);
+        // Each member writes at four times of its own, so that several slots share a delta.
+        let part = (check.id.prefix() & (3 << 62)) | (ctx.local_id().0 >> 2);
+        if let Some(probing) = check.probing_mut() {
+            probing.repeat_at = ctx.now + offset_in_window(window, part);
+        }
     }
 
     /// Continues probing `check` in the role `basis`. If `pays` is set, charges the next probe to

@@ -6,7 +6,7 @@ use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 use super::slot_view::{SlotView, is_weak};
 use crate::io::Carried;
 use crate::ownership::checks::Measured;
-use crate::ownership::slot_flags::is_marked_not_current;
+use crate::ownership::slot_flags::{is_avoided, is_marked_not_current};
 use crate::replica::AuthoredSlot;
 
 /// The facts from which this node decides whether to write a verdict record (slot) for a check.
@@ -86,6 +86,16 @@ pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDeci
         return WriteDecision::Down;
     }
     WriteDecision::Verdict
+}
+
+/// Returns whether a slot for `measured` would change nothing for the proxies.
+pub(crate) fn repeats_winner(measured: &Measured, slots: &SlotView) -> bool {
+    slots.winner.is_some_and(|winner| {
+        let value = winner.slot.value;
+        (value.verdict, measured.contrary) == (measured.verdict, 0)
+            && !changes_effect(measured, value.reason)
+            && !(is_weak(winner) || is_marked_not_current(winner) || is_avoided(winner))
+    })
 }
 
 /// Returns the slot value for `measured`. `votes` counts the agreeing and dissenting peers.

@@ -89,6 +89,10 @@ impl Bench {
 
     /// Returns node 1 of `nodes` before it has started to probe.
     fn new_joining(nodes: u64, checks: u32) -> Self {
+        Self::new_joining_with(META, nodes, checks)
+    }
+
+    fn new_joining_with(meta: CheckMeta, nodes: u64, checks: u32) -> Self {
         let mut bench = Self {
             ownership: Ownership::new(actor(1)),
             config: OwnershipConfig::default(),
@@ -100,7 +104,7 @@ impl Bench {
             respond: |_, _| Vote::Pass,
             path_probes: 0,
         };
-        let all: Vec<_> = (0..checks).map(|n| (check_id(n), META)).collect();
+        let all: Vec<_> = (0..checks).map(|n| (check_id(n), meta)).collect();
         bench.with_context(|ownership, ctx| ownership.update_checks(ctx, &all, &[]));
         let digest = bench.advertised_hash();
         for node in 1..=nodes {

@@ -144,6 +144,42 @@ fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
 }
 
 #[test]
+fn a_takeover_spreads_only_the_slots_that_repeat_a_verdict() {
+    let meta = CheckMeta {
+        interval: 30 * SECOND,
+        timeout: 2 * SECOND,
+        ..META
+    };
+    let mut bench = Bench::new_joining_with(meta, 2, 1_000);
+    bench.advance(SECOND);
+    bench.with_context(Ownership::set_ready);
+    let others = bench.pass_owned_checks(1_000);
+    bench.apply_peer_slots(&others, Hold::Live, 2);
+    bench.with_context(|ownership, ctx| ownership.set_member(ctx, NodeId(2), None));
+    bench.with_context(Ownership::apply_member_changes);
+    bench.advance(SECOND / 10);
+
+    let before = bench.counters.writes;
+    let numbers = (0..1_000).filter(|&n| others.contains(&check_id(n)));
+    for (index, n) in numbers.enumerate() {
+        let is_degraded = index % 10 == 0;
+        let reason = match is_degraded {
+            true => Reason::Degraded.cause(),
+            false => Cause::PASSED,
+        };
+        bench.report_result(n, Verdict::Up, reason, 0);
+        assert!(!is_degraded || bench.store.find_slot(actor(1), check_id(n)).is_some());
+    }
+    let percents = [0, 500, 500, 750].map(|ms| {
+        bench.advance(Duration::from_millis(ms));
+        (bench.counters.writes - before) as usize * 100 / others.len()
+    });
+    assert!(percents[0] < 50 && percents[2] < 90, "{percents:?}");
+    assert!(percents.is_sorted_by(|a, b| a < b), "{percents:?}");
+    assert_eq!(percents[3], 100);
+}
+
+#[test]
 fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
     let wait_s = |prepare: fn(&mut Bench, &[CheckId])| {
         let mut bench = Bench::new(3, 40);
