@@ -85,7 +85,11 @@ impl Proxy {
 
     /// Polls one second later, and applies the controls as a proxy would.
     fn poll(&mut self) -> [Control; 2] {
-        self.now_ns += SECOND_NS;
+        self.poll_after(SECOND_NS)
+    }
+
+    fn poll_after(&mut self, delay_ns: u64) -> [Control; 2] {
+        self.now_ns += delay_ns;
         let observe = |id: usize| self.observations[id];
         let apply = |id: usize, control| self.controls[id] = control;
         self.controller.poll(
@@ -144,4 +148,13 @@ fn a_weighted_server_is_avoided_while_its_pool_can_spare_it() {
         proxy.write(1, TableVerdict::Down, Flags::NONE);
         assert_eq!(proxy.poll(), [Control::Up, Control::Down]);
     }
+}
+
+#[test]
+fn an_avoided_server_returns_with_the_next_poll_after_its_peer_is_disabled() {
+    let mut proxy = Proxy::new(Some(1));
+    proxy.writer.set_avoided(NAMES[0], true);
+    assert_eq!(proxy.poll(), [Control::Avoided, Control::Up]);
+    proxy.observations[1].is_disabled = true;
+    assert_eq!(proxy.poll_after(1), [Control::Up; 2]);
 }

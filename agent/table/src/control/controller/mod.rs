@@ -1,7 +1,8 @@
 //! Switches servers between their verdicts and their own probes, for an integration that runs inside
 //! a proxy. It combines the [tracker](Tracker), the [link](Link) and the [arbiter](Arbiter).
 //!
-//! While nothing changes, a poll evaluates at most one pool, and those that wait for a probe.
+//! While nothing changes, a poll evaluates at most one pool, and those that wait for a probe or
+//! avoid a server.
 
 mod avoidance;
 mod server;
@@ -70,6 +71,12 @@ pub struct Observation {
     pub has_second_address: bool,
 }
 
+impl Observation {
+    const fn is_usable(self) -> bool {
+        self.is_up && !self.is_disabled
+    }
+}
+
 #[derive(Debug, Default)]
 struct Pool {
     servers: Vec<ControlledServer>,
@@ -90,6 +97,9 @@ pub struct Controller {
     arbiter: Arbiter,
     /// The `due_ms` and the index of each pool that has one.
     deadlines: BTreeSet<(u64, usize)>,
+    /// The number of usable servers in each pool that avoids one. Each poll counts them again, because
+    /// the avoided server must return at once if an operator disables another.
+    avoiding_pools: BTreeMap<usize, usize>,
     rescanned_pool: usize,
     next_rescan_ms: u64,
     next_report_ms: u64,
@@ -163,7 +173,13 @@ impl Controller {
         let has_update = link.poll(now_ns);
         self.arbiter.restore(link);
         let Some(table) = table else { return false };
-        let due = self.find_due_pools(table, has_update, now_ns);
+        let mut due = self.find_due_pools(table, has_update, now_ns);
+        for (&index, &usable) in &self.avoiding_pools {
+            let servers = self.pools[index].servers.iter();
+            if servers.filter(|it| observe(it.id).is_usable()).count() != usable {
+                due.insert(index);
+            }
+        }
         for &index in &due {
             self.evaluate(index, table, link, now_ns, &mut observe);
         }
@@ -296,6 +312,11 @@ impl Controller {
             now_ns,
         ) {
             due_ms = due_ms.into_iter().chain([now_ms + AVOIDANCE_POLL_MS]).min();
+        }
+        self.avoiding_pools.remove(&index);
+        if controls.contains(&Control::Avoided) {
+            let usable = observations.iter().filter(|it| it.is_usable()).count();
+            self.avoiding_pools.insert(index, usable);
         }
         let mut probes = [0; 2];
         for (at, server) in self.pools[index].servers.iter_mut().enumerate() {
