@@ -4,7 +4,7 @@ mod addresses;
 mod peer;
 mod server;
 mod trials;
-mod users;
+pub(crate) mod users;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -38,12 +38,13 @@ impl TrustedUsers {
         }
         let mut ids = names
             .into_iter()
-            .map(|name| look_up(name.unwrap_or(proxy.usual_user())));
+            .map(|name| look_up_user(name.unwrap_or(proxy.usual_user())));
         uid == 0 || uid == geteuid().as_raw() || ids.any(|id| id == Some(uid))
     }
 }
 
-fn look_up(name: &str) -> Option<u32> {
+/// Returns the ID of the user `name`, which may be a number or a dynamic user of systemd.
+pub(crate) fn look_up_user(name: &str) -> Option<u32> {
     let in_database = || Some(User::from_name(name).ok()??.uid.as_raw());
     name.parse()
         .ok()

@@ -19,6 +19,7 @@ use watchfire_convert::Program;
 use self::invocation::{Arguments, NginxBuild, has_name_of, read_file};
 use self::process::{Process, is_same_file};
 use crate::cli::transcript::escape_for_terminal;
+use crate::links::users::look_up_user;
 use crate::sources::follow::conversion::proxy_of;
 
 /// The paths in a container, and on its host, that hold no configuration of a proxy.
@@ -350,11 +351,6 @@ fn is_protected(path: &Path) -> bool {
             .is_ok_and(|it| it.uid() == 0 && it.mode() & 0o022 == 0)
     };
     path.ancestors().all(is_roots)
-}
-
-fn look_up_user(name: &str) -> Option<u32> {
-    let in_database = || Some(User::from_name(name).ok()??.uid.as_raw());
-    name.parse().ok().or_else(in_database)
 }
 
 /// Returns the mounts for `agent.toml`, which every server of the POP uses: the one that contains

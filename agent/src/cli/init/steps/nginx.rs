@@ -63,9 +63,17 @@ pub(super) fn plan(
     let user = user
         .or(setup.nginx.option("--user"))
         .unwrap_or(DEFAULT_USER);
-    preparations.extend(grant_access(user, host));
+    let grant = grant_access(user, host);
+    let warning = match grant.is_some() && user == DEFAULT_USER {
+        true => {
+            " Every other service that runs as `nobody` gains the same access, so consider giving nginx its own `user`."
+        }
+        false => "",
+    };
+    preparations.extend(grant);
     let mut steps = Vec::new();
     if !preparations.is_empty() {
+        let text = format!("{text}{warning}");
         steps.push(Step::new(Phase::Steering, text, preparations));
     }
 
