@@ -6,16 +6,15 @@ import heapq
 import inspect
 import resource
 import shutil
-import threading
 import time
 import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from proxies.fixtures.builds import Build
-from proxies.harness import faults, judge, operations
+from proxies.harness import faults, judge, operations, overload
 from proxies.harness.judge import Reading, Record
-from proxies.harness.scenario import ALONE, Event, Scenario
+from proxies.harness.scenario import Event, Scenario
 from proxies.harness.testbed import RECORDS, Testbed
 
 EVENTS = {
@@ -24,11 +23,6 @@ EVENTS = {
     for name, function in inspect.getmembers(module, inspect.isfunction)
     if function.__module__ == module.__name__ and not name.startswith("_")
 }
-# A machine is overloaded if it delays a thread of normal priority by LATE_S in this share of the samples. An
-# agent considers itself overloaded from that delay on.
-LATE_S, LATE_SHARE = 0.05, 0.05
-# It is also overloaded if the proxy alone leaves this many requests unanswered in the last seconds before any event.
-EARLY_TIMEOUTS, EARLY_S = 100, 10
 
 
 @dataclasses.dataclass
@@ -61,7 +55,7 @@ def play(scenario: Scenario, builds: Mapping[str, Build], logs: Path) -> Result:
         return measure(bed, logs)
     except (AssertionError, OSError):
         # Under overload, the pending requests exhaust the file descriptors of the traffic generator.
-        if bed.traffic.poll() is not None and (void := find_overload(list_stalls(bed.read_records(), 0), [], scenario.stall_s)):
+        if bed.traffic.poll() is not None and (void := overload.find_evidence(bed.read_records(), overload.Samples(), scenario.stall_s)):
             return Result(void=void)
         return Result(error=traceback.format_exc(-3))
     finally:
@@ -80,8 +74,7 @@ def measure(bed: Testbed, logs: Path) -> Result:
     bed.start()
     bed.start_clients()
     time.sleep(scenario.warm_up_s)
-    delays: list[float] = []
-    threading.Thread(target=sample_delays, args=[delays], daemon=True).start()
+    samples = overload.start_sampling()
     began = time.monotonic()
     starts = play_events(bed, [event for event in scenario.events if event.at_s >= 0])
     time.sleep(scenario.traffic.timeout_s)
@@ -92,7 +85,7 @@ def measure(bed: Testbed, logs: Path) -> Result:
     for proxy in bed.proxies:
         assert proxy.process and proxy.process.poll() is None, f"a proxy has exited:\n{proxy.server.read_log('proxy')[-1000:]}"
     records = bed.read_records()
-    if void := find_overload(list_stalls(records, began), delays, scenario.stall_s, count_early_timeouts(scenario, records, began)):
+    if void := overload.find_evidence([record for record in records if record.at > began], samples, scenario.stall_s):
         return Result(void=void)
     by_subject: dict[str, list[Record]] = collections.defaultdict(list)
     for record in records:
@@ -129,40 +122,3 @@ def play_events(bed: Testbed, events: Sequence[Event]) -> list[tuple[Event, floa
             heapq.heappush(queue, (at_s + wait_s, index))
     time.sleep(max(0, zero + end_s - time.monotonic()))
     return starts
-
-
-def sample_delays(delays: list[float]) -> None:
-    while True:
-        began = time.monotonic()
-        time.sleep(0.1)
-        # The scheduler favours a thread that only sleeps.
-        busy_until = time.thread_time() + 0.001
-        while time.thread_time() < busy_until:
-            pass
-        delays.append(time.monotonic() - began - 0.1)
-
-
-def list_stalls(records: Sequence[Record], since: float) -> list[float]:
-    return [float(record.detail) for record in records if record.figure == "stall" and record.at > since]
-
-
-def count_early_timeouts(scenario: Scenario, records: Sequence[Record], began: float) -> int:
-    """Returns 0 if an event has prepared the site, because that can be a fault."""
-    if any(event.at_s < 0 for event in scenario.events):
-        return 0
-    end = began - scenario.traffic.timeout_s
-    failed = (record for record in records if record.figure == "failed" and record.side == ALONE)
-    return sum(end - EARLY_S < record.at < end and record.detail.endswith(":0") for record in failed)
-
-
-def find_overload(stalls: Sequence[float], delays: Sequence[float], stall_s: float, early_timeouts: int = 0) -> str:
-    """Returns the evidence that the machine was overloaded, if there is any."""
-    if (longest := max(stalls, default=0)) > stall_s:
-        return f"the machine stalled the origins for {longest:.2f} s"
-    if early_timeouts >= EARLY_TIMEOUTS:
-        return f"the proxy alone left {early_timeouts} requests unanswered before the first event"
-    # A scenario that tolerates longer stalls also tolerates longer delays.
-    late_s = LATE_S * stall_s / Scenario.stall_s
-    if (share := sum(delay > late_s for delay in delays) / max(len(delays), 1)) > LATE_SHARE:
-        return f"processes waited more than {late_s * 1000:.0f} ms for a core in {share:.0%} of the samples"
-    return ""

@@ -4,7 +4,7 @@ import re
 import unittest
 from pathlib import Path
 
-from proxies.harness import runner
+from proxies.harness import overload, runner
 from proxies.harness.campaign import shorten
 from proxies.harness.judge import Reading, Record, judge, read
 from proxies.harness.scenario import ALONE, OURS, PROXIES, Measure, Scenario
@@ -32,10 +32,17 @@ class Harness(unittest.TestCase):
             self.assertEqual(read(Measure("x", 0, 10, reduction=reduction), 100, records, [OURS]).values, {OURS: expected})
 
     def test_an_overloaded_machine_gives_no_result(self):
-        self.assertFalse(runner.find_overload([0.1], [0.002] * 99 + [0.2], 0.3))
-        self.assertTrue(runner.find_overload([0.4], [0.002] * 100, 0.3))
-        self.assertTrue(runner.find_overload([], [0.002] * 90 + [0.06] * 10, 0.3))
-        self.assertTrue(runner.find_overload([], [0.002] * 100, 0.3, early_timeouts=500))
+        def is_void(stall_s=0.1, late=1, wait_share=0.1, timeouts=0):
+            records = [Record("stall", 0, "", "", str(stall_s)), *[Record("failed", 0, ALONE, "shop", "single:0")] * timeouts]
+            samples = overload.Samples([0.002] * (100 - late) + [0.06] * late, [0.1, wait_share])
+            return bool(overload.find_evidence(records, samples, 0.3))
+
+        self.assertFalse(is_void())
+        self.assertTrue(is_void(stall_s=0.4))
+        self.assertTrue(is_void(late=10))
+        self.assertTrue(is_void(wait_share=0.7, timeouts=500))
+        self.assertFalse(is_void(wait_share=0.7))
+        self.assertFalse(is_void(timeouts=500))
 
     def test_every_preset_is_valid_and_survives_its_file(self):
         scenarios = failover.select([fault.name for fault in failover.FAULTS]) + [mixed.create(seed, [*PROXIES]) for seed in range(30)]

@@ -1,0 +1,82 @@
+"""Decides whether the machine was too busy for a play to say anything about Watchfire."""
+
+import contextlib
+import dataclasses
+import threading
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from proxies.harness.judge import Record
+from proxies.harness.scenario import Scenario
+
+# A machine is overloaded if it delays a thread of normal priority by LATE_S in this share of the samples. An
+# agent considers itself overloaded from that delay on.
+LATE_S, LATE_SHARE = 0.05, 0.05
+# The scheduler favours such a thread over a busy proxy. A machine is therefore also overloaded if a proxy has
+# waited for a core during this share of a period, and this many requests were never answered.
+WAIT_SHARE, WAIT_PERIOD_S, TIMEOUTS = 0.5, 3, 100
+PROXY_NAMES = ("haproxy", "nginx", "envoy", "cache-main")
+
+
+@dataclasses.dataclass
+class Samples:
+    delays_s: list[float] = dataclasses.field(default_factory=list)
+    # For each period, the longest time that one proxy's threads have waited for a core, as a share of the period.
+    wait_shares: list[float] = dataclasses.field(default_factory=list)
+
+
+def sample_delays(delays_s: list[float]) -> None:
+    while True:
+        began = time.monotonic()
+        time.sleep(0.1)
+        # The scheduler favours a thread that only sleeps.
+        busy_until = time.thread_time() + 0.001
+        while time.thread_time() < busy_until:
+            pass
+        delays_s.append(time.monotonic() - began - 0.1)
+
+
+def read_waits_s() -> dict[str, float]:
+    """Returns the time that each proxy's threads have waited for a core, by its process ID."""
+    waits = {}
+    for process in Path("/proc").glob("[0-9]*"):
+        # A process or a thread can end at any time.
+        with contextlib.suppress(OSError):
+            if (process / "comm").read_text().strip() in PROXY_NAMES:
+                waits[process.name] = sum(int(file.read_text().split()[1]) for file in process.glob("task/*/schedstat")) / 1e9
+    return waits
+
+
+def sample_waits(shares: list[float]) -> None:
+    before = read_waits_s()
+    while True:
+        began = time.monotonic()
+        time.sleep(WAIT_PERIOD_S)
+        after = read_waits_s()
+        longest_s = max((after[pid] - before[pid] for pid in after.keys() & before.keys()), default=0)
+        shares.append(longest_s / (time.monotonic() - began))
+        before = after
+
+
+def start_sampling() -> Samples:
+    samples = Samples()
+    threading.Thread(target=sample_delays, args=[samples.delays_s], daemon=True).start()
+    threading.Thread(target=sample_waits, args=[samples.wait_shares], daemon=True).start()
+    return samples
+
+
+def find_evidence(records: Sequence[Record], samples: Samples, stall_s: float) -> str:
+    """Returns the evidence that the machine was overloaded, if there is any."""
+    stalls_s = (float(record.detail) for record in records if record.figure == "stall")
+    if (longest_s := max(stalls_s, default=0)) > stall_s:
+        return f"the machine stalled the origins for {longest_s:.2f} s"
+    # A scenario that tolerates longer stalls also tolerates longer delays.
+    tolerance = stall_s / Scenario.stall_s
+    timeouts = sum(record.figure == "failed" and record.detail.endswith(":0") for record in records)
+    if timeouts >= TIMEOUTS and (share := max(samples.wait_shares, default=0)) > WAIT_SHARE * tolerance:
+        return f"a proxy waited for a core during {share:.0%} of {WAIT_PERIOD_S} s, and {timeouts} requests were not answered"
+    late_s = LATE_S * tolerance
+    if (share := sum(delay > late_s for delay in samples.delays_s) / max(len(samples.delays_s), 1)) > LATE_SHARE:
+        return f"processes waited more than {late_s * 1000:.0f} ms for a core in {share:.0%} of the samples"
+    return ""
