@@ -2,7 +2,8 @@
 //!
 //! Each record holds a table's non-zero words with their offsets. `released.txt` has layout 2,
 //! `released_extension.txt` also has its extension, `released_current.txt` also marks an entry as
-//! not current, and `released_avoided.txt` also has an avoided one. To record a new format, run
+//! not current, `released_avoided.txt` also has an avoided one, and `released_health_path.txt` also
+//! has one that lacks its health path. To record a new format, run
 //! `WATCHFIRE_RECORD=FILE cargo test -p watchfire-table --test table released::` in the release.
 
 use std::fs;
@@ -67,6 +68,14 @@ fn record_table(file: &Path) {
         writer.set(name.as_bytes(), &up).expect("it fits");
         writer.set_avoided(name.as_bytes(), is_avoided);
     }
+    let degraded = Entry {
+        flags: Flags::DEGRADED,
+        ..up
+    };
+    for (name, lacks_path) in [("pathless", true), ("slow", false)] {
+        writer.set(name.as_bytes(), &degraded).expect("it fits");
+        writer.set_lacks_health_path(name.as_bytes(), lacks_path);
+    }
     drop(writer);
     let bytes = fs::read(path).expect("it was written");
     let words = bytes.chunks_exact(8);
@@ -109,6 +118,19 @@ fn a_table_of_the_last_release_is_read_and_adopted() {
     if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
         return record_table(Path::new(&file));
     }
+    let record = include_str!("../released_health_path.txt");
+    assert_read_and_adopted(record, AddressMatch::Other);
+    let (_folder, path) = temp_table();
+    restore_table(record, &path);
+    let reader = Reader::open(&path).expect("this build reads it");
+    for (name, lacks_path) in [("pathless", true), ("slow", false)] {
+        let matched = reader.match_server(&Server::new(b"", name.as_bytes(), b""), 1);
+        assert_eq!(matched.map(|it| it.lacks_health_path), Some(lacks_path));
+    }
+}
+
+#[test]
+fn a_table_with_avoided_origins_is_read_and_adopted() {
     let record = include_str!("../released_avoided.txt");
     assert_read_and_adopted(record, AddressMatch::Other);
     let (_folder, path) = temp_table();
