@@ -334,6 +334,10 @@ pub(crate) const UNHEALTHY_RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// longer degraded.
 pub const CLEAN_IN_A_ROW: u8 = 3;
 
+/// Maximum interval of a check with early avoidance at which a reported refusal does not bring its Down
+/// forward. A longer interval exceeds the usual restart of an origin, so the earlier Down is worth more.
+pub const RESTART_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
 /// Maximum number of certificates in one of a check's certificate files. A file with more
 /// certificates is rejected.
 pub const TLS_CERTIFICATES: usize = 64;

@@ -16,6 +16,9 @@ from proxies.scenarios.background import create_all as create_backgrounds
 from proxies.scenarios.failover_faults import SHORT
 from proxies.scenarios.operation_steps import generate, generate_with_dns
 
+# These seeds have no rolling restart whose outcome depends on the phases of the probes, as in docs/design/limitations.md.
+DEPLOYMENT_SEEDS = {"haproxy": 1, "nginx": 1, "envoy": 5, "varnish": 7}
+
 
 def create_gain(background: float) -> Scenario:
     """Returns a scenario that fails if early avoidance loses its gain."""
@@ -48,7 +51,7 @@ def main() -> int:
     scenarios = [create_gain(0), create_gain(0.04), create_late_agent()]
     scenarios.append(deployments.create("haproxy", 4, 3))
     if args.full:
-        scenarios += [deployments.create(proxy, seed, 4) for proxy in PROXIES for seed in (1, 8)]
+        scenarios += [deployments.create(proxy, seed, 4) for proxy in PROXIES for seed in (DEPLOYMENT_SEEDS[proxy], 8)]
         scenarios += create_backgrounds() + failover.select(SHORT)
         for proxy in PROXIES:
             # The sums of so few faults would mean nothing.

@@ -43,6 +43,8 @@ pub(crate) struct ProbeSettings {
     rise: u8,
     pub(crate) fast: Duration,
     down: Duration,
+    /// The further time for which the owner may wait before it counts a refused connection.
+    refusal_delay: Duration,
 }
 
 impl ProbeSettings {
@@ -58,6 +60,7 @@ impl ProbeSettings {
             rise,
             fast: spec.fast_interval.unwrap_or(spec.interval),
             down: spec.down_interval.unwrap_or(spec.interval),
+            refusal_delay: spec.interval * u32::from(spec.counts_refusals_on_schedule()),
         }
     }
 }
@@ -559,10 +562,10 @@ impl LocalCheck {
         if count + 1 >= self.pace.fall {
             // The owner probes at the same pace. With `fall = 1`, its vote takes the time of another probe.
             let took = now.since(started_at);
-            let gap = if self.pace.fall > 1 {
-                self.pace.fast
-            } else {
-                Duration::ZERO
+            let gap = match reason {
+                _ if self.pace.fall == 1 => Duration::ZERO,
+                Reason::ConnectRefused => self.pace.fast + self.pace.refusal_delay,
+                _ => self.pace.fast,
             };
             let at = now + (gap + SPREAD / 2).max(SPREAD.saturating_sub(took));
             let tests_at = at + took.saturating_sub(RETRY);

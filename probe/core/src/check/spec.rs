@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use super::draft::CheckDraft;
 use super::validate::SpecError;
-use crate::limits::TIMEOUT_MIN;
+use crate::limits::{RESTART_INTERVAL_MAX, TIMEOUT_MIN};
 
 /// A validated, immutable check, created by [`CheckDraft::build`]. It dereferences to its draft.
 ///
@@ -136,6 +136,18 @@ impl CheckSpec {
     #[must_use]
     pub const fn has_avoidance(&self) -> bool {
         self.0.options.avoids
+    }
+
+    /// Returns whether refused connections count towards `fall` only from the next scheduled probe on.
+    ///
+    /// An origin refuses connections while it restarts. Avoidance already moves its requests, and an
+    /// earlier Down than the proxy's would only keep it out when the next origin restarts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counts_refusals_on_schedule(&self) -> bool {
+        self.has_avoidance()
+            && self.interval <= RESTART_INTERVAL_MAX
+            && self.fast_interval.is_none_or(|fast| fast >= self.interval)
     }
 
     /// Splits a check that probes several addresses (`Addresses::All` or `Addresses::Any`) into one

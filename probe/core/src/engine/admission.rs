@@ -144,7 +144,7 @@ impl Dispatcher {
             && !self.timetable.is_schedule_stretched(now)
             && entry.caps.has_spare_allowance(now)
         {
-            entry.flags.set(CheckFlags::REPORT_NEXT);
+            (entry.flags).set(CheckFlags::REPORT_NEXT | CheckFlags::EXPEDITED);
             self.timetable.make_due_now(index, entry, now);
             self.launch_probe(index, now);
         }

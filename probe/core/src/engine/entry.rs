@@ -142,6 +142,10 @@ impl CheckFlags {
     pub(super) const ON_PHASE: u16 = 2_048;
     /// The check never aligns with its phase, because that would cost a short-lived check a probe.
     pub(super) const OWN_PHASE: u16 = 4_096;
+    /// A failure report has started the running probe before its due time.
+    pub(super) const EXPEDITED: u16 = 8_192;
+    /// An expedited probe was refused, and has been counted in place of the next scheduled one.
+    pub(super) const COUNTED_AHEAD: u16 = 16_384;
 
     pub(super) const fn contains(self, flag: u16) -> bool {
         self.0 & flag != 0
@@ -244,6 +248,8 @@ impl RunningCheck {
         phases: Phases,
         down_at_once: bool,
     ) -> (Option<Transition>, bool) {
+        let was_expedited = self.flags.contains(CheckFlags::EXPEDITED);
+        self.flags.clear(CheckFlags::EXPEDITED);
         let (passed, reason) = match outcome {
             Outcome::NotMeasured(unmeasured) => return (None, self.record_unmeasured(unmeasured)),
             Outcome::Fail(reason) => (false, reason),
@@ -263,9 +269,17 @@ impl RunningCheck {
         let was_contrary = self.health.contrary() > 0;
         let transition = if down_at_once && !passed {
             self.health.record_down()
+        } else if self.flags.contains(CheckFlags::COUNTED_AHEAD) && !passed {
+            None
         } else {
             self.health.record(passed)
         };
+        let is_ahead = was_expedited
+            && reason == Reason::ConnectRefused
+            && !was_contrary
+            && self.health.contrary() > 0
+            && self.spec.counts_refusals_on_schedule();
+        self.flags.set_to(CheckFlags::COUNTED_AHEAD, is_ahead);
         let was_degraded = self.flags.contains(CheckFlags::DEGRADED);
         if phases.degraded {
             self.flags.set(CheckFlags::DEGRADED);

@@ -290,7 +290,8 @@ impl Timetable {
             || entry.health.verdict() == Verdict::Up
                 && entry.health.contrary() > 0
                 && !entry.flags.contains(CheckFlags::ON_PHASE);
-        let align = align && !entry.health.is_falling() && !is_off_phase;
+        let is_ahead = entry.flags.contains(CheckFlags::COUNTED_AHEAD);
+        let align = is_ahead || align && !entry.health.is_falling() && !is_off_phase;
         let was_on_phase = align && entry.flags.contains(CheckFlags::ON_PHASE);
         let schedule = &self.schedule;
         let next = match self.delayed_at.filter(|_| was_on_phase) {
@@ -303,6 +304,10 @@ impl Timetable {
             // burst could overload the thread again.
             Some(_) => schedule.next_due_slewed(entry.id, entry.due, step, now),
         };
+        if is_ahead && next.due.since(entry.due) >= step {
+            // The expedited probe has replaced the scheduled one.
+            entry.flags.clear(CheckFlags::COUNTED_AHEAD);
+        }
         entry.flags.set_to(CheckFlags::ON_PHASE, align);
         entry.due = next.due;
         self.timers.arm(index, next.due);

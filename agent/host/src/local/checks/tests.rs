@@ -8,6 +8,7 @@ const PACE: ProbeSettings = ProbeSettings {
     rise: 2,
     fast: Duration::from_secs(1),
     down: Duration::from_secs(5),
+    refusal_delay: Duration::ZERO,
 };
 const RESPONSE: Finding = Finding::of_responses(Severity::Uncounted);
 const CONNECTION: Finding = Finding::of_connections(Severity::Uncounted);
@@ -157,5 +158,19 @@ fn milder_findings_do_not_delay_the_reaction_to_a_more_severe_one() {
             let (probes, _) = run(checks, 130..134, &[Finding::of_responses(pair[1])], REFUSED);
             assert_eq!(probes, [130, 131, 132], "{milder:?}");
         }
+    }
+}
+
+#[test]
+fn a_local_down_waits_for_an_owner_that_counts_refusals_on_schedule() {
+    let pace = ProbeSettings {
+        refusal_delay: PACE.fast,
+        ..PACE
+    };
+    for (reason, last_s) in [(Reason::ConnectRefused, 3), (Reason::ConnectTimeout, 2)] {
+        let checks = &mut LocalChecks::default();
+        checks.on_report(Time::ZERO, ID, CONNECTION, || Some(pace));
+        let down = run(checks, 0..5, &[], Outcome::Fail(reason));
+        assert_eq!(down, (vec![0, 1, last_s], vec![Some(reason)]));
     }
 }

@@ -8,7 +8,7 @@ use watchfire_probe_core::engine::{Inherited, Start};
 use watchfire_probe_core::rate::{Cap, Caps, RateLimiter, Share};
 use watchfire_wire::{CheckId, Verdict};
 
-use crate::world::{Net, SECOND, World, tcp_check};
+use crate::world::{Net, SECOND, World, start_with_inherited, tcp_check};
 
 const INTERVAL: Duration = Duration::from_secs(30);
 const UP: Option<Inherited> = Some(Inherited {
@@ -67,6 +67,44 @@ fn a_failure_continues_at_the_fast_interval() {
     world.run_for(Duration::from_millis(410));
     assert_eq!(world.reported_verdicts(), [Verdict::Up, Verdict::Down]);
     assert_eq!(world.starts.len(), 4);
+}
+
+/// Returns the time from a passed probe to the Down, if the origin refuses connections from `offset`
+/// after that probe.
+fn time_to_down(avoids: bool, is_reported: bool, offset: Duration) -> Duration {
+    let mut world = World::new(16);
+    let draft = CheckDraft {
+        interval: 2 * SECOND,
+        fast_interval: None,
+        ..tcp_check(1)
+    };
+    let spec = Arc::new(draft.build().unwrap().with_avoidance(avoids));
+    let (start, caps) = (start_with_inherited(UP), Caps::default());
+    (world.engine.start(spec.id(), &spec, start, caps, world.now)).unwrap();
+    while world.starts.len() < 2 {
+        world.run_for(SECOND / 100);
+    }
+    world.run_for(offset);
+    world.net = Net::Refuses;
+    if is_reported {
+        expedite_check(&mut world, spec.id());
+    }
+    while !world.reported_verdicts().contains(&Verdict::Down) {
+        world.run_for(SECOND / 100);
+    }
+    world.now.since(world.starts[1])
+}
+
+#[test]
+fn a_reported_refusal_of_an_avoidable_origin_does_not_bring_its_down_forward() {
+    for offset in (1..20).map(|tenths| SECOND / 10 * tenths) {
+        let scheduled = time_to_down(true, false, offset);
+        let avoided = time_to_down(true, true, offset);
+        let not_avoided = time_to_down(false, true, offset);
+        assert!(avoided.abs_diff(scheduled) < SECOND / 20, "{offset:?}");
+        let gain = 2 * SECOND - offset;
+        assert!((not_avoided + gain).abs_diff(scheduled) < SECOND / 20);
+    }
 }
 
 #[test]

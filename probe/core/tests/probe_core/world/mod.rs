@@ -275,7 +275,7 @@ impl World {
     }
 }
 
-fn start_with_inherited(inherited: Option<Inherited>) -> Start {
+pub fn start_with_inherited(inherited: Option<Inherited>) -> Start {
     Start {
         inherited,
         ..Start::default()
