@@ -156,13 +156,6 @@ pub(crate) const BATCH_BACKLOG: usize = 8 * BATCH_DATAGRAMS;
 /// Maximum number of changed verdicts in that backlog. More of them indicate a mass failure.
 pub(crate) const BATCH_BACKLOG_CHANGES: usize = 110;
 
-/// Average time between the POP's slots that repeat the verdicts of a crashed member. These slots
-/// then fill about half of each batch.
-pub(crate) const TAKEOVER_SLOT_GAP: Duration = Duration::from_millis(4);
-
-/// Maximum time over which those slots are spread. Until then, failure reports go to the crashed member.
-pub(crate) const TAKEOVER_WINDOW: Duration = Duration::from_secs(2);
-
 /// Number of further timeouts for which an overloaded agent awaits a collector. If all authors gave up on a slow
 /// collector, their own batches would add to the overload.
 pub(crate) const BATCH_LATE_WAITS: u32 = 2;

@@ -6,11 +6,17 @@ use watchfire_wire::{CheckId, First, NodeId, Time, Verdict};
 
 use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output, Report, ReportKind};
-use crate::limits::{TAKEOVER_SLOT_GAP, TAKEOVER_WINDOW};
 use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::slot_view::SlotView;
 use crate::ownership::slot_flags::is_marked_not_current;
+
+/// Average time between the POP's slots that repeat the verdicts of a crashed member. These slots
+/// then fill about half of each batch.
+const TAKEOVER_SLOT_GAP: Duration = Duration::from_millis(4);
+
+/// Maximum time over which those slots are spread. Until then, failure reports go to the crashed member.
+const TAKEOVER_WINDOW: Duration = Duration::from_secs(2);
 
 /// Starts and stops the probing of checks, and tracks their number and the rate limits for backup
 /// and shadow probes.
