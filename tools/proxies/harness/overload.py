@@ -13,8 +13,8 @@ from proxies.harness.scenario import Scenario
 # A machine is overloaded if it delays a thread of normal priority by LATE_S in this share of the samples. An
 # agent considers itself overloaded from that delay on.
 LATE_S, LATE_SHARE = 0.05, 0.05
-# The scheduler favours such a thread over a busy proxy. A machine is therefore also overloaded if a proxy has
-# waited for a core during this share of a period, and this many requests were never answered.
+# The scheduler favours such a thread over a busy proxy. A machine is therefore also overloaded if this many
+# requests are never answered, from the periods in which a proxy has waited for a core for this share of the time.
 WAIT_SHARE, WAIT_PERIOD_S, TIMEOUTS = 0.5, 3, 100
 PROXY_NAMES = ("haproxy", "nginx", "envoy", "cache-main")
 
@@ -22,8 +22,8 @@ PROXY_NAMES = ("haproxy", "nginx", "envoy", "cache-main")
 @dataclasses.dataclass
 class Samples:
     delays_s: list[float] = dataclasses.field(default_factory=list)
-    # For each period, the longest time that one proxy's threads have waited for a core, as a share of the period.
-    wait_shares: list[float] = dataclasses.field(default_factory=list)
+    # The start and the end of each period, and the longest time that one proxy's threads have waited for a core in it.
+    waits: list[tuple[float, float, float]] = dataclasses.field(default_factory=list)
 
 
 def sample_delays(delays_s: list[float]) -> None:
@@ -48,21 +48,21 @@ def read_waits_s() -> dict[str, float]:
     return waits
 
 
-def sample_waits(shares: list[float]) -> None:
+def sample_waits(waits: list[tuple[float, float, float]]) -> None:
     before = read_waits_s()
     while True:
         began = time.monotonic()
         time.sleep(WAIT_PERIOD_S)
         after = read_waits_s()
         longest_s = max((after[pid] - before[pid] for pid in after.keys() & before.keys()), default=0)
-        shares.append(longest_s / (time.monotonic() - began))
+        waits.append((began, time.monotonic(), longest_s))
         before = after
 
 
 def start_sampling() -> Samples:
     samples = Samples()
     threading.Thread(target=sample_delays, args=[samples.delays_s], daemon=True).start()
-    threading.Thread(target=sample_waits, args=[samples.wait_shares], daemon=True).start()
+    threading.Thread(target=sample_waits, args=[samples.waits], daemon=True).start()
     return samples
 
 
@@ -73,9 +73,10 @@ def find_evidence(records: Sequence[Record], samples: Samples, stall_s: float) -
         return f"the machine stalled the origins for {longest_s:.2f} s"
     # A scenario that tolerates longer stalls also tolerates longer delays.
     tolerance = stall_s / Scenario.stall_s
-    timeouts = sum(record.figure == "failed" and record.detail.endswith(":0") for record in records)
-    if timeouts >= TIMEOUTS and (share := max(samples.wait_shares, default=0)) > WAIT_SHARE * tolerance:
-        return f"a proxy waited for a core during {share:.0%} of {WAIT_PERIOD_S} s, and {timeouts} requests were not answered"
+    starved = [(began, ended) for began, ended, wait_s in samples.waits if wait_s > (ended - began) * WAIT_SHARE * tolerance]
+    unanswered = (record.at for record in records if record.figure == "failed" and record.detail.endswith(":0"))
+    if (timeouts := sum(any(began <= at < ended for began, ended in starved) for at in unanswered)) >= TIMEOUTS:
+        return f"{timeouts} requests were not answered while a proxy was waiting for a core"
     late_s = LATE_S * tolerance
     if (share := sum(delay > late_s for delay in samples.delays_s) / max(len(samples.delays_s), 1)) > LATE_SHARE:
         return f"processes waited more than {late_s * 1000:.0f} ms for a core in {share:.0%} of the samples"

@@ -32,16 +32,17 @@ class Harness(unittest.TestCase):
             self.assertEqual(read(Measure("x", 0, 10, reduction=reduction), 100, records, [OURS]).values, {OURS: expected})
 
     def test_an_overloaded_machine_gives_no_result(self):
-        def is_void(stall_s=0.1, late=1, wait_share=0.1, timeouts=0):
-            records = [Record("stall", 0, "", "", str(stall_s)), *[Record("failed", 0, ALONE, "shop", "single:0")] * timeouts]
-            samples = overload.Samples([0.002] * (100 - late) + [0.06] * late, [0.1, wait_share])
+        def is_void(stall_s=0.1, late=1, wait_s=0.1, timeouts=0, timeouts_at=4):
+            records = [Record("stall", 0, "", "", str(stall_s)), *[Record("failed", timeouts_at, ALONE, "shop", "single:0")] * timeouts]
+            samples = overload.Samples([0.002] * (100 - late) + [0.06] * late, [(0, 3, 0.1), (3, 6, wait_s)])
             return bool(overload.find_evidence(records, samples, 0.3))
 
         self.assertFalse(is_void())
         self.assertTrue(is_void(stall_s=0.4))
         self.assertTrue(is_void(late=10))
-        self.assertTrue(is_void(wait_share=0.7, timeouts=500))
-        self.assertFalse(is_void(wait_share=0.7))
+        self.assertTrue(is_void(wait_s=2, timeouts=500))
+        self.assertFalse(is_void(wait_s=2, timeouts=500, timeouts_at=1))
+        self.assertFalse(is_void(wait_s=2))
         self.assertFalse(is_void(timeouts=500))
 
     def test_every_preset_is_valid_and_survives_its_file(self):
