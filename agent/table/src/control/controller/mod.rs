@@ -1,8 +1,8 @@
 //! Switches servers between their verdicts and their own probes, for an integration that runs inside
 //! a proxy. It combines the [tracker](Tracker), the [link](Link) and the [arbiter](Arbiter).
 //!
-//! While nothing changes, a poll evaluates at most one pool, and those that wait for a probe or
-//! avoid a server.
+//! While nothing changes, a poll evaluates at most one pool, and those that wait for a probe.
+//! It also counts the usable servers of each pool that avoids one.
 
 mod avoidance;
 mod server;
