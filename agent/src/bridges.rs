@@ -3,13 +3,16 @@
 //! Every server gives its own containers the same addresses, so a shared verdict for one of them
 //! describes another server's container.
 
+use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use watchfire_config::LocalAddress;
 use watchfire_host::Origins;
 use watchfire_probe_core::policy::Network;
+use watchfire_table::{EntryName, Reader};
 
 /// The time for which one listing of the interfaces is reused.
 const LIFETIME: Duration = Duration::from_secs(5);
@@ -78,6 +81,26 @@ impl Bridges {
         let names = origins.names.iter();
         let found = names.filter(|(_, checks)| checks.ids().iter().any(is_on_bridge));
         found.map(|(name, _)| &**name).collect()
+    }
+
+    /// Returns the host names among `origins` for which the `table` has an address on a bridge.
+    pub(crate) fn find_resolved<'a>(&self, origins: &'a Origins, table: &Path) -> Vec<&'a str> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+        // Without a table, the agent has resolved no name yet.
+        let Ok(reader) = Reader::open(table) else {
+            return Vec::new();
+        };
+        let entries = reader.entries();
+        let on_bridge: HashSet<_> = entries
+            .iter()
+            .filter_map(|(name, _)| EntryName::parse(name))
+            .filter(|entry| self.contain(entry.address.ip()))
+            .map(|entry| entry.origin)
+            .collect();
+        let names = origins.names.keys().map(|name| &**name);
+        names.filter(|name| on_bridge.contains(name)).collect()
     }
 }
 

@@ -47,6 +47,15 @@ class Setup(Case):
         pid = self.proxy.process.pid
         self.pid = int(Path(f"/proc/{pid}/task/{pid}/children").read_text())
 
+    def write_nginx(self, include):
+        paths = "".join(f"{name}_temp_path /mnt/temp;" for name in nginx_proxy.TEMP_PATHS)
+        head = f"load_module {nginx_proxy.build()}/ngx_http_watchfire_module.so; user root; daemon off; pid /mnt/pid; error_log stderr;"
+        replace_file(self.files / "nginx.conf", f"{head} events {{}} http {{ access_log off; {paths} watchfire; server {{ listen 8000; }} {include} }}\n")
+
+    def start_nginx(self, mounts):
+        command = [nginx_proxy.binary(), "-c", "/mnt/nginx/nginx.conf"]
+        self.start_container(mounts, command, {"LD_LIBRARY_PATH": str(nginx_proxy.build())})
+
     def section(self):
         return tomllib.loads(self.edge.config.read_text())["origins"]["follow"][0]
 
@@ -81,6 +90,13 @@ class Steps(Setup):
             self.assertTrue([step for step in report["steps"] if step["edits"]], name)
             self.assertNotIn(name, "\n".join(list_commands(report)))
 
+    def test_the_steps_warn_before_nobody_becomes_a_reader(self):
+        file = self.files / "nginx.conf"
+        for user in ("nobody", "www-data"):
+            file.write_text(f"user {user};\nevents {{}}\nhttp {{\nupstream a {{ server 10.20.0.1:8080; }}\n}}\n")
+            report = self.edge.init("--from", file, "--proxy-program", nginx_proxy.binary(), "--proxy-unit", "lb")
+            self.assertEqual("runs as `nobody`" in json.dumps(report["steps"]), user == "nobody")
+
     def test_another_users_process_counts_only_on_request_and_its_program_is_never_used(self):
         file = self.files / "haproxy.cfg"
         file.write_text(HAPROXY.format("", SERVER))
@@ -95,15 +111,6 @@ class Steps(Setup):
 
 
 class Containers(Setup):
-    def write_nginx(self, include):
-        paths = "".join(f"{name}_temp_path /mnt/temp;" for name in nginx_proxy.TEMP_PATHS)
-        head = f"load_module {nginx_proxy.build()}/ngx_http_watchfire_module.so; user root; daemon off; pid /mnt/pid; error_log stderr;"
-        replace_file(self.files / "nginx.conf", f"{head} events {{}} http {{ access_log off; {paths} watchfire; server {{ listen 8000; }} {include} }}\n")
-
-    def start_nginx(self, mounts):
-        command = [nginx_proxy.binary(), "-c", "/mnt/nginx/nginx.conf"]
-        self.start_container(mounts, command, {"LD_LIBRARY_PATH": str(nginx_proxy.build())})
-
     def test_init_records_the_mounts_through_which_the_agent_follows_includes(self):
         sites, single = self.edge.home / "sites", self.edge.home / "single"
         sites.mkdir()
@@ -200,6 +207,7 @@ class Containers(Setup):
 class Bridges(Setup):
     def add_bridge(self, name, network):
         subprocess.run(["ip", "-batch", "-"], input=f"link add {name} up type bridge\naddress add {network}.1/24 dev {name}", text=True, check=True)
+        self.addCleanup(subprocess.run, ["ip", "link", "delete", name], check=True)
 
     def list_checked(self):
         state = subprocess.check_output(["socat", "-", "/run/admin"], input="show servers state shop\n", text=True)
@@ -238,3 +246,13 @@ class Bridges(Setup):
         self.edge.start_agent()
         self.assertEqual(len(self.origins()), 3)
         self.assertEqual(self.edge.command("doctor").count("and 1 more are on a local container bridge"), 1)
+
+    def test_doctor_warns_about_a_host_name_that_nginx_resolves_to_a_bridge(self):
+        self.add_bridge("docker0", "10.20.1")
+        (self.files / "hosts").write_text("10.20.1.3 app.test\n10.20.0.1 remote.test\n")
+        subprocess.run(["mount", "--bind", self.files / "hosts", "/etc/hosts"], check=True)
+        self.write_nginx("upstream a { server app.test:8080; server remote.test:8080; }")
+        self.edge.init("--follow", "--from", self.files / "nginx.conf")
+        self.edge.start_agent()
+        self.start_nginx({"/mnt/nginx": self.files})
+        self.wait_for('origin "a/app.test:8080" is on a local container bridge', "doctor")

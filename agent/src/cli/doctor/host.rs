@@ -9,6 +9,7 @@ use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::statvfs::statvfs;
 use watchfire_api::Status;
 use watchfire_config::AgentConfig;
+use watchfire_host::Origins;
 use watchfire_probe::{Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions, Prober};
 
 use super::finding::{Finding, Severity};
@@ -64,14 +65,12 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
         ));
         return findings;
     };
+    let agent = crate::daemon::load_agent_config(file);
     match check_config(file) {
         Ok(reading) if reading.read.as_ref().is_none_or(|it| it.held.is_empty()) => {
             let origins = reading.read.map(|it| it.origins).unwrap_or_default();
             let names = origins.origins.names.len();
-            let on_bridge = bridges::describe(&Bridges::current().find_origins(&origins.origins));
-            findings.extend(
-                on_bridge.map(|found| Finding::advice("configuration", found, bridges::REMEDY)),
-            );
+            findings.extend(check_bridges(&origins.origins, agent.as_ref().ok()));
             let warnings = origins.warnings.iter().take(WARNINGS_SHOWN);
             findings.extend(warnings.map(|it| Finding {
                 weight: Severity::Advice,
@@ -100,7 +99,6 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
             );
         }
     }
-    let agent = crate::daemon::load_agent_config(file);
     let default = ProbeOptions::default();
     let probe = agent.as_ref().map_or(&default, |agent| &agent.probe);
     findings.push(check_io_uring(probe));
@@ -120,6 +118,17 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
         }
     }
     findings
+}
+
+/// Warns about the `origins` whose fixed or resolved address is on a local container bridge.
+fn check_bridges(origins: &Origins, agent: Option<&AgentConfig>) -> Option<Finding> {
+    let bridges = Bridges::current();
+    let mut names = bridges.find_origins(origins);
+    if let Some(agent) = agent {
+        names.extend(bridges.find_resolved(origins, &agent.table.path));
+    }
+    let found = bridges::describe(&names)?;
+    Some(Finding::advice("configuration", found, bridges::REMEDY))
 }
 
 fn config_error_finding(error: &str) -> Finding {
