@@ -77,6 +77,8 @@ pub struct EnvoyCluster {
     /// Whether panic mode depends on more than the health checks of the cluster's hosts, for
     /// example on priorities or on outlier detection.
     pub has_complex_panic: bool,
+    /// The number of endpoints whose priority is not 0.
+    pub backups: usize,
     /// The `overprovisioning_factor` of `load_assignment`, if that is in the cluster and sets one.
     pub overprovisioning_factor: Option<u64>,
     /// The fields of `common_lb_config` that the module does not need to change, as `KEY: VALUE` in YAML.

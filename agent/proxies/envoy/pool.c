@@ -382,7 +382,7 @@ static void retire_unchecked_hosts(struct pool *pool, const watchfire_table *tab
     }
 }
 
-void pool_record_connect_failure(struct host *host, const atomic_uint *unconnected_tries, uint64_t now_ns) {
+void pool_record_connect_failure(struct host *host, atomic_uint *unconnected_tries, uint64_t now_ns) {
     struct pool *pool = host->pool;
     /* A cluster without panic mode may select a role, and a restarted host can have another. */
     if (pool->settings.has_envoy_panic || !is_enough(pool, 0)) {
@@ -392,30 +392,48 @@ void pool_record_connect_failure(struct host *host, const atomic_uint *unconnect
     }
 }
 
-/* While every usable host is unreachable, also uses those that are Down because they refused
+static bool fails_to_connect(const struct host *host) {
+    return host->unconnected_tries && atomic_load(host->unconnected_tries) >= UNREACHABLE_TRIES;
+}
+
+/* While every usable primary host is unreachable, also uses those that are Down because they refused
  * connections. In a rolling restart, such a host returns before its verdict changes. */
 static void admit_refusing_hosts(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
-    size_t usable = 0, unreachable = 0;
+    size_t usable = 0, reported = 0, unreachable = 0;
     for (size_t i = 0; i < pool->count; i++) {
-        const struct host *host = pool->hosts[i];
         if (pool->usages[i] == WATCHFIRE_DO_NOT_USE) {
             continue;
         }
-        if (now_ns >= host->unconnected_until_ns) {
-            return;
-        }
         usable++;
-        unreachable += atomic_load(host->unconnected_tries) >= UNREACHABLE_TRIES;
+        if (now_ns < pool->hosts[i]->unconnected_until_ns) {
+            reported++;
+            unreachable += fails_to_connect(pool->hosts[i]);
+        }
     }
-    for (size_t i = 0; i < pool->count && usable > 0; i++) {
+    /* Envoy does not reveal a host's priority, so the reachable hosts are taken for the backups. */
+    size_t primaries = usable > pool->settings.backups ? usable - pool->settings.backups : 1;
+    bool was_unreachable = pool->is_unreachable;
+    pool->is_unreachable = unreachable >= primaries;
+    for (size_t i = 0; i < pool->count && reported >= primaries; i++) {
+        struct host *host = pool->hosts[i];
         char name[WATCHFIRE_NAME_BYTES];
         watchfire_answer answer;
-        if (watchfire_match(table, &pool->servers[i], now_ns, name, &answer) > 0 && answer.fresh &&
-            answer.verdict == WATCHFIRE_DOWN && answer.reason == WATCHFIRE_REASON_CONNECT_REFUSED &&
-            !(answer.flags & WATCHFIRE_FORCED)) {
-            /* The counts change without a write to the table. */
-            pool->chunks_to_route = ALL_CHUNKS;
-            pool->usages[i] = unreachable == usable ? WATCHFIRE_USE : pool->usages[i];
+        if (watchfire_match(table, &pool->servers[i], now_ns, name, &answer) <= 0 || !answer.fresh ||
+            answer.verdict != WATCHFIRE_DOWN || answer.reason != WATCHFIRE_REASON_CONNECT_REFUSED ||
+            answer.flags & WATCHFIRE_FORCED) {
+            continue;
+        }
+        /* The counts change without a write to the table. */
+        pool->chunks_to_route = ALL_CHUNKS;
+        if (!pool->is_unreachable || pool->usages[i] != WATCHFIRE_DO_NOT_USE) {
+            continue;
+        }
+        if (!was_unreachable && host->unconnected_tries) {
+            atomic_store(host->unconnected_tries, 0);
+        }
+        /* A host that still refuses connections would take the backups' share of the requests. */
+        if (unreachable == usable || !fails_to_connect(host)) {
+            pool->usages[i] = WATCHFIRE_USE;
         }
     }
 }

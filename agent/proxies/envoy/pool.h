@@ -31,7 +31,7 @@ struct host {
     /* Whether a running agent had an entry for the host at the last evaluation. */
     bool is_checked;
     /* The logger's count of tries in a row that have failed to connect, and the time until which it applies. */
-    const atomic_uint *unconnected_tries;
+    atomic_uint *unconnected_tries;
     uint64_t unconnected_until_ns;
 
     void *scheduler;
@@ -69,6 +69,8 @@ struct pool {
     watchfire_avoidance avoidance;
     bool is_in_panic;
     bool has_usable_host;
+    /* Whether the connections to all usable primary hosts fail. */
+    bool is_unreachable;
     /* Bit sets of the chunks of hosts that must be routed and matched again. */
     uint64_t chunks_to_route;
     uint64_t chunks_to_match;
@@ -129,7 +131,7 @@ uint64_t pools_send_heartbeats(uint64_t now_ns);
 void pools_announce(void);
 
 /* Records a report of a failed connection to `host`. `unconnected_tries` must stay valid. */
-void pool_record_connect_failure(struct host *host, const atomic_uint *unconnected_tries, uint64_t now_ns);
+void pool_record_connect_failure(struct host *host, atomic_uint *unconnected_tries, uint64_t now_ns);
 
 /* Applies the pool rule to all hosts, unless the last results are recent enough. */
 void pool_evaluate(struct pool *pool, uint64_t now_ns);

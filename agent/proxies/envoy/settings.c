@@ -125,6 +125,9 @@ static bool parse_key(struct settings *settings, const char *key, json_t *value)
         settings->has_envoy_panic = json_is_true(value);
         return json_is_boolean(value) || REJECT(settings, "`%s` must be true or false", key);
     }
+    if (strcmp(key, "backups") == 0) {
+        return parse_count(settings, key, value, UINT32_MAX, &settings->backups);
+    }
     if (strcmp(key, "when_stale") == 0) {
         return parse_when_stale(settings, value);
     }
@@ -145,7 +148,8 @@ static bool parse_key(struct settings *settings, const char *key, json_t *value)
     }
     return REJECT(settings, "unknown key `%.255s`; the keys are cluster, table, reports, "
                             "hold_seconds, new_host_wait_seconds, when_stale, at_least, "
-                            "share_percent, has_envoy_panic, keeps_removed_hosts, origin and origins", key);
+                            "share_percent, has_envoy_panic, backups, keeps_removed_hosts, "
+                            "origin and origins", key);
 }
 
 static bool parse_document(struct settings *settings, envoy_buffer json) {

@@ -24,6 +24,8 @@ struct settings {
     bool keeps_removed_hosts;
     /* Whether the cluster has Envoy's own panic mode in place of the module's. */
     bool has_envoy_panic;
+    /* The number of hosts whose priority is not 0. */
+    uint32_t backups;
     /* The origin name of every host that `origins` does not list, or NULL. */
     const char *origin;
     /* Origin names by address, with each address in Envoy's notation. */

@@ -49,6 +49,7 @@ ENVOY_SETTINGS = {
     "new_host_wait_seconds": 5,
     "keeps_removed_hosts": False,
     "has_envoy_panic": False,
+    "backups": 0,
     "reports": "/run/watchfire/reports.sock",
 }
 VARNISH_ATTACH = "watchfire.attach(table = TABLE, dry_run = false)"

@@ -428,12 +428,30 @@ class Reports(unittest.TestCase):
                 pop = stack.enter_context(Pop.run(definitions, agents=1))
                 stack.enter_context(GuideEnvoy(**settings).run(pop, origins[:2]))
                 expect_health(origins[:2], UNHEALTHY, HEALTHY)
-                load = stack.enter_context(clients(PORT, 100))
+                # A connection from an earlier request would stay open.
                 last.close()
+                load = stack.enter_context(clients(PORT, 100))
                 wait_until("failed requests", lambda load=load: len(load.failures) > 30)
                 expect_health(origins[:2], HEALTHY if is_admitted else UNHEALTHY, HEALTHY)
                 stack.enter_context(contextlib.closing(Origin(last.host)))
                 expect_health(origins[:2], UNHEALTHY, HEALTHY)
+
+    def test_a_restarted_host_serves_beside_a_backup_unless_it_still_refuses(self):
+        for backups, still_refuses, expected in ((1, False, HEALTHY), (1, True, UNHEALTHY), (0, False, UNHEALTHY)):
+            with self.subTest(backups=backups, still_refuses=still_refuses), contextlib.ExitStack() as stack:
+                origins = [stack.enter_context(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2, 3)]
+                restarted, last, backup = origins
+                # The checks have other addresses, so the verdicts stay as they are.
+                definitions = origins_file({restarted.address: "127.0.1.9:8080", last.address: backup.address, backup.address: backup.address})
+                pop = stack.enter_context(Pop.run(definitions, agents=1))
+                stack.enter_context(GuideEnvoy(at_least=0, has_envoy_panic=True, backups=backups).run(pop, origins))
+                expect_health(origins, UNHEALTHY, HEALTHY, HEALTHY)
+                last.close()
+                if still_refuses:
+                    restarted.close()
+                load = stack.enter_context(clients(PORT, 100))
+                wait_until("failed requests", lambda load=load: len(load.failures) > 30)
+                expect_health(origins, expected, HEALTHY, HEALTHY)
 
     def test_a_report_through_an_aggregate_cluster_triggers_a_probe(self):
         origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2)]

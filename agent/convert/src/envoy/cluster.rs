@@ -180,9 +180,12 @@ pub(super) fn convert(
         budget.check(member.line)?;
     }
     let assignments = cluster.get("load_assignment").into_iter().chain(discovered);
-    let has_priorities = assignments
+    let backup_counts: Vec<_> = assignments
         .flat_map(|assignment| assignment.list("endpoints"))
-        .any(|locality| locality.number("priority") > Some(0));
+        .filter(|locality| locality.number("priority") > Some(0))
+        .map(|locality| locality.list("lb_endpoints").len())
+        .collect();
+    let has_priorities = !backup_counts.is_empty();
     let obstacle = if is_aggregated {
         Some(Obstacle::new(
             "requests would spill to another cluster of an aggregate",
@@ -202,9 +205,9 @@ pub(super) fn convert(
         origin.server.set_avoidance_obstacle(obstacle.as_ref());
     }
     let spills = is_aggregated || has_priorities;
-    out.layout
-        .clusters
-        .push(super::layout::describe(name, cluster, uses_module, spills));
+    let backups = backup_counts.iter().sum();
+    let layout = super::layout::describe(name, cluster, uses_module, spills, backups);
+    out.layout.clusters.push(layout);
     Ok(())
 }
 

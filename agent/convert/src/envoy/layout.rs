@@ -19,6 +19,7 @@ pub(super) fn describe(
     cluster: Field<'_>,
     uses_module: bool,
     spills: bool,
+    backups: usize,
 ) -> EnvoyCluster {
     let balancing = cluster.get("common_lb_config");
     let outliers = cluster.get("outlier_detection");
@@ -36,6 +37,7 @@ pub(super) fn describe(
         uses_module,
         panic_percent: threshold.map_or(DEFAULT_PANIC_PERCENT, percent),
         has_complex_panic: spills || outliers.is_some() || changes_panic,
+        backups,
         overprovisioning_factor: cluster
             .at(&["load_assignment", "policy"])
             .and_then(|policy| policy.number("overprovisioning_factor")),

@@ -223,6 +223,9 @@ fn cluster_lines(cluster: &EnvoyCluster, is_announced: bool) -> String {
         settings += ", when_stale: static";
     } else if envoy_percent > 0 {
         settings += ", has_envoy_panic: true";
+        if cluster.backups > 0 {
+            let _ = write!(settings, ", backups: {}", cluster.backups);
+        }
     }
     // Only announced hosts may stay after DNS has removed them, because nothing checks the others.
     if is_announced {

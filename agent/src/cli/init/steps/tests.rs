@@ -152,6 +152,23 @@ fn envoy_lines(fields: &str) -> String {
 }
 
 #[test]
+fn envoys_lines_count_the_hosts_of_all_lower_priorities() {
+    let mut config = envoy_config("");
+    assert!(!envoy_lines("outlier_detection: {}").contains("backups"));
+    for priority in 1..=2 {
+        let address = format!("{{socket_address: {{address: 192.0.2.2, port_value: {priority}}}}}");
+        config = format!(
+            "{config}\n      - {{priority: {priority}, lb_endpoints: [{{endpoint: {{address: {address}}}}}]}}"
+        );
+    }
+    let lines = proxy_lines(&import(Program::Envoy, &config));
+    assert!(
+        lines.contains("has_envoy_panic: true, backups: 2"),
+        "{lines}"
+    );
+}
+
+#[test]
 fn envoys_lines_keep_the_panic_threshold_and_the_other_settings() {
     for (fields, expected) in [
         ("", ["{value: 0}", "share_percent: 50"]),
