@@ -13,7 +13,8 @@ use std::path::Path;
 
 use crate::common::{numbered_entry, temp_table, writer_options};
 use watchfire_table::{
-    AddressMatch, Entry, ExtensionState, Flags, ProbedAddress, Reader, Server, Writer, monotonic_ns,
+    AddressMatch, Entry, ExtensionState, Flags, ProbedAddress, Reader, Server, ServerMatch, Writer,
+    monotonic_ns,
 };
 use watchfire_wire::NodeId;
 
@@ -113,49 +114,39 @@ fn assert_read_and_adopted(record: &str, address: AddressMatch) {
     assert_eq!(state, ExtensionState::Valid);
 }
 
+/// Asserts that the table of `record` is read and adopted, and that only the first of `names` has
+/// the mark.
+fn assert_marked(record: &str, names: [&str; 2], has_mark: fn(ServerMatch) -> bool) {
+    assert_read_and_adopted(record, AddressMatch::Other);
+    let (_folder, path) = temp_table();
+    restore_table(record, &path);
+    let reader = Reader::open(&path).expect("this build reads it");
+    let marks = names.map(|name| {
+        let matched = reader.match_server(&Server::new(b"", name.as_bytes(), b""), 1);
+        matched.map(has_mark)
+    });
+    assert_eq!(marks, [Some(true), Some(false)]);
+}
+
 #[test]
 fn a_table_of_the_last_release_is_read_and_adopted() {
     if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
         return record_table(Path::new(&file));
     }
     let record = include_str!("../released_health_path.txt");
-    assert_read_and_adopted(record, AddressMatch::Other);
-    let (_folder, path) = temp_table();
-    restore_table(record, &path);
-    let reader = Reader::open(&path).expect("this build reads it");
-    for (name, lacks_path) in [("pathless", true), ("slow", false)] {
-        let matched = reader.match_server(&Server::new(b"", name.as_bytes(), b""), 1);
-        assert_eq!(matched.map(|it| it.lacks_health_path), Some(lacks_path));
-    }
+    assert_marked(record, ["pathless", "slow"], |it| it.lacks_health_path);
 }
 
 #[test]
 fn a_table_with_avoided_origins_is_read_and_adopted() {
     let record = include_str!("../released_avoided.txt");
-    assert_read_and_adopted(record, AddressMatch::Other);
-    let (_folder, path) = temp_table();
-    restore_table(record, &path);
-    let reader = Reader::open(&path).expect("this build reads it");
-    for (name, is_avoided) in [("avoided", true), ("used", false)] {
-        let matched = reader.match_server(&Server::new(b"", name.as_bytes(), b""), 1);
-        assert_eq!(matched.map(|found| found.is_avoided), Some(is_avoided));
-    }
+    assert_marked(record, ["avoided", "used"], |it| it.is_avoided);
 }
 
 #[test]
 fn a_table_with_current_verdicts_is_read_and_adopted() {
     let record = include_str!("../released_current.txt");
-    assert_read_and_adopted(record, AddressMatch::Other);
-    let (_folder, path) = temp_table();
-    restore_table(record, &path);
-    let reader = Reader::open(&path).expect("this build reads it");
-    for (name, is_unverified) in [("origin-6", true), ("origin-3", false)] {
-        let matched = reader.match_server(&Server::new(b"", name.as_bytes(), b""), 1);
-        assert_eq!(
-            matched.map(|found| found.is_unverified),
-            Some(is_unverified)
-        );
-    }
+    assert_marked(record, ["origin-6", "origin-3"], |it| it.is_unverified);
 }
 
 #[test]
