@@ -52,6 +52,8 @@ fn this_build_keeps_the_released_surface() {
     let args = ["--library", library.to_str().unwrap()];
     let (status, text) = run_gate(Path::new(WATCHFIRE), &args);
     assert_eq!(status, Some(0), "{text}");
+    // The keys of a rejected sample would never be recorded.
+    assert!(!text.contains("was rejected"), "{text}");
 }
 
 #[test]
