@@ -186,7 +186,11 @@ layouts() {
     [ "$layout" != no-package ] || there sh -c 'rm /root/packages/libnginx*'
     count_failures "the trial begins" run_steps trial /etc/nginx/nginx.conf
     holds "  no request has failed" test "$failures" = 0
-    count_failures "the trial ends" run_steps steering /etc/nginx/nginx.conf
+    if [ "$layout" = no-package ]; then
+      count_failures "the steps that end the trial fail" fails run_steps steering /etc/nginx/nginx.conf
+    else
+      count_failures "the trial ends" run_steps steering /etc/nginx/nginx.conf
+    fi
     holds "  no request has failed" test "$failures" = 0
     holds "nginx's files are valid" there nginx -t
     if [ "$layout" = no-package ]; then
