@@ -108,7 +108,7 @@ roll_back() {
   first=${hosts[0]} holds "a server switches to socket activation" \
     there sh -ec 'systemctl disable --now watchfire-serve; systemctl enable --now watchfire-serve.socket'
 
-  refuses "a rollback with the newer configuration" old followed '\(avoid\|follow\|health_path\)'
+  refuses "a rollback with the newer configuration" old followed '\(avoid\|follow\|health_path\|move_clients\)'
   holds "the playbook rolls back to $(version_of old)" play old config -e "$services" "${@:2}"
   holds "every service runs that version" on_each runs old
   holds "nginx reloads" on_each there systemctl reload nginx
@@ -144,8 +144,8 @@ write_configurations() {
     there /root/old/usr/bin/watchfire config convert "$proxy" "$source" > "$work/config/origins.d/$proxy.toml"
     printf '[[origins.follow]]\nkind = "%s"\nfiles = ["%s"]\n' "$proxy" "$source" >> "$work/followed/agent.toml"
   done
-  # The rollback must meet a key that the previous release does not support. This one is for nginx.
-  echo 'health_path = "/"' >> "$work/followed/agent.toml"
+  # The rollback must meet a key that the previous release does not support. These are for nginx.
+  printf '%s\n' 'health_path = "/"' 'pool = [{ match = "shop", move_clients = true }]' >> "$work/followed/agent.toml"
 }
 
 start_client() {
