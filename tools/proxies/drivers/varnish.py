@@ -8,7 +8,6 @@ the `attributes` of all its backends, and VCL for its requests by the name of a 
 import json
 import re
 import shutil
-import subprocess
 from collections.abc import Callable, Sequence
 
 from proxies.drivers.base import CLIENT_SOCKET, Driver
@@ -84,7 +83,7 @@ class Varnish(Driver):
         return command + [f"-p{parameter}" for parameter in PARAMETERS]
 
     def install_module(self, build: Build) -> None:
-        directory = subprocess.check_output(["pkg-config", "--variable=vmoddir", "varnishapi"], text=True).strip()
+        directory = self.server.run("pkg-config --variable=vmoddir varnishapi").strip()
         shutil.copy(varnish_proxy.build(of=build) / "libvmod_watchfire.so", self.server.path(directory))
 
     def integrate(self, steps: Sequence[Json], run: Callable[[str], None]) -> None:

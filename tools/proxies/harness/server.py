@@ -24,6 +24,14 @@ mkdir -p "$1/run" /etc/haproxy /etc/nginx /etc/envoy /etc/varnish /usr/lib/envoy
 mount --bind "$1/run" /run
 for directory in /var/lib /var/log /etc/nginx; do mount -t tmpfs -o mode=755 none $directory; done
 mkdir -p /run/haproxy /var/lib/nginx /var/lib/varnish /var/log/nginx /etc/nginx/conf.d /etc/nginx/modules-enabled
+# The proxies of tools/proxies/debian-13 replace the host's, because the manual's commands use Debian's paths.
+if [ -n "$DEBIAN_ROOT" ]; then
+    cd "$DEBIAN_ROOT"
+    for program in haproxy nginx varnishd; do
+        [ ! -e programs/$program ] || mount --bind programs/$program /usr/sbin/$program
+    done
+    for directory in usr/lib/*/varnish/vmods; do [ ! -d "$directory" ] || cp -r --parents "$directory" /; done
+fi
 rm -f /etc/resolv.conf
 echo nameserver {PROXY_RESOLVER} > /etc/resolv.conf
 hostname "$2"
