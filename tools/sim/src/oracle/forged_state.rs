@@ -3,7 +3,7 @@
 use watchfire_core::node::Node;
 use watchfire_core::swim::State;
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{CheckId, NodeId};
+use watchfire_wire::{CheckId, NodeId, Verdict};
 
 use crate::clock::SECOND_US;
 use crate::limits;
@@ -123,7 +123,9 @@ fn find_check_won_by_dead_member(node: &Node, dead: NodeId, checks: &[CheckId]) 
             .published_verdict(check)
             .is_some_and(|it| it.owner == dead);
         let living = node.store().slots_for_check(check).any(|authored| {
-            let measured = authored.slot.value.reason.unmeasured().is_none();
+            // A prober that has no result yet does not replace a verdict.
+            let value = authored.slot.value;
+            let measured = value.reason.unmeasured().is_none() && value.verdict != Verdict::Unknown;
             authored.slot.hold == Hold::Live
                 && measured
                 && node
