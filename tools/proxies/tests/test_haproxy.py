@@ -92,7 +92,8 @@ class Case(unittest.TestCase):
         try:
             wait_until(states, lambda: current() == states)
         except AssertionError:
-            self.fail(f"expected {states}, found {current()}\n{self.log()}")
+            log = self.log() if (self.pop.home / "sync.log").exists() else ""
+            self.fail(f"expected {states}, found {current()}\n{log}")
 
     def log(self):
         return (self.pop.home / "sync.log").read_text()
@@ -441,9 +442,10 @@ class Removal(Case):
         self.addCleanup(subprocess.run, ["umount", "/run"], check=True)
         os.mkdir("/run/haproxy")
         os.symlink(self.haproxy.socket, "/run/haproxy/admin.sock")
-        self.haproxy.command(
-            "disable health shop/s1; set server shop/s1 health down; set server shop/s2 health down"
-        )
+        self.haproxy.command("disable health shop/s1")
+        # HAProxy applies the result of a probe in progress, which would mark the server up again.
+        wait_until("the last probe", lambda: not self.haproxy.is_probing("shop", "s1"))
+        self.haproxy.command("set server shop/s1 health down; set server shop/s2 health down")
         spec = (REPOSITORY / "agent/rpm/watchfire.spec").read_text()
         scripts = {
             "remove": (REPOSITORY / "agent/debian/prerm").read_text(),
