@@ -186,7 +186,7 @@ class Attached(Case):
         self.wait_until_used(0, 1, 2, 3)
         # Cleanups also run if a crash of Varnish has failed a command.
         self.addCleanup(lambda: self.assertNotRegex(self.proxy.service.log.read_text(), "Panic|died"))
-        self.addCleanup(lambda: self.assertEqual("\n".join(varnish_proxy.read_findings(reports)), ""))
+        self.addCleanup(lambda: self.assertEqual(varnish_proxy.read_findings(reports), []))
         self.maxDiff = None
         draw = random.Random(1)
         with traffic.clients(8000, 40, keep_alive=True) as clients:

@@ -22,6 +22,7 @@ from proxies.fixtures.pop import DOWN, DRAINING, NOT_IN_TABLE, Pop, origins_file
 from proxies.fixtures.sandbox import (
     ENTRY_POINT,
     LIBRARY_DIR,
+    REPOSITORY,
     TIMEOUT_S,
     code_blocks,
     is_listening,
@@ -493,8 +494,9 @@ class Matching(PopTest):
         self.assertIn('server "unix:/tmp/a\\nb" (unix:/tmp/a\\nb) in upstream "a\\nb\\"; c', server.log())
         server.process.terminate()
         self.assertEqual(server.process.wait(TIMEOUT_S), 0)
+        # Other versions of nginx are unpacked in the repository, whose own path can contain "watchfire".
+        reports = re.findall(r"BEGIN(.*?)END", server.log().replace(f"{REPOSITORY}/", ""), re.DOTALL)
         # nginx does not free its own configuration at exit.
-        reports = re.findall(r"BEGIN(.*?)END", server.log(), re.DOTALL)
         self.assertEqual([it for it in reports if "watchfire" in it or " lost in " not in it], [])
 
     def test_invalid_directives_are_rejected(self):
