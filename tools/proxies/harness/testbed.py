@@ -19,7 +19,7 @@ from proxies.fixtures import network
 from proxies.fixtures.builds import THIS, Build
 from proxies.fixtures.sandbox import need, wait_until
 from proxies.fixtures.traffic import zone_server
-from proxies.fixtures.zone import Zone
+from proxies.fixtures.zone import HeldAnswer, Zone
 from proxies.harness.installation import Installation
 from proxies.harness.judge import Record
 from proxies.harness.scenario import ALONE, Json, Pool, Scenario
@@ -68,6 +68,7 @@ class Testbed:
             self.set_behaviour(member.host, member.behaviour)
         # The zone of each name's first label, and the time at which it was set.
         self.zones: dict[str, tuple[Zone, float]] = collections.defaultdict(lambda: (Zone(), 0))
+        self.held: dict[str, HeldAnswer] = collections.defaultdict(HeldAnswer)
         self.name_servers = contextlib.ExitStack()
         with network.inside("router"):
             for client, address in ((self.site.proxy, PROXY_RESOLVER), ("agent", AGENT_RESOLVER)):
@@ -75,7 +76,9 @@ class Testbed:
 
     def resolve(self, client: str, label: str) -> tuple[int, Sequence[str]]:
         zone, since = self.zones[label]
-        return zone.ttl_s, zone.answer(client, time.monotonic() - since)
+        now = time.monotonic()
+        hosts = zone.answer(client, now - since)
+        return zone.ttl_s, self.held[label].select(hosts, now) if client == "envoy" else hosts
 
     @property
     def proxies(self) -> list[Driver]:

@@ -1,9 +1,11 @@
 """The parts of the harness that need no proxy: the judge, the file format and the shortening."""
 
+import itertools
 import re
 import unittest
 from pathlib import Path
 
+from proxies.fixtures.zone import HeldAnswer
 from proxies.harness import overload, runner
 from proxies.harness.campaign import shorten
 from proxies.harness.judge import Reading, Record, judge, read
@@ -44,6 +46,19 @@ class Harness(unittest.TestCase):
         self.assertFalse(is_void(wait_s=2, timeouts=500, timeouts_at=1))
         self.assertFalse(is_void(wait_s=2))
         self.assertFalse(is_void(timeouts=500))
+
+    def test_a_brief_dns_answer_reaches_both_sides_or_neither(self):
+        # Each side asks every 500 ms, and the second answer lasts for 30 ms.
+        outcomes = set()
+        for phases_ms in itertools.product(range(0, 500, 10), repeat=2):
+            held, received = HeldAnswer(), [set(), set()]
+            queries = sorted((at_ms, side) for side in (0, 1) for at_ms in range(phases_ms[side], 5000, 500))
+            for at_ms, side in queries:
+                current = "first" if at_ms < 2000 else "brief" if at_ms < 2030 else "last"
+                received[side].update(held.select([current], at_ms / 1000))
+            self.assertEqual(*received, phases_ms)
+            outcomes.add(" ".join(sorted(received[0])))
+        self.assertEqual(outcomes, {"first last", "brief first last"})
 
     def test_every_preset_is_valid_and_survives_its_file(self):
         scenarios = failover.select([fault.name for fault in failover.FAULTS]) + [mixed.create(seed, [*PROXIES]) for seed in range(30)]
