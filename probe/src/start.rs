@@ -47,8 +47,37 @@ fn random_seed() -> [u8; 32] {
     seed
 }
 
-/// Starts all probe threads. If one fails to start, stops the others and returns the error.
+/// Starts all probe threads. With [`Backend::Auto`], they all use epoll unless each gets a ring.
+///
+/// A successful test ring does not guarantee that, because the rings of all threads and of the
+/// user's other processes can share one limit on locked memory.
 pub(crate) fn start_threads(
+    options: &Options,
+    waker: &Waker,
+    pacing: Pacing,
+    roots: &TrustedRoots,
+) -> Result<StartedThreads, StartError> {
+    match start_all_or_none(options, waker, pacing, roots) {
+        Err(StartError::IoUring(cause)) if options.backend == Backend::Auto => {
+            let options = Options {
+                backend: Backend::Epoll,
+                ..options.clone()
+            };
+            Ok(StartedThreads {
+                fallback: Some(describe_fallback(&cause)),
+                ..start_all_or_none(&options, waker, pacing, roots)?
+            })
+        }
+        started => started,
+    }
+}
+
+fn describe_fallback(cause: &UringError) -> String {
+    format!("probing with epoll because io_uring is unavailable: {cause}")
+}
+
+/// Starts the threads on one driver. If one fails to start, stops the others and returns the error.
+fn start_all_or_none(
     options: &Options,
     waker: &Waker,
     pacing: Pacing,
@@ -164,7 +193,7 @@ pub(crate) fn select_backend(options: &Options) -> Result<BackendChoice, StartEr
         return Ok(choice);
     }
     // Test on a separate thread, because a ring belongs to the thread that created it. The test
-    // ring has the same size as the real rings, so that any failure appears here.
+    // ring has the same size as the real rings, so that most failures appear here.
     let slots = slots_per_thread(options, true);
     let mut features = choice.features.clone();
     let tried = std::thread::Builder::new()
@@ -184,11 +213,7 @@ pub(crate) fn select_backend(options: &Options) -> Result<BackendChoice, StartEr
     match tried {
         Ok(features) => (choice.backend, choice.features) = (Backend::IoUring, features),
         Err(cause) if options.backend == Backend::IoUring => return Err(cause.into()),
-        Err(cause) => {
-            choice.fallback = Some(format!(
-                "probing with epoll because io_uring is unavailable: {cause}"
-            ));
-        }
+        Err(cause) => choice.fallback = Some(describe_fallback(&cause)),
     }
     Ok(choice)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::common::{Bench, backends, options, start_farm};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, Uid, setuid};
 use watchfire_origin::OriginFault;
 use watchfire_probe::{
     Backend, CheckDraft, Inherited, Options, Outcome, Prober, Report, ReportKind, Start, Stats,
@@ -44,9 +44,11 @@ fn scenes() {
             failed |= !passed;
         }
     }
-    let passed = run("no_io_uring", Backend::Auto);
-    println!("no_io_uring: {}", if passed { "ok" } else { "FAILED" });
-    failed |= !passed;
+    for scene in ["no_io_uring", "little_locked_memory"] {
+        let passed = run(scene, Backend::Auto);
+        println!("{scene}: {}", if passed { "ok" } else { "FAILED" });
+        failed |= !passed;
+    }
     assert!(!failed, "a scene failed");
 }
 
@@ -80,6 +82,7 @@ fn play(scene: &str, backend: Backend) {
         "no_ports" => no_ports(backend),
         "stopped" => stopped(backend),
         "no_io_uring" => no_io_uring(),
+        "little_locked_memory" => little_locked_memory(),
         other => panic!("no scene is called {other}"),
     }
 }
@@ -256,6 +259,29 @@ fn no_io_uring() {
         words.contains("allow io_uring_setup") && words.contains("epoll"),
         "{words}"
     );
+}
+
+/// If the limit on locked memory allows a few rings but not one for each thread, `auto` falls back.
+/// A kernel that does not count rings against the limit keeps io_uring.
+fn little_locked_memory() {
+    let (_, hard) = getrlimit(Resource::RLIMIT_MEMLOCK).expect("a limit");
+    setrlimit(Resource::RLIMIT_MEMLOCK, hard.min(2 << 20), hard).expect("a lower limit");
+    if Uid::effective().is_root() {
+        // Root is exempt from the limit, and no other test has rings as this user.
+        setuid(Uid::from_raw(64_999)).expect("another user");
+    }
+    let with = |backend| Options {
+        threads: 16,
+        ..options(backend)
+    };
+    let farm = start_farm(1);
+    let mut bench = Bench::new(with(Backend::Auto));
+    let (outcome, _) = bench.ask(&CheckDraft::http(farm.address(0), "/"));
+    assert_eq!(outcome, Outcome::Pass);
+    let is_epoll = bench.prober.backend() == Backend::Epoll;
+    assert_eq!(bench.prober.fallback().is_some(), is_epoll);
+    let required = Prober::start(with(Backend::IoUring), Arc::new(|| {}));
+    assert_eq!(required.is_err(), is_epoll);
 }
 
 /// Makes `io_uring_setup` fail with EPERM in this process, as container runtimes do.

@@ -10,7 +10,9 @@ use nix::sys::statvfs::statvfs;
 use watchfire_api::Status;
 use watchfire_config::AgentConfig;
 use watchfire_host::Origins;
-use watchfire_probe::{Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions, Prober};
+use watchfire_probe::{
+    Backend, Conntrack, FILES_BESIDE, Options as ProbeOptions, Prober, StartError, UringError,
+};
 
 use super::finding::{Finding, Severity};
 use super::join;
@@ -21,11 +23,11 @@ use crate::daemon::{check_config, nearest_existing_ancestor};
 /// The oldest recommended kernel, which is also the oldest that the io_uring backend runs on.
 const RECOMMENDED_KERNEL: (u32, u32) = (6, 1);
 
-/// The first kernel version that does not count io_uring's memory against `RLIMIT_MEMLOCK`.
-const MEMLOCK_EXEMPT_KERNEL: (u32, u32) = (5, 12);
+/// The first kernel version since [`RECOMMENDED_KERNEL`] that counts rings against `RLIMIT_MEMLOCK`.
+const LOCKED_RINGS_KERNEL: (u32, u32) = (6, 14);
 
-/// The locked memory limit that io_uring needs on kernels before 5.12, in bytes.
-const RING_BYTES: u64 = 8 << 20;
+/// The approximate size of one probe thread's ring, in bytes.
+const RING_BYTES: u64 = 1 << 20;
 
 /// The combined size of the IPv6 and UDP headers of a gossip datagram, in bytes.
 const HEADERS_BYTES: u32 = 48;
@@ -47,6 +49,7 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
         .map(|it| it.release().to_string_lossy().into_owned())
         .unwrap_or_default();
     let version = parse_kernel_version(&release);
+    let memlock_limit = getrlimit(Resource::RLIMIT_MEMLOCK).map_or(u64::MAX, |(soft, _)| soft);
     let mut findings = vec![check_kernel_version(&release, version)];
     let Some(file) = config else {
         let probe = ProbeOptions::default();
@@ -54,7 +57,7 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
         findings.extend(check_kernel_features(&probe));
         findings.extend([
             check_open_files_limit(&probe),
-            check_memlock_limit(version),
+            check_memlock_limit(&probe, version, memlock_limit),
             check_clock_sync(),
         ]);
         findings.extend([check_conntrack_usage(), check_interface_access()]);
@@ -105,7 +108,7 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
     findings.extend(check_kernel_features(probe));
     findings.extend([
         check_open_files_limit(probe),
-        check_memlock_limit(version),
+        check_memlock_limit(probe, version, memlock_limit),
         check_clock_sync(),
     ]);
     findings.extend([check_conntrack_usage(), check_interface_access()]);
@@ -163,6 +166,10 @@ fn check_io_uring(probe: &ProbeOptions) -> Finding {
         return Finding::ok("io_uring", "available");
     };
     let next = match read_trimmed("/proc/sys/kernel/io_uring_disabled").as_str() {
+        _ if matches!(error, StartError::IoUring(UringError::Memory { .. })) => {
+            "to use less CPU time than with epoll, raise the locked memory limit (LimitMEMLOCK= in \
+             systemd)"
+        }
         "1" | "2" => {
             "to use less CPU time than with epoll, enable io_uring with `sysctl \
              kernel.io_uring_disabled=0` (Linux 6.1 or later is required)"
@@ -219,21 +226,25 @@ fn check_open_files_limit(probe: &ProbeOptions) -> Finding {
     )
 }
 
-fn check_memlock_limit(version: (u32, u32)) -> Finding {
-    if version >= MEMLOCK_EXEMPT_KERNEL {
-        return Finding::ok(
-            "locked memory",
-            "the limit does not apply to io_uring on this kernel",
-        );
+/// Compares `limit`, the soft limit on locked memory in bytes, with the rings of all probe threads.
+fn check_memlock_limit(probe: &ProbeOptions, version: (u32, u32), limit: u64) -> Finding {
+    if version < LOCKED_RINGS_KERNEL || probe.backend == Backend::Epoll {
+        return Finding::ok("locked memory", "the limit does not apply to the probes");
     }
-    match getrlimit(Resource::RLIMIT_MEMLOCK) {
-        Ok((_, hard)) if hard < RING_BYTES => Finding::advice(
-            "locked memory",
-            format!("the hard limit of {hard} bytes is too low for io_uring"),
-            "raise the locked memory limit (LimitMEMLOCK=8M in systemd)",
+    let wanted = RING_BYTES * probe.threads as u64;
+    if limit >= wanted {
+        return Finding::ok("locked memory", "the limit is high enough for io_uring");
+    }
+    Finding::advice(
+        "locked memory",
+        format!(
+            "the limit is {} KiB, but io_uring needs about {} KiB for {}",
+            limit >> 10,
+            wanted >> 10,
+            count_with_noun(probe.threads, "probe thread")
         ),
-        _ => Finding::ok("locked memory", "the limit is high enough for io_uring"),
-    }
+        "raise the locked memory limit (LimitMEMLOCK= in systemd) or lower probe.threads",
+    )
 }
 
 fn check_clock_sync() -> Finding {
@@ -437,6 +448,24 @@ mod tests {
             check_kernel_version("5.15", parse_kernel_version("5.15")).weight,
             Severity::Advice
         );
+    }
+
+    #[test]
+    fn the_locked_memory_limit_must_hold_every_ring_on_a_recent_kernel() {
+        for (backend, threads, version, expected) in [
+            (Backend::Auto, 8, (6, 18), Severity::Ok),
+            (Backend::Auto, 16, (6, 14), Severity::Advice),
+            (Backend::Auto, 16, (6, 12), Severity::Ok),
+            (Backend::Epoll, 16, (6, 18), Severity::Ok),
+        ] {
+            let probe = ProbeOptions {
+                threads,
+                backend,
+                ..ProbeOptions::default()
+            };
+            let finding = check_memlock_limit(&probe, version, 8 << 20);
+            assert_eq!(finding.weight, expected, "{backend} {threads} {version:?}");
+        }
     }
 
     #[test]
