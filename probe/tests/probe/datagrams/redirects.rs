@@ -31,16 +31,18 @@ fn redirects_received() -> [u64; 2] {
 fn start_host(n: u8, setup: &'static str, echoes: &'static [&str]) -> mpsc::Sender<()> {
     let (ready, is_ready) = mpsc::channel();
     let (keep, is_kept) = mpsc::channel();
+    let pid = std::process::id();
     std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).expect("a namespace");
         run(&format!(
             "set -e; sysctl -qw net.ipv6.conf.default.accept_dad=0
-             ip link add eth0 type veth peer name port{n} netns {}
+             ip link add eth0 type veth peer name port{n} netns {pid}
              ip addr add 10.79.0.{n}/24 dev eth0; ip addr add fd79::{n}/64 dev eth0 nodad
              ip addr add fe80::{n}/64 dev eth0 nodad; ip link set lo up; ip link set eth0 up
-             {setup}",
-            std::process::id()
+             {setup}
+             nsenter -t {pid} -n ip link set port{n} master br0 up"
         ));
+        wait_for_link("eth0");
         for addr in echoes {
             let socket = UdpSocket::bind(addr).expect("a port");
             std::thread::spawn(move || {
@@ -53,8 +55,17 @@ fn start_host(n: u8, setup: &'static str, echoes: &'static [&str]) -> mpsc::Send
         let _ = is_kept.recv();
     });
     is_ready.recv().expect("the host starts");
-    run(&format!("ip link set port{n} master br0 up"));
+    wait_for_link(&format!("port{n}"));
+    wait_for_link("br0");
     keep
+}
+
+/// Waits until the kernel has activated the link `name`. An earlier ARP request would be lost, and
+/// its repetition after a second is too late for a probe.
+fn wait_for_link(name: &str) {
+    run(&format!(
+        "timeout 30 sh -c 'until ip link show {name} | grep -q \"state UP\"; do sleep 0.01; done'"
+    ));
 }
 
 /// Probes through a new gateway, because Linux backs off after the first redirect to a host.
