@@ -310,8 +310,10 @@ class Routing(Case):
             expect_only(load, self.origins[1:2], "after the probe has recovered")
 
     def test_vcl_temperature_and_a_child_restart(self):
-        self.start(Varnish())
-        varnish = self.varnish
+        varnish = Varnish()
+        # Idle workers would otherwise keep a discarded VCL for a minute.
+        varnish.parameters = ["debug=+vclrel"]
+        self.start(varnish)
         self.set_health(0, False)
         varnish.admin("vcl.load", "spare", varnish.write("spare", varnish.vcl), "cold")
         for dead in (1, 0):
@@ -335,8 +337,6 @@ class Routing(Case):
         varnish.use("vcl 4.1;\n" + backend("shop0", self.origins[0]))
 
         def is_unloaded():
-            # Worker threads release the old VCL when they next run a task.
-            varnish.get("/")
             varnish.admin("vcl.list")
             return "_vmod_watchfire" not in maps.read_text()
 
