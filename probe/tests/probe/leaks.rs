@@ -27,7 +27,7 @@ const FAULTS: [OriginFault; 10] = [
 #[test]
 fn nothing_is_left_behind() {
     // The descriptors of other tests in this process must not count.
-    watchfire_testkit::in_sandbox(soak);
+    watchfire_testkit::in_sandbox_with_io_uring(soak);
 }
 
 fn soak() {

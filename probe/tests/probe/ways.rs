@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6, TcpListener};
 use std::process::Command;
 
-use crate::common::namespace::{DISABLE_FEATURES, MISSING_IN_6_1};
+use crate::common::namespace::{DISABLE_FEATURES, MISSING_IN_6_1, unshare_flags};
 use crate::common::{Bench, backends, options};
 use watchfire_probe::{Backend, CheckDraft, Options, Outcome, try_port_range};
 use watchfire_probe_core::{Egress, Kind, TcpSpec};
@@ -25,23 +25,23 @@ fn scenes() {
             only_a_range_of_privileged_ports_is_rejected();
         }
         _ => {
-            again("ways", "unshare --net --map-root-user");
+            again("ways", "");
             again(
                 "powerless",
-                "unshare --net --map-root-user setpriv \
-                 --bounding-set=-net_admin,-net_raw,-net_bind_service \
+                "setpriv --bounding-set=-net_admin,-net_raw,-net_bind_service \
                  --inh-caps=-net_admin,-net_raw,-net_bind_service",
             );
         }
     }
 }
 
-/// Runs this test again, behind `how`.
+/// Runs this test again in a new network namespace, behind the command `how`.
 fn again(scene: &str, how: &str) {
     let this = watchfire_testkit::current_test_command().join(" ".as_ref());
+    let flags = unshare_flags();
     for features in ["", MISSING_IN_6_1] {
         let env = format!("{SCENE}={scene} {DISABLE_FEATURES}={features}");
-        run(&format!("{env} {how} {}", this.display()));
+        run(&format!("{env} unshare {flags} {how} {}", this.display()));
     }
 }
 

@@ -54,6 +54,6 @@ pub use process::{AgentProcess, Running, run_ok, wait_until};
 pub use proxy::{ProxyProcess, nginx_config, nginx_lua_config, nginx_user};
 pub use queue::EventQueue;
 pub use rng::SeededRng;
-pub use sandbox::{can_sandbox, current_test_command, in_sandbox};
+pub use sandbox::{can_sandbox, current_test_command, in_sandbox, in_sandbox_with_io_uring};
 pub use stalls::StallMeter;
 pub use stats::{median, percentile};

@@ -19,13 +19,23 @@ const INSIDE: &str = "WATCHFIRE_TEST_SANDBOX";
 /// Panics if `test` fails. If the host does not allow user namespaces, the test is skipped with a
 /// notice, or fails under `CI=true`.
 pub fn in_sandbox(test: impl FnOnce()) {
+    run_sandboxed(test, true);
+}
+
+/// Runs `test` like [`in_sandbox`], for a test that must not fall back to epoll. Root gets no user
+/// namespace, in which its rings would share a limit on locked memory with other tests.
+pub fn in_sandbox_with_io_uring(test: impl FnOnce()) {
+    run_sandboxed(test, !nix::unistd::geteuid().is_root());
+}
+
+fn run_sandboxed(test: impl FnOnce(), has_user_namespace: bool) {
     if env::var_os(INSIDE).is_some() {
         return test();
     }
     if !can_sandbox() {
         return;
     }
-    let output = unshare()
+    let output = unshare(has_user_namespace)
         .args(current_test_command())
         .env(INSIDE, "1")
         .output()
@@ -60,7 +70,7 @@ pub fn current_test_command() -> [OsString; 4] {
 /// the test is skipped, or panics under `CI=true`.
 #[must_use]
 pub fn can_sandbox() -> bool {
-    let cause = match unshare().arg("true").output() {
+    let cause = match unshare(true).arg("true").output() {
         Ok(output) if output.status.success() => return true,
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) => format!("failed to run unshare: {error}"),
@@ -69,11 +79,12 @@ pub fn can_sandbox() -> bool {
     false
 }
 
-fn unshare() -> Command {
+fn unshare(has_user_namespace: bool) -> Command {
     let prepare = "mount -t tmpfs none /dev/shm && ip link set lo up && \"$@\"";
     let mut command = Command::new("unshare");
     command
-        .args(["--map-root-user", "--net", "--mount", "--mount-proc"])
+        .args(has_user_namespace.then_some("--map-root-user"))
+        .args(["--net", "--mount", "--mount-proc"])
         .args(["--pid", "--fork", "--kill-child"])
         .args(["sh", "-c", prepare, "sh"]);
     command

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use watchfire_table::TableVerdict::{Down, Up};
-use watchfire_testkit::{can_sandbox, in_sandbox, run_ok};
+use watchfire_testkit::{can_sandbox, in_sandbox_with_io_uring, run_ok};
 
 use super::TIMEOUT;
 use crate::support::{Agent, Pop};
@@ -96,7 +96,7 @@ fn under_the_units_filters_a_lost_link_makes_no_origin_down() {
     if !watchfire_testkit::has_file(ANALYZE) {
         return;
     }
-    in_sandbox(|| {
+    in_sandbox_with_io_uring(|| {
         let namespace = "/dev/shm/far";
         shell(&format!(
             "touch {namespace}; unshare --net={namespace} true

@@ -3,6 +3,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use nix::unistd::geteuid;
 use watchfire_testkit::{can_sandbox, current_test_command, has_program};
 
 /// Set in the process that runs inside the namespace.
@@ -14,6 +15,12 @@ pub(crate) const DISABLE_FEATURES: &str = "WATCHFIRE_DISABLE_FEATURES";
 /// The features that Linux 6.1 lacks.
 pub(crate) const MISSING_IN_6_1: &str = "direct-descriptors,ring-socket-options,ring-bind,\
     ring-ping-options,batch-wait,no-iowait,port-range";
+
+/// Returns the flags of `unshare` for a new network namespace. Root gets no user namespace, in which
+/// its rings would share a limit on locked memory with other tests.
+pub(crate) fn unshare_flags() -> &'static str {
+    if geteuid().is_root() { "-n" } else { "-rn" }
+}
 
 /// Runs `play` in a new network namespace, once as this kernel is and once as on Linux 6.1.
 pub(crate) fn in_namespace(play: fn()) {
@@ -30,7 +37,7 @@ pub(crate) fn in_namespaces(disabled: &[&str], play: fn()) {
     }
     for features in disabled {
         let status = Command::new("unshare")
-            .args(["--net", "--map-root-user"])
+            .arg(unshare_flags())
             .args(current_test_command())
             .env(INSIDE, "1")
             .env(DISABLE_FEATURES, features)
