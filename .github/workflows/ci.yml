@@ -28,6 +28,9 @@ jobs:
       options: --privileged --shm-size 4g
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The routing record upgrades from earlier releases.
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: ${{ matrix.command }}

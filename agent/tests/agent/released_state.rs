@@ -54,6 +54,21 @@ fn wait_for_verdict(name: &str, verdict: &str) {
     }
 }
 
+/// Connects to the link socket of an agent that is starting.
+fn connect_link() -> UnixStream {
+    let began = Instant::now();
+    loop {
+        match UnixStream::connect("table.link") {
+            Ok(link) => {
+                link.set_read_timeout(Some(TIMEOUT)).unwrap();
+                return link;
+            }
+            Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
 /// Starts the webhook receiver, and returns the events that it accepts.
 fn start_webhook() -> Receiver<Value> {
     let listener = TcpListener::bind("127.0.0.1:8081").unwrap();
@@ -263,6 +278,11 @@ fn the_state_of_0_5_0_is_found() {
     watchfire_testkit::in_sandbox(|| assert_state_is_found("0.5.0", assert_files_since_0_4_0));
 }
 
+#[test]
+fn the_state_of_0_6_0_is_found() {
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("0.6.0", assert_files_since_0_4_0));
+}
+
 /// The saved conversion has the host 127.0.0.6, but Envoy rejected it and still runs 127.0.0.5.
 #[test]
 fn the_earlier_version_of_an_envoy_cluster_in_the_state_of_0_5_0_is_found() {
@@ -271,18 +291,46 @@ fn the_earlier_version_of_an_envoy_cluster_in_the_state_of_0_5_0_is_found() {
         fs::write("origins.toml", "").unwrap();
         Origin::on("0.0.0.0:8080", |_| Reply::Status(200));
         let _agent = start_agent();
-        let began = Instant::now();
-        let mut link = loop {
-            match UnixStream::connect("table.link") {
-                Ok(link) => break link,
-                Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        };
+        let mut link = connect_link();
         let hosts =
             b"hello\tenvoy\tenvoy\trecorded\n\0addresses\tedge\t127.0.0.5 127.0.0.5:8080\n\0";
         link.write_all(hosts).unwrap();
         wait_for_verdict("edge/127.0.0.5:8080", "up");
         wait_for_verdict("edge/127.0.0.6:8080", "not_in_table");
+    });
+}
+
+/// Returns whether the agent sends an agreement for the check of `loaded/one`, whose pool has this `path`.
+fn is_path_agreed(release: &str, path: &str) -> bool {
+    let config = fs::read_to_string(Path::new(FIXTURE).join(release).join("agent.toml")).unwrap();
+    let pool = format!(r#"["loaded.cfg"], pool = [{{ match = "*", path = "{path}" }}]"#);
+    fs::write("agent.toml", config.replace(r#"["loaded.cfg"]"#, &pool)).unwrap();
+    let _agent = start_agent();
+    let mut link = connect_link();
+    link.write_all(b"hello\thaproxy\tsync-haproxy\trecorded\n\0")
+        .unwrap();
+    let mut lines = BufReader::new(&link).lines().map(Result::unwrap);
+    let record = lines.find(|line| line.starts_with("check\tloaded/one\t"));
+    record.unwrap().ends_with(" 1")
+}
+
+/// Release 0.5.0 applied a pool's own path without storing an agreement. Later, such a path may be a typo.
+#[test]
+fn only_a_path_that_0_5_0_has_applied_needs_no_agreement() {
+    watchfire_testkit::in_sandbox(|| {
+        for (release, expected) in [("0.5.0", [true, true, false]), ("0.6.0", [false; 3])] {
+            std::env::set_current_dir("/").unwrap();
+            let _ = fs::remove_dir_all(HOME);
+            restore_state(release);
+            fs::write("origins.toml", "").unwrap();
+            let backend = "backend loaded\n option httpchk\n server one 127.0.0.1:8080 check\n";
+            fs::write("loaded.cfg", backend).unwrap();
+            let saved = "state/edge-1.follow-f13533d033fecd06.json";
+            let json = fs::read_to_string(saved).unwrap();
+            fs::write(saved, json.replace(r#""kind":"tcp""#, r#""kind":"http""#)).unwrap();
+            let agreed =
+                ["/primary", "/primary", "/primray"].map(|path| is_path_agreed(release, path));
+            assert_eq!(agreed, expected, "{release}");
+        }
     });
 }
