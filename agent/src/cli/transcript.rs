@@ -209,22 +209,31 @@ fn redact_line(line: &[u8], in_head: bool, http: bool, direction: Direction) -> 
     escape_for_terminal(line)
 }
 
+/// Returns whether `c` can change the display of other text on a terminal.
+pub(super) fn is_unsafe_for_terminal(c: char) -> bool {
+    c.is_control() || c == '\u{2028}' || c == '\u{202e}'
+}
+
 /// Converts `bytes` to text that is safe to print to a terminal. Escapes control characters and
-/// invalid UTF-8, and truncates the input to [`MAX_LINE_BYTES`].
-pub(super) fn escape_for_terminal(bytes: &[u8]) -> String {
-    let text = bytes[..bytes.len().min(MAX_LINE_BYTES)]
-        .utf8_chunks()
-        .map(|chunk| {
-            let valid = chunk.valid().chars().map(|c| {
-                if c.is_control() || c == '\u{2028}' || c == '\u{202e}' {
-                    c.escape_default().to_string()
-                } else {
-                    c.to_string()
-                }
-            });
-            valid.collect::<String>() + &chunk.invalid().escape_ascii().to_string()
+/// invalid UTF-8.
+pub(super) fn escape_controls(bytes: &[u8]) -> String {
+    let text = bytes.utf8_chunks().map(|chunk| {
+        let valid = chunk.valid().chars().map(|c| {
+            if is_unsafe_for_terminal(c) {
+                c.escape_default().to_string()
+            } else {
+                c.to_string()
+            }
         });
-    let text: String = text.collect();
+        valid.collect::<String>() + &chunk.invalid().escape_ascii().to_string()
+    });
+    text.collect()
+}
+
+/// Escapes like [`escape_controls`], and truncates the input to [`MAX_LINE_BYTES`]. The result must not
+/// be part of a command, because it can lack a closing quote.
+pub(super) fn escape_for_terminal(bytes: &[u8]) -> String {
+    let text = escape_controls(&bytes[..bytes.len().min(MAX_LINE_BYTES)]);
     if bytes.len() > MAX_LINE_BYTES {
         text + "[more]"
     } else {

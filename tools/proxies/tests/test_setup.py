@@ -97,6 +97,25 @@ class Steps(Setup):
             report = self.edge.init("--from", file, "--proxy-program", nginx_proxy.binary(), "--proxy-unit", "lb")
             self.assertEqual("runs as `nobody`" in json.dumps(report["steps"]), user == "nobody")
 
+    def test_an_unprivileged_nginx_is_tested_as_its_user_and_its_arguments_stay_text(self):
+        own = self.edge.home / "lb"
+        prefix = own.joinpath("$(touch marker) ", *["x" * 99] * 5)
+        prefix.mkdir(parents=True)
+        subprocess.run(["chown", "-R", str(TENANT_USER), own], check=True)
+        file = self.files / "nginx.conf"
+        paths = "".join(f"{name}_temp_path {own}/temp;" for name in nginx_proxy.TEMP_PATHS)
+        upstream = "upstream a { server 10.20.0.1:8080; }"
+        file.write_text(f"daemon off; pid {own}/pid;\nevents {{}}\nhttp {{\naccess_log off; {paths} {upstream} server {{ listen 8000; }}\n}}\n")
+        self.start([*as_user(TENANT_USER), nginx_proxy.binary(), "-p", prefix, "-e", prefix / "log", "-c", file])
+        options = ["--from", file, "--proxy-user", str(TENANT_USER), "--proxy-unit", "lb", "--proxy-program", nginx_proxy.binary()]
+        printed = subprocess.run([self.edge.program, "init", "--dir", own / "etc", *options], capture_output=True, text=True, check=False)
+        [command] = [line.strip() for line in printed.stdout.splitlines() if " -t && " in line]
+        self.assertIn(command, list_commands(self.edge.init(*options)))
+        script = f'systemctl() {{ echo "$@"; }}; rm() {{ :; }}\n{command}'
+        result = subprocess.run(["bash", "-c", script], cwd=own, capture_output=True, text=True, check=False)
+        self.assertEqual(result.stdout, "restart lb\n", result.stderr)
+        self.assertEqual(((own / "temp").stat().st_uid, (own / "marker").exists()), (TENANT_USER, False))
+
     def test_another_users_process_counts_only_on_request_and_its_program_is_never_used(self):
         file = self.files / "haproxy.cfg"
         file.write_text(HAPROXY.format("", SERVER))

@@ -4,6 +4,7 @@
 //! program, and the agent accepts reports from the recorded user, so only a [trusted](is_trusted)
 //! process supplies them.
 
+mod identity;
 mod invocation;
 mod process;
 
@@ -16,6 +17,7 @@ use serde::Serialize;
 use watchfire_config::followed::Mounts;
 use watchfire_convert::Program;
 
+pub(super) use self::identity::Identity;
 use self::invocation::{Arguments, NginxBuild, has_name_of, read_file};
 use self::process::{Process, is_same_file};
 use crate::cli::transcript::escape_for_terminal;
@@ -86,6 +88,9 @@ pub(super) struct Setup {
     /// All mounts, including those of sockets.
     #[serde(skip)]
     pub(super) all_mounts: Mounts,
+    /// The credentials of the master process, unless it runs as root.
+    #[serde(skip)]
+    pub(super) master: Option<Identity>,
     /// The user that reports the proxy's loads, unless the agent trusts it by default.
     #[serde(skip)]
     pub(super) reporter: Option<String>,
@@ -245,6 +250,7 @@ impl Setup {
             is_in_container,
             mounts: select_mounts(&all_mounts, file),
             all_mounts,
+            master: (process.uid != 0).then(|| Identity::of_process(process)),
             reporter: (!is_usual).then(|| name_user(reporter)),
             has_package: false,
             files,
@@ -264,6 +270,10 @@ impl Setup {
             self.user = Some(user.clone());
             if matches!(proxy, Program::Envoy | Program::Varnish) {
                 self.reporter = Some(user.clone());
+            }
+            // Envoy has only one process.
+            if proxy == Program::Envoy && self.pid.is_none() {
+                self.master = Identity::of_user(user);
             }
         }
         if !flags.proxy_mount.is_empty() {

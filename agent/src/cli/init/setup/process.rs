@@ -11,6 +11,8 @@ pub(super) struct Process {
     /// The real user ID.
     pub(super) uid: u32,
     pub(super) effective_uid: u32,
+    /// The content of /proc/PID/status.
+    pub(super) status: String,
     /// The start time, in clock ticks since the boot.
     pub(super) started: u64,
     /// The path in systemd's hierarchy of control groups, or an empty string.
@@ -61,6 +63,7 @@ impl Process {
                 .or_else(|| find(":"))
                 .unwrap_or_default()
                 .to_owned(),
+            status,
         })
     }
 

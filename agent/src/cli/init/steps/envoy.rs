@@ -9,7 +9,8 @@ use watchfire_convert::{EnvoyCluster, Program};
 use super::change::{Change, Load};
 use super::modules::{build_with_kit, install_packages};
 use super::{
-    Edit, Host, Import, Phase, Step, add_drop_in, explain_manual_step, grant_access, quote_path,
+    Edit, Host, Import, Phase, Step, add_drop_in, explain_manual_step, format_command,
+    grant_access, quote_path,
 };
 
 const USER: &str = "envoy";
@@ -99,8 +100,12 @@ pub(super) fn plan(
     if let Some(((file, program), unit)) = known.filter(|_| import.converted.is_bootstrap) {
         let file = quote_path(file);
         let test = format!(
-            "{SEARCH_PATH} {} --mode validate -c {file}",
-            quote_path(program)
+            "{SEARCH_PATH} {} {file}",
+            format_command(
+                program,
+                &["--mode", "validate", "-c"],
+                setup.master.as_ref()
+            )
         );
         let mut change = Change::default();
         change.add_undo(format!(

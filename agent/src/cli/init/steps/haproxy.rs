@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use watchfire_convert::AdminSocket;
 
 use super::change::{Change, Load};
-use super::{Host, MARK, Phase, Setup, Step, add_drop_in, explain_manual_step, quote_path};
+use super::{
+    Host, MARK, Phase, Setup, Step, add_drop_in, explain_manual_step, format_command, quote_path,
+};
 use crate::credentials::service_user::HIDDEN_DIRS;
 
 /// The socket that the packaged units use.
@@ -154,7 +156,8 @@ fn add_socket(path: &str, files: &[PathBuf], setup: &Setup) -> Step {
     let options = loaded
         .iter()
         .map(|file| format!(" -f {}", quote_path(file)));
-    let test = format!("{} -c{}", quote_path(program), String::from_iter(options));
+    let test =
+        format_command(program, &["-c"], setup.master.as_ref()) + &String::from_iter(options);
     Step::new(
         Phase::Trial,
         "Add an admin socket that Watchfire can open, and reload HAProxy. After a failure, the last command undoes the change.",

@@ -1,7 +1,7 @@
 //! Plans the commands with which this server begins and ends its trial.
 //!
-//! A command that edits the proxy's configuration is followed by a test with the proxy's own program.
-//! If that test or the reload fails, the edit is undone. If the proxy's setup is unknown, the steps
+//! A command that edits the proxy's configuration is followed by a test with the proxy's own program, as the
+//! user of its master process. If that test or the reload fails, the edit is undone. If the proxy's setup is unknown, the steps
 //! only list the lines to add.
 
 mod change;
@@ -19,10 +19,10 @@ use nix::unistd::Group;
 use serde::Serialize;
 use watchfire_convert::Program;
 
-use super::setup::Setup;
+use super::setup::{Identity, Setup};
 use super::{Import, Options, PACKAGED_DIR};
 use crate::cli::text::{MANUAL_DIR, shell_quote};
-use crate::cli::transcript::escape_for_terminal;
+use crate::cli::transcript::{escape_controls, is_unsafe_for_terminal};
 
 /// The comment at the end of each line that a step adds, by which the line can be removed again.
 const MARK: &str = "# Watchfire";
@@ -95,6 +95,8 @@ trait Host {
     fn has_file(&self, path: &str) -> bool;
     /// Returns whether `user` is a member of the table's group.
     fn is_reader(&self, user: &str) -> bool;
+    /// Returns the ID of that group, if it exists.
+    fn readers_group(&self) -> Option<u32>;
 }
 
 struct ThisHost;
@@ -107,6 +109,10 @@ impl Host for ThisHost {
     fn is_reader(&self, user: &str) -> bool {
         let group = Group::from_name(READERS_GROUP).ok().flatten();
         user == "root" || group.is_some_and(|group| group.mem.iter().any(|member| member == user))
+    }
+
+    fn readers_group(&self) -> Option<u32> {
+        Some(Group::from_name(READERS_GROUP).ok()??.gid.as_raw())
     }
 }
 
@@ -213,32 +219,37 @@ pub(super) fn print(steps: &[Step]) {
                     outln!(
                         "   For the {} {}:",
                         edit.target,
-                        escape_for_terminal(edit.name.as_bytes())
+                        escape_controls(edit.name.as_bytes())
                     );
                 }
-                print_indented(edit.lines.lines());
+                for line in edit.lines.lines() {
+                    outln!("       {}", escape_controls(line.as_bytes()));
+                }
             }
-            print_indented(step.commands.iter().map(String::as_str));
+            for command in &step.commands {
+                outln!("       {}", escape_command(command));
+            }
         }
     }
 }
 
-fn print_indented<'a>(lines: impl Iterator<Item = &'a str>) {
-    for line in lines {
-        // A command must not be shortened, so each word is escaped by itself.
-        let words = line
-            .split(' ')
-            .map(|word| escape_for_terminal(word.as_bytes()));
-        outln!("       {}", Vec::from_iter(words).join(" "));
-    }
+/// Returns an equivalent of `command` that is safe to print to a terminal. A control character can only
+/// be inside single quotes, which this interrupts for an escape sequence of the shell.
+fn escape_command(command: &str) -> String {
+    let escape = |c: char| {
+        if !is_unsafe_for_terminal(c) {
+            return c.to_string();
+        }
+        let bytes = c.to_string().into_bytes();
+        let sequences = bytes.iter().map(|byte| format!("\\{byte:03o}"));
+        format!("'$'{}''", String::from_iter(sequences))
+    };
+    command.chars().map(escape).collect()
 }
 
 fn wrap(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for word in text
-        .split(' ')
-        .map(|word| escape_for_terminal(word.as_bytes()))
-    {
+    for word in text.split(' ').map(|word| escape_controls(word.as_bytes())) {
         match lines.last_mut() {
             Some(line) if line.len() + word.len() < TEXT_COLUMNS => *line += &format!(" {word}"),
             _ => lines.push(word),
@@ -252,12 +263,13 @@ fn quote_path(path: &Path) -> String {
     shell_quote(&path.to_string_lossy())
 }
 
-/// Returns the command that runs `program` with `arguments`.
-fn format_command(program: &Path, arguments: &[&str]) -> String {
+/// Returns the command that runs one of the proxy's programs with `arguments`, as the proxy's `master`.
+fn format_command(program: &Path, arguments: &[&str], master: Option<&Identity>) -> String {
     let words = arguments
         .iter()
         .map(|word| format!(" {}", shell_quote(word)));
-    quote_path(program) + &String::from_iter(words)
+    let prefix = master.map(Identity::format_prefix);
+    prefix.unwrap_or_default() + &quote_path(program) + &String::from_iter(words)
 }
 
 /// Returns the command that lets `user` read the table, unless it can already.

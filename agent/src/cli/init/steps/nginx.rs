@@ -8,7 +8,9 @@ use watchfire_convert::{Converted, NginxBlock, NginxLayout, Program};
 
 use super::change::{Change, Load};
 use super::modules::{build_with_kit, install_packages};
-use super::{Host, MARK, Phase, Setup, Step, explain_manual_step, format_command, grant_access};
+use super::{
+    Host, Identity, MARK, Phase, Setup, Step, explain_manual_step, format_command, grant_access,
+};
 
 pub(super) const HTTP_DIRECTIVES: [&str; 3] = [
     "watchfire;",
@@ -59,10 +61,9 @@ pub(super) fn plan(
              Unless that is in nginx-VERSION, here or in /usr/local/src, add `--source DIRECTORY`."
         }
     };
-    let user = setup.user.as_deref().or(layout.user.as_deref());
-    let user = user
-        .or(setup.nginx.option("--user"))
-        .unwrap_or(DEFAULT_USER);
+    let configured_user = layout.user.as_deref().or(setup.nginx.option("--user"));
+    let configured_user = configured_user.unwrap_or(DEFAULT_USER);
+    let user = setup.user.as_deref().unwrap_or(configured_user);
     let grant = grant_access(user, host);
     let warning = match grant.is_some() && user == DEFAULT_USER {
         true => {
@@ -83,26 +84,50 @@ pub(super) fn plan(
     if let Some(main) = main.filter(|main| Some(*main) != setup.nginx.option("--conf-path")) {
         arguments.extend(["-c", main]);
     }
-    let nginx = format_command(program, &arguments);
-    let load = match &setup.unit {
-        Some(unit) => Load::reload(unit, setup.pid.is_some()),
-        None => Load {
-            command: if setup.pid.is_some() {
-                format!("{nginx} -s reload")
-            } else {
-                "true".to_owned()
-            },
-            recovery: None,
-        },
+    // Workers have another user than the configured one only if their master runs as that user.
+    let assumed = match setup.pid {
+        None if user != configured_user => Identity::of_user(user),
+        _ => None,
     };
+    let nginx = format_command(
+        program,
+        &arguments,
+        setup.master.as_ref().or(assumed.as_ref()),
+    );
+    let (load, action) = plan_load(&nginx, setup, host);
     let names = Vec::from_iter(blocks.iter().map(|block| format!("`{}`", block.name)));
     let text = format!(
-        "Enable the module for the upstreams in {}, and reload nginx. After a failure, the last command undoes the change.",
+        "Enable the module for the upstreams in {}, and {action}. After a failure, the last command undoes the change.",
         names.join(" and ")
     );
     let commands = enable(layout, &blocks, &loaders).finish(&format!("{nginx} -t"), &load);
     steps.push(Step::new(Phase::Steering, text, commands));
     steps
+}
+
+/// Returns the way to make `nginx` load the edit, and its description.
+fn plan_load(nginx: &str, setup: &Setup, host: &dyn Host) -> (Load, &'static str) {
+    let is_running = setup.pid.is_some();
+    // Only a master that runs as root gives new workers the groups that their user has gained.
+    let is_reader = |master: &Identity| host.readers_group().is_some_and(|id| master.has_group(id));
+    let needs_restart = is_running && !setup.master.as_ref().is_none_or(is_reader);
+    let without_unit = |command: String| Load {
+        command,
+        recovery: None,
+    };
+    match &setup.unit {
+        Some(unit) if needs_restart => (
+            Load::restart(unit, is_running),
+            "restart nginx, which closes its connections, because a master without root cannot join the table's group",
+        ),
+        Some(unit) => (Load::reload(unit, is_running), "reload nginx"),
+        None if needs_restart => (
+            without_unit("true".to_owned()),
+            "then restart nginx yourself, because a master without root cannot join the table's group",
+        ),
+        None if is_running => (without_unit(format!("{nginx} -s reload")), "reload nginx"),
+        None => (without_unit("true".to_owned()), "reload nginx"),
+    }
 }
 
 /// Returns the commands that install the modules for `blocks`, and the directives that load them.

@@ -15,6 +15,10 @@ impl Host for Files {
     fn is_reader(&self, _user: &str) -> bool {
         false
     }
+
+    fn readers_group(&self) -> Option<u32> {
+        Some(991)
+    }
 }
 
 fn import(program: Program, text: &str) -> Import {
@@ -262,5 +266,62 @@ fn the_lines_match_the_guides() {
         for line in lines.lines().map(str::trim) {
             assert!(guide.lines().any(|other| other.trim() == line), "{line}");
         }
+    }
+}
+
+#[test]
+fn a_printed_command_passes_its_words_unchanged() {
+    let long = "x".repeat(1_000);
+    for word in [
+        format!("a={long}"),
+        format!("$(echo run) {long}'`echo run`"),
+        "two\nlines\t\u{1b}[2J'\u{202e}\\".to_owned(),
+    ] {
+        let command = format_command("printf".as_ref(), &["%s", &word], None);
+        let printed = escape_command(&command);
+        assert!(!printed.contains(is_unsafe_for_terminal), "{printed}");
+        let mut shell = std::process::Command::new("bash");
+        let output = shell.args(["-c", &printed]).output().unwrap();
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), word);
+    }
+}
+
+#[test]
+fn every_proxy_is_tested_as_its_master() {
+    const PREFIX: &str = "setsid -w setpriv --reuid 1001 --regid 1002 --groups 4,110 \
+        --inh-caps +net_bind_service --ambient-caps +net_bind_service ";
+    let status = "Gid:\t1002\t1002\t1002\t1002\nGroups:\t4 110 \nCapEff:\t0000000000000400\n";
+    for (program, path, text, test) in [
+        (
+            Program::Haproxy,
+            "/opt/haproxy",
+            "backend shop\n server a 192.0.2.1:80 check".to_owned(),
+            "/opt/haproxy -c ",
+        ),
+        (
+            Program::Varnish,
+            "/opt/lb/sbin/varnishd",
+            r#"vcl 4.1; backend a { .host = "192.0.2.1"; .probe = {} }"#.to_owned(),
+            "/opt/lb/sbin/varnishadm -t 120 vcl.load ",
+        ),
+        (
+            Program::Envoy,
+            "/opt/envoy",
+            envoy_config(""),
+            "/opt/envoy --mode validate ",
+        ),
+    ] {
+        let mut import = import(program, &text);
+        import.setup = running(path, "lb");
+        import.setup.master = Some(Identity::parse(1001, status));
+        let (converted, setup, host) = (&import.converted, &import.setup, &Files(&[]));
+        let file = Path::new("/etc/lb");
+        let steps = match program {
+            Program::Haproxy => haproxy::plan(&[], &[file.into()], setup, host),
+            Program::Varnish => varnish::plan(converted, Some(file), setup, host),
+            _ => envoy::plan(&import, false, Some(file), host),
+        };
+        let commands = Vec::from_iter(steps.into_iter().flat_map(|step| step.commands)).join("\n");
+        assert!(commands.contains(&format!("{PREFIX}{test}")), "{commands}");
     }
 }

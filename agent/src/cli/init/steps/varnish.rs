@@ -84,7 +84,8 @@ pub(super) fn plan(
 fn format_test(program: &Path, file: &Path, setup: &Setup) -> String {
     let file = quote_path(file);
     if setup.pid.is_none() {
-        return format!("{} -C -f {file} 2> /dev/null", quote_path(program));
+        let compiler = format_command(program, &["-C", "-f"], setup.master.as_ref());
+        return format!("{compiler} {file} 2> /dev/null");
     }
     // The running Varnish compiles the file with its own search paths, and does not use it.
     let name = if program.ends_with("vinyld") {
@@ -99,7 +100,11 @@ fn format_test(program: &Path, file: &Path, setup: &Setup) -> String {
     let client = in_prefix
         .filter(|path| path.exists())
         .unwrap_or_else(|| program.with_file_name(name));
-    let client = format_command(&client, &setup.arguments.select(&["-n"]));
+    let client = format_command(
+        &client,
+        &setup.arguments.select(&["-n"]),
+        setup.master.as_ref(),
+    );
     format!(
         "{client} -t 120 vcl.load watchfire-test {file} cold && {client} vcl.discard watchfire-test"
     )
