@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::{Pop, farm_origins, origin_toml, scrape, start_farm};
-use watchfire_origin::OriginFault;
+use watchfire_origin::{Farm, OriginFault};
 use watchfire_table::TableVerdict::{Down, Up};
 use watchfire_testkit::has_program;
 use watchfire_wire::{Reason, Unmeasured};
@@ -54,7 +54,12 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
         return;
     }
     let farm = start_farm(20);
-    let origins = farm_origins(&farm, 20, "origin-", "path = \"/health\"");
+    let origins = farm_origins(
+        &farm,
+        20,
+        "origin-",
+        "path = \"/health\"\ntimeout = \"30s\"",
+    );
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     agent.write_origins(&origins);
@@ -95,31 +100,40 @@ fn a_page_is_clean_complete_and_agrees_with_the_origins() {
     assert!((value(&page, "watchfire_members{state=\"alive\"}") - 1.0).abs() < 0.1);
     assert!(value(&page, "watchfire_table_heartbeat_age_seconds") < 5.0);
 
-    // Stop probing, so that both counts are final.
-    pop.agents[0]
+    assert_every_request_is_counted(&pop, &farm, listen);
+}
+
+/// Stops the probes of the 20 origins in `farm`, and compares the final counts of both sides.
+fn assert_every_request_is_counted(pop: &Pop, farm: &Farm, listen: SocketAddr) {
+    const PASSED: &str = "watchfire_probes_total{result=\"pass\",outcome=\"passed\"}";
+    const BAD: &str = "watchfire_probes_total{result=\"fail\",outcome=\"bad_status\"}";
+    const CANCELLED: &str = "watchfire_probes_by_cause_total{cause=\"cancelled\"}";
+    #[expect(clippy::cast_precision_loss, reason = "a few hundred")]
+    let served = || farm.counts().requests as f64;
+    let finished = |page: &str| value(page, PASSED) + value(page, BAD);
+
+    // The reload cancels the probes in flight. Only if they hang is it certain that they have all
+    // reached their origins.
+    farm.set_fault(0..20, OriginFault::Hang).unwrap();
+    let agent = &pop.agents[0];
+    agent.wait("20 hanging probes", TIMEOUT, || {
+        served() - finished(&scrape(listen, "text/plain")) >= 20.0
+    });
+    agent
         .write_origins("[[origin]]\nname = \"other\"\naddress = \"127.0.0.1:1\"\nkind = \"tcp\"\n");
-    pop.agents[0].cli_ok(&["reload", "--allow-removals"]);
+    agent.cli_ok(&["reload", "--allow-removals"]);
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let page = scrape(listen, "text/plain");
-        let passed = value(
-            &page,
-            "watchfire_probes_total{result=\"pass\",outcome=\"passed\"}",
-        );
-        let bad = value(
-            &page,
-            "watchfire_probes_total{result=\"fail\",outcome=\"bad_status\"}",
-        );
-        #[expect(clippy::cast_precision_loss, reason = "a few hundred")]
-        let served = farm.counts().requests as f64;
-        if (passed + bad - served).abs() <= (served * 0.005).max(1.0) {
+        let (finished, cancelled, served) = (finished(&page), value(&page, CANCELLED), served());
+        if (finished + cancelled - served).abs() <= (served * 0.005).max(1.0) {
             let times = "watchfire_probe_duration_seconds_count{kind=\"http\",phase=\"total\"}";
-            assert!((value(&page, times) - passed - bad).abs() < 1.0, "{page}");
-            break;
+            assert!((value(&page, times) - finished).abs() < 1.0, "{page}");
+            return;
         }
         assert!(
             Instant::now() < deadline,
-            "{passed} + {bad}, and {served} were served"
+            "{finished} probes finished and {cancelled} were cancelled, but {served} were served"
         );
         std::thread::sleep(Duration::from_millis(100));
     }
