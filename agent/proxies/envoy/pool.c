@@ -384,20 +384,16 @@ static void retire_unchecked_hosts(struct pool *pool, const watchfire_table *tab
 
 void pool_record_connect_failure(struct host *host, atomic_uint *unconnected_tries, uint64_t now_ns) {
     struct pool *pool = host->pool;
-    /* A cluster without panic mode may select a role, and a restarted host can have another. */
-    if (pool->settings.has_envoy_panic || !is_enough(pool, 0)) {
-        host->unconnected_tries = unconnected_tries;
-        host->unconnected_until_ns = now_ns + UNREACHABLE_NS;
-        pool->chunks_to_route |= UINT64_C(1) << (host->index / chunk_size(pool));
-    }
+    host->unconnected_tries = unconnected_tries;
+    host->unconnected_until_ns = now_ns + UNREACHABLE_NS;
+    pool->chunks_to_route |= UINT64_C(1) << (host->index / chunk_size(pool));
 }
 
 static bool fails_to_connect(const struct host *host) {
     return host->unconnected_tries && atomic_load(host->unconnected_tries) >= UNREACHABLE_TRIES;
 }
 
-/* While every usable primary host is unreachable, also uses those that are Down because they refused
- * connections. In a rolling restart, such a host returns before its verdict changes. */
+/* While every usable primary host is unreachable, also uses the pool's last resorts. */
 static void admit_refusing_hosts(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
     size_t usable = 0, reported = 0, unreachable = 0;
     for (size_t i = 0; i < pool->count; i++) {
@@ -413,14 +409,12 @@ static void admit_refusing_hosts(struct pool *pool, const watchfire_table *table
     /* Envoy does not reveal a host's priority, so the reachable hosts are taken for the backups. */
     size_t primaries = usable > pool->settings.backups ? usable - pool->settings.backups : 1;
     bool was_unreachable = pool->is_unreachable;
-    pool->is_unreachable = unreachable >= primaries;
+    bool has_panic_mode = pool->settings.has_envoy_panic || !is_enough(pool, 0);
+    pool->is_unreachable =
+        watchfire_needs_last_resort(unreachable, primaries > unreachable ? primaries - unreachable : 0);
     for (size_t i = 0; i < pool->count && reported >= primaries; i++) {
         struct host *host = pool->hosts[i];
-        char name[WATCHFIRE_NAME_BYTES];
-        watchfire_answer answer;
-        if (watchfire_match(table, &pool->servers[i], now_ns, name, &answer) <= 0 || !answer.fresh ||
-            answer.verdict != WATCHFIRE_DOWN || answer.reason != WATCHFIRE_REASON_CONNECT_REFUSED ||
-            answer.flags & WATCHFIRE_FORCED) {
+        if (!watchfire_is_last_resort(table, &pool->servers[i], now_ns, has_panic_mode)) {
             continue;
         }
         /* The counts change without a write to the table. */

@@ -252,6 +252,44 @@ int watchfire_coverage(const watchfire_table *table,
 int watchfire_lacks_health_path(const watchfire_table *table,
                                 const watchfire_server *server, uint64_t now_ns);
 
+/* The memory of the servers that have passed their health path. slots points to
+ * count zeroed words, which processes may share, and which should outlast a reload.
+ * count should be twice the number of servers. With 0, nothing is remembered. */
+typedef struct watchfire_paths {
+    uint64_t *slots;
+    size_t count;
+} watchfire_paths;
+
+/* Applies that rule to the usages that watchfire_route has returned for the primary
+ * servers of a pool, or for its backups. lost_weight is the weight of further
+ * servers that the proxy has taken out. Half of the weight is enough to spare a
+ * server that has passed the path before, and whose last five responses were 4xx.
+ *
+ * Returns 1 if the result depends on the responses. Then pass each status to
+ * watchfire_record_status, and call this function again at least once a second. */
+int watchfire_keep_without_path(const watchfire_paths *paths,
+                                const watchfire_table *table,
+                                const watchfire_server *servers,
+                                const uint32_t *weights, size_t count,
+                                uint64_t lost_weight, uint64_t now_ns,
+                                uint8_t *usages);
+
+/* Records the status of a response. Returns 1 if the pool must be evaluated again. */
+int watchfire_record_status(const watchfire_paths *paths,
+                            const watchfire_server *server, uint16_t status);
+
+/* Returns 1 if server is a last resort, and otherwise 0. Such a server is Down because
+ * it refuses connections, and may have restarted since. A pool without panic mode
+ * has none. Do not count a last resort among the tries that a request has left. */
+int watchfire_is_last_resort(const watchfire_table *table,
+                             const watchfire_server *server, uint64_t now_ns,
+                             int has_panic_mode);
+
+/* Returns 1 if a request should try a last resort, and otherwise 0. failed is the
+ * number of usable servers that have failed without a response, or that the proxy has
+ * taken out. remaining is the number of the other usable servers, even if they are full. */
+int watchfire_needs_last_resort(size_t failed, size_t remaining);
+
 /* The same as watchfire_pool, for servers instead of origin names. A server
  * that matches no origin is used. */
 int watchfire_route(const watchfire_table *table,

@@ -92,6 +92,10 @@ pub use self::{
 };
 
 #[cfg(not(loom))]
+#[doc(hidden)]
+pub use self::routing::{last_resort, missing_path};
+
+#[cfg(not(loom))]
 pub use self::{
     connection::heartbeat::ReaderHeartbeat,
     connection::outcomes::{Outcomes, Tries},

@@ -45,3 +45,39 @@ class Deployments(nginx_case.PopTest):
         self.settle()
         uses_old = [any(get(PORT, f"/w{n}/")[2] == old.address for _ in range(10)) for n in (1, 2, 3)]
         self.assertEqual(uses_old, [True, True, False])
+
+    def test_a_refusing_server_is_no_try_unless_a_connection_fails(self):
+        live, stopped = self.start_pop(2)
+        stopped.close()
+        self.pop.table.wait_for(self.names[1], DOWN)
+        self.start_nginx(
+            "proxy_next_upstream error timeout http_404 http_503;"
+            f"upstream shop {{ watchfire; {servers([live, stopped])} }}"
+            f"upstream dead {{ watchfire; server 127.0.0.1:1 max_fails=0; {servers([stopped])} }}"
+            "server { listen 127.0.0.1:9000; add_header X-Tried $upstream_addr always; proxy_next_upstream_tries 1;"
+            " location / { proxy_pass http://dead; } }"
+        )
+        for status in (404, 503, 200):
+            live.client_status = status
+            self.assertEqual(get(PORT, "/shop/")[::2], (status, live.address))
+        self.assertEqual(get(PORT, "/dead/")[::2], (502, f"127.0.0.1:1, {stopped.address}"))
+        self.assertEqual(get(9000, "/")[::2], (502, "127.0.0.1:1"))
+
+    def test_a_server_that_rejects_everything_leaves_in_every_worker_until_it_passes(self):
+        broken, healthy = self.start_pop(2, keys='degraded_status = "400-499"')
+        self.start_nginx(f"upstream shop {{ watchfire; {servers([broken, healthy])} }}")
+
+        def list_used():
+            return {get(PORT, "/shop/")[2] for _ in range(30)}
+
+        self.assertEqual(list_used(), {broken.address, healthy.address})
+        broken.status = 403
+        wait_until("a degraded origin", lambda: '"degraded": true' in json.dumps(self.server.status()))
+        self.settle()
+        self.assertIn(broken.address, list_used())
+        broken.client_status = 403
+        wait_until("the rejecting server to leave", lambda: list_used() == {healthy.address}, 0.2)
+        self.server.reload()
+        self.assertEqual(list_used(), {healthy.address})
+        broken.status = 200
+        wait_until("its return", lambda: broken.address in list_used(), 0.2)

@@ -11,6 +11,7 @@ extern ngx_module_t ngx_http_watchfire_module;
 #define HAS_ZONE NGX_HTTP_UPSTREAM_ZONE
 #define HAS_RESOLVE (HAS_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
 #define HAS_STICKY NGX_HTTP_UPSTREAM_STICKY
+#define HAS_RESPONSES 1
 #define POOL_OF(session) ((session)->pool)
 typedef ngx_http_request_t session_t;
 static ngx_watchfire_t *worker;
@@ -25,10 +26,29 @@ has_response_header(const session_upstream_t *session)
     return session->state->header_time != (ngx_msec_t) -1;
 }
 
-static ngx_flag_t
-has_server_error(const session_upstream_t *session)
+static ngx_uint_t
+get_status(const session_upstream_t *session)
 {
-    return has_response_header(session) && session->state->status >= 500;
+    return has_response_header(session) ? session->state->status : 0;
+}
+
+/* Returns whether the connection failed, or the server closed it without sending a response. */
+static ngx_flag_t
+is_unanswered(const session_upstream_t *session)
+{
+    const ngx_connection_t *connection = session->peer.connection;
+
+    return session->state->connect_time == (ngx_msec_t) -1
+           || (session->state->bytes_received == 0 && connection != NULL
+               && !connection->read->timedout && !connection->write->timedout);
+}
+
+static ngx_flag_t
+allows_further_try(const session_upstream_t *session, ngx_uint_t tries_so_far)
+{
+    ngx_uint_t limit = session->conf->next_upstream_tries;
+
+    return is_unanswered(session) && (limit == 0 || tries_so_far < limit);
 }
 
 static const session_t *
@@ -94,6 +114,7 @@ filter_header(ngx_http_request_t *request)
 
         if (sends_reports(&hooks->upstream) && has_response_header(session)) {
             record_outcome(hooks, session, find_outcome(hooks, session, 0));
+            record_status(hooks, session);
             open_after_failure(hooks, session, 0);
             /* No retry can follow, and the end of this try must not count it again. */
             session->peer.free = hooks->original_free_peer;
@@ -105,10 +126,12 @@ filter_header(ngx_http_request_t *request)
 static ngx_int_t
 install_hooks_and_filter(ngx_conf_t *cf)
 {
-    const ngx_watchfire_t *module =
-        ngx_http_conf_get_module_main_conf(cf, ngx_http_watchfire_module);
+    ngx_watchfire_t *module = ngx_http_conf_get_module_main_conf(cf, ngx_http_watchfire_module);
 
-    if (install_hooks(cf) != NGX_OK) {
+    if (install_hooks(cf) != NGX_OK
+        || (module->upstreams.nelts > 0
+            && ngx_watchfire_add_path_zone(cf, module, &ngx_http_watchfire_module) != NGX_OK))
+    {
         return NGX_ERROR;
     }
     if (module->reports.enabled) {

@@ -13,6 +13,7 @@ ngx_watchfire_t *ngx_stream_watchfire_worker;
 #define HAS_ZONE NGX_STREAM_UPSTREAM_ZONE
 #define HAS_RESOLVE (HAS_ZONE && NGX_WATCHFIRE_HAVE_RESOLVE)
 #define HAS_STICKY 0
+#define HAS_RESPONSES 0
 #define worker ngx_stream_watchfire_worker
 #define POOL_OF(session) ((session)->connection->pool)
 typedef ngx_stream_session_t session_t;
@@ -29,10 +30,18 @@ find_outcome(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t
     return session->connected ? TRY_SUCCEEDED : TRY_WITHOUT_OUTCOME;
 }
 
-static ngx_flag_t
-has_server_error(const session_upstream_t *session)
+static ngx_uint_t
+get_status(const session_upstream_t *session)
 {
     (void) session;
+    return 0;
+}
+
+/* A session begins with its tries for the refusing peers, within `proxy_next_upstream_tries`. */
+static ngx_flag_t
+allows_further_try(const session_upstream_t *session, ngx_uint_t tries_so_far)
+{
+    (void) session, (void) tries_so_far;
     return 0;
 }
 

@@ -14,8 +14,8 @@
 #include <watchfire.h>
 
 /* The bits in peer->down. nginx uses 0x1 for `down` and 0x8 for `drain`. A peer that is tried last
- * is skipped like an excluded one, but a request has a try for it. So is a peer that is Down because
- * it refuses connections, which follows even the backups. */
+ * is skipped like an excluded one, but a request has a try for it. A refusing peer is a last resort,
+ * which follows even the backups. */
 #define NGX_WATCHFIRE_REFUSING ((ngx_uint_t) 0x2000)
 #define NGX_WATCHFIRE_EXCLUDED ((ngx_uint_t) 0x4000)
 #define NGX_WATCHFIRE_TRIED_LAST ((ngx_uint_t) 0x8000)
@@ -26,6 +26,9 @@
 #define NGX_WATCHFIRE_POLL_MS 5
 
 #define NGX_WATCHFIRE_ERROR_BYTES 512
+
+/* The pages that nginx's slab allocator needs for itself in a zone. */
+#define NGX_WATCHFIRE_ZONE_PAGES 8
 
 /* build-module searches the log for the start of this text. */
 #define NGX_WATCHFIRE_FOREIGN                                                                      \
@@ -90,6 +93,8 @@ typedef struct {
 /* Access to nginx's peer lists, whose types differ between http and stream. */
 typedef struct {
     const char *name;
+    /* Whether a try can end with a response, which nginx discards if the request has another try. */
+    ngx_flag_t has_responses;
     void (*lock)(ngx_watchfire_upstream_t *upstream);
     void (*unlock)(ngx_watchfire_upstream_t *upstream);
     /* Calls ngx_watchfire_add_peer for each primary and backup peer. */
@@ -143,6 +148,7 @@ struct ngx_watchfire_upstream_s {
     unsigned has_zone:1;
     unsigned is_scanned:1; /* unmatched_hash is current */
     unsigned has_avoided:1;    /* a server qualifies for early avoidance, which depends on the time */
+    unsigned needs_statuses:1; /* a server has lost its health path, so the responses of all workers decide */
     unsigned awaits_failure:1; /* the table is stale, and the operator chose no policy */
     unsigned panic:1;
     unsigned logged_panic:1;
@@ -165,6 +171,7 @@ struct ngx_watchfire_s {
     ngx_array_t upstreams; /* pointers to the enabled upstreams */
     ngx_event_t timer;
     ngx_watchfire_reports_t reports;
+    watchfire_paths paths; /* in a zone that outlasts a reload; empty in the `stream` block */
 
     /* Scratch space for the upstream that is locked. */
     ngx_array_t peers;   /* ngx_watchfire_peer_t */
@@ -253,6 +260,9 @@ ngx_watchfire_peer_t *ngx_watchfire_add_peer(ngx_watchfire_upstream_t *upstream,
 
 /* Creates the tracker in the master, so that the workers share its pages. */
 ngx_int_t ngx_watchfire_create_tracker(ngx_watchfire_t *module, ngx_cycle_t *cycle);
+
+/* Adds the shared memory for module->paths. `tag` is the nginx module. */
+ngx_int_t ngx_watchfire_add_path_zone(ngx_conf_t *cf, ngx_watchfire_t *module, void *tag);
 
 /* Finds the upstreams that the table's writes since the last poll have affected. */
 void ngx_watchfire_poll(ngx_watchfire_t *module, uint64_t now_ns);

@@ -5,6 +5,9 @@
 /* The attempts on the lock of the marks after which a worker yields, and tests the holder. */
 #define LOCK_SPINS 1024
 
+/* The size of module->paths. It is constant, because nginx discards a zone whose size has changed. */
+#define PATH_SLOTS 131072
+
 static watchfire_name
 to_name(const ngx_str_t *text)
 {
@@ -74,15 +77,18 @@ is_in_pool(const ngx_watchfire_peer_t *peer)
     return get_configured_bits(peer) == 0;
 }
 
+/* Returns whether a request begins with a try for a peer. In `http`, free_peer adds the try for a
+ * refusing one. In `stream`, nginx only retries failed connections, which need that try anyway. */
 static ngx_flag_t
-has_try(ngx_uint_t down)
+has_try(const ngx_watchfire_t *module, ngx_uint_t down)
 {
-    return (down & ~(NGX_WATCHFIRE_TRIED_LAST | NGX_WATCHFIRE_REFUSING)) == 0;
+    return down == 0 || down == NGX_WATCHFIRE_TRIED_LAST
+           || (down == NGX_WATCHFIRE_REFUSING && !module->protocol->has_responses);
 }
 
 /* Replaces the module's bits in the peer's `down` field with `mark`. */
 static void
-set_mark(const ngx_watchfire_peer_t *peer, ngx_uint_t mark)
+set_mark(const ngx_watchfire_t *module, const ngx_watchfire_peer_t *peer, ngx_uint_t mark)
 {
     ngx_uint_t configured = get_configured_bits(peer);
 
@@ -96,7 +102,7 @@ set_mark(const ngx_watchfire_peer_t *peer, ngx_uint_t mark)
         return;
     }
     /* With too many tries, nginx replaces the last server's error with "no live upstreams". */
-    *peer->tries += (ngx_uint_t) (has_try(configured | mark) - has_try(*peer->down));
+    *peer->tries += (ngx_uint_t) (has_try(module, configured | mark) - has_try(module, *peer->down));
     *peer->down = configured | mark;
 }
 
@@ -114,37 +120,41 @@ get_exclusion(const ngx_watchfire_upstream_t *upstream, const ngx_watchfire_peer
     {
         return NGX_WATCHFIRE_DRAINING;
     }
-    /* An upstream without panic mode may select a role, and a restarted server can have another. */
-    ngx_flag_t allows_panic = upstream->rule.at_least > 0 || upstream->rule.share_percent > 0;
-    ngx_flag_t refuses = answer.fresh && answer.verdict == WATCHFIRE_DOWN
-                         && answer.reason == WATCHFIRE_REASON_CONNECT_REFUSED
-                         && !(answer.flags & WATCHFIRE_FORCED);
+    int has_panic_mode = upstream->rule.at_least > 0 || upstream->rule.share_percent > 0;
 
-    return allows_panic && refuses ? NGX_WATCHFIRE_REFUSING : NGX_WATCHFIRE_EXCLUDED;
+    return watchfire_is_last_resort(upstream->module->table, &peer->server, now_ns, has_panic_mode)
+               ? NGX_WATCHFIRE_REFUSING
+               : NGX_WATCHFIRE_EXCLUDED;
 }
 
-/* Uses the servers from `first` to `end` of the scratch arrays that only lack the guessed health
- * path, unless the others have more than half of the weight. */
-static void
-keep_servers_without_path(const ngx_watchfire_t *module, ngx_uint_t first, ngx_uint_t end,
-                          uint64_t lost_weight, uint64_t now_ns)
+/* Allocates the slots, or takes over `previous` after a reload. */
+static ngx_int_t
+init_path_zone(ngx_shm_zone_t *zone, void *previous)
 {
-    const watchfire_server *servers = module->servers.elts;
-    const uint32_t *weights = module->weights.elts;
-    uint8_t *usages = module->usages.elts;
-    uint64_t used = 0, total = lost_weight;
+    ngx_watchfire_t *module = zone->data;
+    ngx_slab_pool_t *pool = (ngx_slab_pool_t *) zone->shm.addr;
 
-    for (ngx_uint_t i = first; i < end; i++) {
-        total += weights[i];
-        used += usages[i] == WATCHFIRE_USE ? weights[i] : 0;
+    /* The pages of a new zone are zero, and need no memory until they are written. */
+    if (previous == NULL) {
+        pool->data = ngx_slab_alloc(pool, PATH_SLOTS * sizeof(uint64_t));
     }
-    for (ngx_uint_t i = first; i < end && 2 * used <= total; i++) {
-        if (usages[i] == WATCHFIRE_TRY_LAST
-            && watchfire_lacks_health_path(module->table, &servers[i], now_ns))
-        {
-            usages[i] = WATCHFIRE_USE;
-        }
+    module->paths = (watchfire_paths) {pool->data, PATH_SLOTS};
+    return pool->data != NULL ? NGX_OK : NGX_ERROR;
+}
+
+ngx_int_t
+ngx_watchfire_add_path_zone(ngx_conf_t *cf, ngx_watchfire_t *module, void *tag)
+{
+    ngx_str_t name = ngx_string("watchfire_paths");
+    size_t size = PATH_SLOTS * sizeof(uint64_t) + NGX_WATCHFIRE_ZONE_PAGES * ngx_pagesize;
+    ngx_shm_zone_t *zone = ngx_shared_memory_add(cf, &name, size, tag);
+
+    if (zone == NULL) {
+        return NGX_ERROR;
     }
+    zone->init = init_path_zone;
+    zone->data = module;
+    return NGX_OK;
 }
 
 /* Passes module->peers to the tracker. */
@@ -235,8 +245,13 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
         }
     }
     upstream->panic = watchfire_route(module->table, servers, members, now_ns, &rule, usages) == 1;
-    keep_servers_without_path(module, 0, primaries, lost_weight, now_ns);
-    keep_servers_without_path(module, primaries, members, 0, now_ns);
+    upstream->needs_statuses =
+        watchfire_keep_without_path(&module->paths, module->table, servers, weights, primaries,
+                                    lost_weight, now_ns, usages);
+    upstream->needs_statuses |=
+        watchfire_keep_without_path(&module->paths, module->table, servers + primaries,
+                                    weights + primaries, members - primaries, 0, now_ns,
+                                    usages + primaries);
     upstream->has_avoided = !upstream->panic
                             && watchfire_avoid_weighted(&upstream->avoidance, module->table,
                                                         servers, weights, primaries, lost_weight,
@@ -262,12 +277,12 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
             usage = usage == WATCHFIRE_DO_NOT_USE ? usage : WATCHFIRE_USE;
         }
         if (usage == WATCHFIRE_DO_NOT_USE) {
-            set_mark(&peers[i], get_exclusion(upstream, &peers[i], now_ns));
+            set_mark(module, &peers[i], get_exclusion(upstream, &peers[i], now_ns));
         } else if (usage == WATCHFIRE_TRY_LAST && has_better[peers[i].backup]) {
-            set_mark(&peers[i], NGX_WATCHFIRE_TRIED_LAST);
+            set_mark(module, &peers[i], NGX_WATCHFIRE_TRIED_LAST);
             has_tried_last = 1;
         } else {
-            set_mark(&peers[i], 0);
+            set_mark(module, &peers[i], 0);
         }
     }
     upstream->marks->has_tried_last = has_tried_last;

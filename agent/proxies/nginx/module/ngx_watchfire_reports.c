@@ -8,9 +8,6 @@
 /* The number of peers that `resolve` can add before the outcomes of others are evicted. */
 #define SPARE_PEERS 8192
 
-/* The pages that nginx's slab allocator needs for itself. */
-#define ZONE_OVERHEAD_PAGES 8
-
 typedef struct {
     ngx_watchfire_counters_t counters; /* first, so that `reports.counters` points to this struct */
     ngx_atomic_t next_log_ms;
@@ -40,7 +37,7 @@ ngx_int_t
 ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_str_t *name, void *tag,
                               ngx_uint_t peers)
 {
-    size_t size = ngx_align(sizeof(shared_t), ngx_pagesize) + ZONE_OVERHEAD_PAGES * ngx_pagesize;
+    size_t size = ngx_align(sizeof(shared_t), ngx_pagesize) + NGX_WATCHFIRE_ZONE_PAGES * ngx_pagesize;
     ngx_shm_zone_t *zone = ngx_shared_memory_add(cf, name, size, tag);
 
     if (zone == NULL) {

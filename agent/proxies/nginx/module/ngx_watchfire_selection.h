@@ -1,9 +1,9 @@
 /* Selects the peer of a try. ngx_watchfire_upstream.h includes this file. */
 
-/* Returns whether an earlier try of the request used `peer`. The balancing method's own record is
- * out of reach, because `keepalive` wraps it. */
-static ngx_flag_t
-was_tried(const ngx_peer_connection_t *connection, const peer_t *peer)
+/* Returns the number of the request's tries that have used `peer`, or any peer if that is NULL. The
+ * balancing method's own record is out of reach, because `keepalive` wraps it. */
+static ngx_uint_t
+count_tries(const ngx_peer_connection_t *connection, const peer_t *peer)
 {
     const session_t *session = connection->name ? get_logged_session(connection->log) : NULL;
 
@@ -11,16 +11,23 @@ was_tried(const ngx_peer_connection_t *connection, const peer_t *peer)
         return 0;
     }
     const PROTOCOL(upstream_state_t) *states = session->upstream_states->elts;
+    ngx_uint_t end = session->upstream_states->nelts, count = 0;
 
-    /* The last state is this try's. An empty one ends the tries before an internal redirect. */
-    for (ngx_uint_t i = session->upstream_states->nelts - 1; i > 0 && states[i - 1].peer; i--) {
+    /* The last state has no peer until its try has selected one. Another empty state ends the tries
+     * before an internal redirect. */
+    for (ngx_uint_t i = end - (states[end - 1].peer == NULL); i > 0 && states[i - 1].peer; i--) {
         const ngx_str_t *name = states[i - 1].peer;
 
-        if (name->len == peer->name.len && ngx_memcmp(name->data, peer->name.data, name->len) == 0) {
-            return 1;
-        }
+        count += peer == NULL
+                 || (name->len == peer->name.len && ngx_memcmp(name->data, peer->name.data, name->len) == 0);
     }
-    return 0;
+    return count;
+}
+
+static ngx_flag_t
+was_tried(const ngx_peer_connection_t *connection, const peer_t *peer)
+{
+    return count_tries(connection, peer) > 0;
 }
 
 static ngx_flag_t
@@ -124,12 +131,60 @@ get_peer_or_last(hooks_t *hooks, ngx_peer_connection_t *connection, void *data)
     return result;
 }
 
+static void free_refusing_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state);
+
+/* Returns whether `peer` is a last resort of this request. After the first such try, a request only
+ * tries the peers that nginx alone would never skip. */
+static ngx_flag_t
+is_last_resort(const ngx_peer_connection_t *connection, const peer_t *peer)
+{
+    return peer->down == NGX_WATCHFIRE_REFUSING
+           && (connection->free != free_refusing_peer || peer->max_fails == 0)
+           && !was_tried(connection, peer);
+}
+
+/* Returns whether the request has a last resort, and needs it. */
+static ngx_flag_t
+needs_last_resort(const ngx_peer_connection_t *connection)
+{
+    size_t failed = 0, remaining = 0;
+    ngx_flag_t has_last_resort = 0;
+
+    for (peers_t *peers = get_session(connection)->upstream->peer.data; peers; peers = peers->next) {
+        PROTOCOL(upstream_rr_peers_rlock)(peers);
+        for (const peer_t *peer = peers->peer; peer != NULL; peer = peer->next) {
+            if (peer->down != 0 && peer->down != NGX_WATCHFIRE_TRIED_LAST) {
+                has_last_resort |= is_last_resort(connection, peer);
+            } else if (has_failed(peer) || was_tried(connection, peer)) {
+                failed++;
+            } else {
+                remaining++;
+            }
+        }
+        PROTOCOL(upstream_rr_peers_unlock)(peers);
+    }
+    return has_last_resort && watchfire_needs_last_resort(failed, remaining);
+}
+
+/* Returns whether the try that ends with `state` is the request's last, and a last resort must follow. */
+static ngx_flag_t
+needs_further_try(const ngx_peer_connection_t *connection, ngx_uint_t state)
+{
+    return (state & NGX_PEER_FAILED) && connection->tries <= 1
+           && allows_further_try(get_session(connection), count_tries(connection, NULL))
+           && needs_last_resort(connection);
+}
+
 /* The balancing method has ended, so these functions replace its own for the rest of the request. */
 static void
 free_refusing_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
 {
-    (void) data, (void) state;
-    connection->tries -= connection->tries > 0;
+    (void) data;
+    if (needs_further_try(connection, state)) {
+        connection->tries = 1;
+    } else {
+        connection->tries -= connection->tries > 0;
+    }
 }
 
 #if (NGX_SSL || NGX_COMPAT)
@@ -154,8 +209,7 @@ typedef struct {
     u_char text[NGX_SOCKADDR_STRLEN];
 } address_copy_t;
 
-/* Directs `connection` to a random refusing peer of the locked list `peers`. After the first such
- * try, a request only tries the peers that nginx alone would never skip. */
+/* Directs `connection` to a random last resort of the locked list `peers`. */
 static ngx_int_t
 choose_refusing_peer(ngx_peer_connection_t *connection, const peers_t *peers, ngx_pool_t *pool)
 {
@@ -163,10 +217,7 @@ choose_refusing_peer(ngx_peer_connection_t *connection, const peers_t *peers, ng
     ngx_uint_t candidates = 0;
 
     for (const peer_t *peer = peers->peer; peer != NULL; peer = peer->next) {
-        if (peer->down == NGX_WATCHFIRE_REFUSING
-            && (connection->free != free_refusing_peer || peer->max_fails == 0)
-            && !was_tried(connection, peer) && ngx_random() % ++candidates == 0)
-        {
+        if (is_last_resort(connection, peer) && ngx_random() % ++candidates == 0) {
             chosen = peer;
         }
     }
@@ -195,7 +246,7 @@ get_refusing_peer(ngx_peer_connection_t *connection, void *data)
 
     (void) data;
     connection->name = &conf->host;
-    if (session == NULL || session->upstream != get_session(connection)) {
+    if (session == NULL || session->upstream != get_session(connection) || !needs_last_resort(connection)) {
         return NGX_BUSY;
     }
     for (peers_t *peers = conf->peer.data; peers != NULL && result != NGX_OK; peers = peers->next) {

@@ -8,11 +8,12 @@
  *   HAS_ZONE        whether nginx supports `zone`
  *   HAS_RESOLVE     whether nginx supports `server ... resolve`
  *   HAS_STICKY      whether nginx supports sticky sessions and `server ... drain`
+ *   HAS_RESPONSES   whether a try can end with a response
  *   session_t       the type of a request or session
  *   POOL_OF(session) its memory pool
  *   worker          a pointer that receives the module's state in a worker
  *
- * After the inclusion, each module defines find_outcome, has_server_error and get_logged_session.
+ * After the inclusion, each module defines the four functions that this file only declares.
  */
 
 typedef PROTOCOL(upstream_srv_conf_t) upstream_conf_t;
@@ -35,8 +36,11 @@ typedef enum { TRY_WITHOUT_OUTCOME, TRY_SUCCEEDED, TRY_FAILED } outcome_t;
 static ngx_inline outcome_t find_outcome(const hooks_t *hooks, const session_upstream_t *session,
                                          ngx_uint_t state);
 
-/* Returns whether the server has responded to the try with a status of 500 or above. */
-static ngx_flag_t has_server_error(const session_upstream_t *session);
+/* Returns the status with which the server has responded to the try, or 0. */
+static ngx_uint_t get_status(const session_upstream_t *session);
+
+/* Returns whether the failed try may be followed by one that the request did not begin with. */
+static ngx_flag_t allows_further_try(const session_upstream_t *session, ngx_uint_t tries_so_far);
 
 /* Returns the request or session that `log` currently describes, or NULL. */
 static const session_t *get_logged_session(const ngx_log_t *log);
@@ -162,7 +166,7 @@ describe_peer(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *c
 }
 
 static const ngx_watchfire_protocol_t protocol = {
-    PROTOCOL_NAME, lock_peers, unlock_peers, add_peers, describe_peer,
+    PROTOCOL_NAME, HAS_RESPONSES, lock_peers, unlock_peers, add_peers, describe_peer,
 };
 
 static const session_upstream_t *
@@ -184,7 +188,7 @@ sends_reports(const ngx_watchfire_upstream_t *upstream)
 static void
 open_after_failure(hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
 {
-    if (hooks->upstream.awaits_failure && ((state & NGX_PEER_FAILED) || has_server_error(session))) {
+    if (hooks->upstream.awaits_failure && ((state & NGX_PEER_FAILED) || get_status(session) >= 500)) {
         ngx_watchfire_open_upstream(&hooks->upstream);
     }
 }
@@ -201,6 +205,20 @@ record_outcome(hooks_t *hooks, const session_upstream_t *session, outcome_t outc
     }
 }
 
+static void
+record_status(hooks_t *hooks, const session_upstream_t *session)
+{
+    ngx_watchfire_upstream_t *upstream = &hooks->upstream;
+    watchfire_server server;
+
+    if (upstream->needs_statuses && get_status(session) != 0
+        && describe_peer(upstream, &session->peer, &server) == NGX_OK
+        && watchfire_record_status(&upstream->module->paths, &server, (uint16_t) get_status(session)))
+    {
+        upstream->marked_table_version = 0;
+    }
+}
+
 /* Ends one try. nginx calls this before it starts a retry. */
 static void
 free_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
@@ -211,7 +229,13 @@ free_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
     if (sends_reports(&hooks->upstream)) {
         record_outcome(hooks, session, find_outcome(hooks, session, state));
     }
+    record_status(hooks, session);
+
+    /* The balancing method can free the peer, so this must be decided first. */
+    ngx_flag_t adds_try = needs_further_try(connection, state);
+
     hooks->original_free_peer(connection, data, state);
+    connection->tries = ngx_max(connection->tries, (ngx_uint_t) adds_try);
     open_after_failure(hooks, session, state);
 }
 
@@ -239,9 +263,7 @@ init_peer(session_t *session, upstream_conf_t *conf)
     if (connection->get == hooks->original_get_peer) {
         connection->get = get_peer;
     }
-    if ((sends_reports(&hooks->upstream) || hooks->upstream.awaits_failure)
-        && connection->free != NULL && connection->free == hooks->original_free_peer)
-    {
+    if (connection->free != NULL && connection->free == hooks->original_free_peer) {
         connection->free = free_peer;
     }
     return NGX_OK;

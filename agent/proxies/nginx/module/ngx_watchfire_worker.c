@@ -219,7 +219,7 @@ on_timer(ngx_event_t *timer)
     /* If only this worker saw the table go stale, only this worker can revert a zone's marks
      * afterwards, and it may receive no further request for that upstream. */
     for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
-        if (upstreams[i]->has_avoided) {
+        if (upstreams[i]->has_avoided || upstreams[i]->needs_statuses) {
             upstreams[i]->marked_table_version = 0;
         }
         ngx_watchfire_update(upstreams[i]);

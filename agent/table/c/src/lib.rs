@@ -9,6 +9,7 @@
 
 pub mod avoidance;
 pub mod controller;
+pub mod exceptions;
 pub mod host_index;
 pub mod lazy;
 pub mod link;
