@@ -61,6 +61,8 @@ pub struct ProxyServer {
     pub probe_note: Option<&'static str>,
     /// Whether the server has HAProxy's `init-state`.
     pub has_init_state: bool,
+    /// Whether a rule of HAProxy counts the pool's usable servers, and can then route elsewhere.
+    pub has_fallback: bool,
     /// Whether nginx's module steers the server, but does not report its responses with the status 500.
     pub omits_status_500: bool,
 }

@@ -529,8 +529,11 @@ pub const BACKGROUND_MEMORY: Duration = Duration::from_secs(3_600);
 /// the limit, the errors of other checks act as if they had no background.
 pub const BACKGROUNDS: usize = 131_072;
 
-/// Maximum number of reports per second that an agent forwards although they belong to a background.
+/// Maximum number of isolated reports per second that an agent forwards although they belong to a background.
 pub const BACKGROUND_SAMPLES_PER_SECOND: u32 = 1;
+
+/// Maximum number of probes per second that the first report of a background after a pause triggers.
+pub const PAUSE_PROBES_PER_SECOND: u32 = 20;
 
 /// Maximum number of datagrams with failure reports that an agent sends per second. At the limit,
 /// the reports for each prober are queued and combined into one datagram.

@@ -4,6 +4,7 @@
 mod addresses;
 mod avoidance;
 mod causes;
+mod connections;
 mod convert;
 mod deprecated;
 mod local;

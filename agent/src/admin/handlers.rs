@@ -89,6 +89,8 @@ pub(super) async fn get_screen(
 }
 
 /// Lists the names of all origins that are configured on this agent.
+///
+/// The list includes the followed servers whose checks stay with their proxy, because overrides apply to them.
 #[utoipa::path(
     get, path = "/v1/origins", operation_id = "origins",
     responses((status = 200, body = Vec<String>, description = "The names of the configured origins."))

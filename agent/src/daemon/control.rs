@@ -30,6 +30,7 @@ use crate::history::Recorder;
 use crate::limits::{
     COMMANDS, EGRESS_CHECK_INTERVAL, LEAVE_TIMEOUT, PEERS_PERSIST_INTERVAL, SOCKET_CHECK_INTERVAL,
 };
+use crate::links::Links;
 use crate::sources::added::AddedOrigins;
 use crate::sources::reload::Configuration;
 use crate::sources::request::{ControlRequest, ReloadScope, Requests};
@@ -141,11 +142,13 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     let mut socket_timer = new_interval(SOCKET_CHECK_INTERVAL);
     let mut egress_timer = new_interval(EGRESS_CHECK_INTERVAL);
     spawn_membership_tasks(config, &commands);
+    let links = configuration.sync_monitor().links;
+    tokio::spawn(test_connections(links.clone(), commands.clone()));
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
     let mut decisions = DecisionsFile::new(&config.state_dir, &config.name);
     let names = configuration.names_view();
-    let announcements = configuration.sync_monitor().links.address_events;
+    let announcements = links.address_events;
     let mut announcement_timer = new_interval(std::time::Duration::from_secs(1));
     let mut shutdown = Shutdown::default();
     configuration.start_watching(&gossip.commands).await;
@@ -201,6 +204,23 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
                 );
                 return Ok(shutdown.to_exit(ExitReason::Abandoned));
             }
+        }
+    }
+}
+
+/// Runs the integrations' tests of connections on the `gossip` thread. Never returns.
+async fn test_connections(links: Links, gossip: CommandSender) {
+    loop {
+        for test in links.take_connection_tests().await {
+            let (sender, result) = tokio::sync::oneshot::channel();
+            gossip
+                .send(Command::TestConnection(test.origin.clone(), sender))
+                .await;
+            let links = links.clone();
+            tokio::spawn(async move {
+                // The gossip thread drops the sender of a test that it cannot start.
+                links.finish_connection_test(&test, result.await.unwrap_or(false));
+            });
         }
     }
 }

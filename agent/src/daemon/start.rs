@@ -131,12 +131,17 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     let names = Names::start(&config, sources.origin_sources().sync_monitor.links.clone())?;
     sources.origin_sources().start(&config)?;
     let labels = recorder.labels().clone();
+    let unprobed = reading.briefing.list_skipped();
     let load =
         |apply: &mut dyn FnMut(_, &_)| Configuration::new(sources, reading, names, labels, apply);
-    let (gossip, configuration) =
-        Gossip::start(&config, (node, began), load, recorder.clone(), || {
-            open_table(&config, actor)
-        })?;
+    let (gossip, configuration) = Gossip::start(
+        &config,
+        (node, began),
+        unprobed,
+        load,
+        recorder.clone(),
+        || open_table(&config, actor),
+    )?;
     let parts = control::Services {
         configuration,
         gossip,

@@ -30,6 +30,10 @@ pub(crate) enum Command {
     /// Sets the origins for which the proxy may have loaded another check. The reply proves that the
     /// table has all earlier changes.
     Unconfirmed(BTreeSet<Arc<str>>, oneshot::Sender<()>),
+    /// Sets the servers whose checks stay with their proxy.
+    Unprobed(BTreeSet<Arc<str>>),
+    /// Requests whether an origin accepts a connection from this server.
+    TestConnection(Box<str>, oneshot::Sender<bool>),
     /// Sets the destinations whose checks exceed the POP's probe rate limit, so that the intervals
     /// of those checks are lengthened.
     ThrottledDestinations(Arc<ThrottledDestinations>),

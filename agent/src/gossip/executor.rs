@@ -1,11 +1,14 @@
 //! Executes the effects that the host requests and the commands that the control thread sends.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use mio::Registry;
 use smallvec::SmallVec;
+use tokio::sync::oneshot;
 use watchfire_api::MemberVote;
 use watchfire_core::io::{Event, Input, Published};
+use watchfire_host::LocalChange;
 use watchfire_host::{Effect, ProbeEffect};
 use watchfire_probe::{Prober, Start};
 use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
@@ -24,6 +27,8 @@ use crate::{clock, history};
 /// Executes effects and commands on behalf of the gossip loop.
 pub(super) struct Executor {
     queries: OpenQueries,
+    /// The receiver of each running test of a connection, by its ID.
+    connection_tests: HashMap<u64, oneshot::Sender<bool>>,
     pub(super) periodic_tasks: PeriodicTasks,
 }
 
@@ -31,6 +36,7 @@ impl Executor {
     pub(super) fn new() -> Self {
         Self {
             queries: OpenQueries::default(),
+            connection_tests: HashMap::new(),
             periodic_tasks: PeriodicTasks::new(),
         }
     }
@@ -115,6 +121,11 @@ impl Executor {
                     }
                 }
                 Effect::Trouble(trouble) => log::log_host_error(trouble),
+                Effect::Local(LocalChange::ConnectionTested(ask, is_accepted)) => {
+                    if let Some(reply) = self.connection_tests.remove(&ask) {
+                        let _ = reply.send(is_accepted);
+                    }
+                }
                 Effect::Local(change) => local::record_change(driver, change),
             }
         }
@@ -143,6 +154,12 @@ impl Executor {
             Command::Unconfirmed(origins, reply) => {
                 driver.host.set_unconfirmed_origins(origins);
                 let _ = reply.send(());
+            }
+            Command::Unprobed(names) => driver.host.set_unprobed_servers(now, names),
+            Command::TestConnection(name, reply) => {
+                if let Some(ask) = driver.host.test_connection(now, &name) {
+                    self.connection_tests.insert(ask, reply);
+                }
             }
             Command::Failures(names) => {
                 let reports = names.iter().map(|(name, finding)| (&**name, *finding));
@@ -175,13 +192,7 @@ impl Executor {
                 driver.host.handle(now, Input::Drain(drain));
             }
             Command::Decide(request, reply) => {
-                let catalogue = driver.host.catalogue();
-                let unknown = request.names.iter().filter(|name| {
-                    &***name != watchfire_core::overrides::POP
-                        && watchfire_core::overrides::member_name_from_key(name).is_none()
-                        && catalogue.checks_of(name).is_none()
-                });
-                let unknown = unknown.map(ToString::to_string).collect();
+                let unknown = overrides::list_unknown_names(&driver.host, &request.names);
                 let decided = driver.host.submit_override(now, request);
                 // The override applies even if the requester has stopped waiting for the reply.
                 drop(reply.send(decided.map(|decided| (decided, unknown))));
@@ -193,7 +204,7 @@ impl Executor {
                 drop(reply.send(overrides::active_evictions(&driver.host)))
             }
             Command::Names(reply) => {
-                let names = driver.host.catalogue().origin_names();
+                let names = driver.host.publisher().list_overridable();
                 drop(reply.send(names.map(ToString::to_string).collect()));
             }
             Command::Suggest(part, reply) => drop(reply.send(super::why::suggest(&part, driver))),

@@ -25,6 +25,7 @@ mod summary;
 pub(crate) mod timeout_advice;
 pub(crate) mod why;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
@@ -101,6 +102,7 @@ impl Gossip {
     pub(crate) fn start<T>(
         config: &AgentConfig,
         (node, began): (Node, Time),
+        unprobed: BTreeSet<Arc<str>>,
         load: impl FnOnce(&mut dyn FnMut(TemplateMarks, &OriginChange)) -> T,
         recorder: Recorder,
         table: impl FnOnce() -> Result<Writer, String>,
@@ -121,6 +123,7 @@ impl Gossip {
         let (commands, receiver) = command::command_channel(waker);
         let mut host = Host::new(node, &config.name, table);
         host.set_policy(config.policy.clone());
+        host.set_unprobed_servers(crate::clock::now(), unprobed);
         let loaded = load(&mut |marks, change| {
             let now = crate::clock::now();
             host.record_load_time(now, now.since(began));

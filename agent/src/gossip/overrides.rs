@@ -34,7 +34,7 @@ pub(super) fn describe_override(
         name: name.to_owned(),
         op: decision.op.as_str().to_owned(),
         in_force,
-        known_here: name == POP || host.catalogue().checks_of(name).is_some(),
+        known_here: name == POP || host.publisher().accepts_override(name),
         who: decision.who.to_string(),
         why: decision.why.to_string(),
         at_ms: decision.at_ms,
@@ -53,6 +53,17 @@ pub(super) fn list_overrides(
         .filter(|(_, _, in_force)| include_expired || *in_force)
         .map(|(name, decision, in_force)| describe_override(name, decision, in_force, host))
         .collect()
+}
+
+/// Returns those of an override's `names` on which it has no effect on this server.
+pub(super) fn list_unknown_names(host: &Host<FileStorage>, names: &[Arc<str>]) -> Vec<String> {
+    let is_known = |name: &str| {
+        name == POP
+            || member_name_from_key(name).is_some()
+            || host.publisher().accepts_override(name)
+    };
+    let unknown = names.iter().filter(|name| !is_known(name));
+    unknown.map(ToString::to_string).collect()
 }
 
 pub(super) fn summarize_overrides(host: &Host<FileStorage>) -> OverridesStatus {

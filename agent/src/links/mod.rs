@@ -1,6 +1,7 @@
 //! The agent's end of the [links](watchfire_table::link) to this server's proxy integrations.
 
 mod addresses;
+mod connections;
 mod peer;
 mod server;
 mod trials;
@@ -32,6 +33,7 @@ struct State {
     checks: Option<Arc<str>>,
     /// The message that confirms that the table has those checks.
     applied: Option<Arc<str>>,
+    connection_tests: connections::ConnectionTests,
     rejected: u64,
     trials: trials::Trials,
     /// Wakes the server's thread. It is `None` unless that thread should run.
@@ -54,6 +56,8 @@ pub(crate) struct Links {
     pub(crate) load_events: Receiver<()>,
     /// Is notified whenever the announced addresses may have changed.
     pub(crate) address_events: Arc<tokio::sync::Notify>,
+    /// Is notified whenever an integration has requested the test of a connection.
+    connection_events: Arc<tokio::sync::Notify>,
 }
 
 impl Default for Links {
@@ -64,6 +68,7 @@ impl Default for Links {
             load_sender,
             load_events,
             address_events: Arc::default(),
+            connection_events: Arc::default(),
         }
     }
 }

@@ -53,6 +53,7 @@ pub(super) enum Kind {
     Property,
     Figures,
     EmptyPool,
+    Connect,
 }
 
 /// A valid record. An empty value deletes the key.
@@ -77,6 +78,7 @@ pub(super) fn parse(message: &str) -> Option<Vec<Record<'_>>> {
                 value.split(' ').all(|figure| figure.parse::<u64>().is_ok()),
             ),
             "empty" => (Kind::EmptyPool, !key.contains(char::is_control)),
+            "connect" => (Kind::Connect, value.parse::<u64>().is_ok()),
             "memory" => (Kind::Memory, true),
             _ => continue,
         };

@@ -211,6 +211,7 @@ struct Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         let mut state = self.links.lock();
+        state.connection_tests.take_reply(self.id);
         if let Some(peer) = state.peers.remove(&self.id) {
             state.retain_announcements(&peer);
             self.links.address_events.notify_one();
@@ -263,7 +264,10 @@ impl Connection {
         self.channel.flush()?;
         // Only these proxies have checks of their own.
         if self.channel.is_idle() && matches!(self.proxy, Some(Proxy::Haproxy | Proxy::Varnish)) {
-            let state = self.links.lock();
+            let mut state = self.links.lock();
+            if let Some(reply) = state.connection_tests.take_reply(self.id) {
+                self.channel.queue(reply.into());
+            }
             for (sent, latest) in self.sent.iter_mut().zip([&state.checks, &state.applied]) {
                 let is_new =
                     |text: &&Arc<str>| sent.as_ref().is_none_or(|old| !Arc::ptr_eq(old, text));
@@ -329,6 +333,10 @@ impl Connection {
         for (_, pool, _) in of_kind(Kind::Addresses) {
             state.announcements.record_change(self.proxy?, pool);
             self.links.address_events.notify_one();
+        }
+        for (_, origin, load) in of_kind(Kind::Connect).filter(|record| !record.2.is_empty()) {
+            state.connection_tests.request(self.id, origin, load);
+            self.links.connection_events.notify_one();
         }
         let trials = state.update_trial(self.id);
         drop(state);

@@ -161,6 +161,12 @@ impl Briefing {
             .collect()
     }
 
+    /// Returns the servers that have their own check, but no origin.
+    pub(crate) fn list_skipped(&self) -> BTreeSet<Arc<str>> {
+        let skipped = self.files.iter().flat_map(|file| &file.skipped);
+        skipped.cloned().collect()
+    }
+
     /// Records the outcome of reading the origins files.
     pub(super) fn record_read(&mut self, held: &[HeldFile], origins: &OriginSet) {
         let rejected = held.iter().filter(|file| !file.only_delays_removals());

@@ -36,7 +36,7 @@ pub(crate) struct Reading {
     pub(crate) unwritten: Diff,
     /// One warning for each snapshot whose source has changed.
     pub(crate) outdated_snapshots: Vec<String>,
-    pub(super) briefing: Briefing,
+    pub(crate) briefing: Briefing,
 }
 
 impl Reading {

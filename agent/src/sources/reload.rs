@@ -227,6 +227,9 @@ impl Configuration {
     /// Notifies the integrations as soon as the table agrees with the published checks.
     async fn confirm_checks(&self, unconfirmed: BTreeSet<Arc<str>>, gossip: &CommandSender) {
         gossip
+            .send(Command::Unprobed(self.briefing.list_skipped()))
+            .await;
+        gossip
             .send_and_await_reply(|reply| Command::Unconfirmed(unconfirmed, reply))
             .await;
         self.sync_monitor()

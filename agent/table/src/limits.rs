@@ -108,3 +108,7 @@ pub const AVOIDANCE_SUSPENSION_MIN_S: u32 = 5;
 
 /// Maximum time for which a pool suspends early avoidance, in seconds.
 pub const AVOIDANCE_SUSPENSION_MAX_S: u32 = 320;
+
+/// Time in which an origin that is Down must accept a connection after a reload of HAProxy, if a backup
+/// can serve its pool. Otherwise, the origin stays Down.
+pub const CONNECTION_TEST_TIMEOUT: core::time::Duration = core::time::Duration::from_millis(300);

@@ -305,3 +305,24 @@ fn moved_clients_hide_no_other_obstacle() {
         );
     }
 }
+
+#[test]
+fn a_rule_that_counts_the_servers_of_a_pool_is_its_fallback() {
+    for (before, after, expected) in [
+        ("", "", false),
+        (
+            "frontend f\n use_backend b if { nbsrv(shop) eq 0 }\n",
+            "",
+            true,
+        ),
+        ("frontend f\n acl few nbsrv(shop) lt 2\n", "", true),
+        ("frontend f\n acl few nbsrv(other) eq 0\n", "", false),
+        ("frontend f\n acl busy be_conn(shop) gt 9\n", "", false),
+        ("", "\n acl empty nbsrv eq 0", true),
+    ] {
+        let text = format!("{before}{TWO_SERVERS}{after}\n");
+        let input = Input::from_text(Path::new("-"), &text);
+        let server = &input.convert(Program::Haproxy).unwrap().origins[0].server;
+        assert_eq!(server.has_fallback, expected, "{text}");
+    }
+}

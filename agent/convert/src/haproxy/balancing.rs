@@ -3,7 +3,7 @@
 //! An avoided server is in the state `NOLB`. HAProxy then moves the requests in its queue, stops
 //! counting it, and treats its return as a recovery.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::keywords::affects_balancing;
 use super::lexer::Line;
@@ -32,6 +32,8 @@ pub(super) struct Balancing {
     /// The directive that binds clients to servers.
     persistence: Option<String>,
     prefers_last_server: bool,
+    /// Whether a rule of this section counts the section's own servers.
+    pub(super) counts_own_servers: bool,
     obstacle: Option<Obstacle>,
 }
 
@@ -46,8 +48,11 @@ enum Method {
 impl Balancing {
     /// Reads a `line` that is known not to affect health checks.
     pub(super) fn read(&mut self, line: &Line) {
-        if let Some((fetch, _)) = find_readers(line).find(|(_, backend)| *backend == Some("")) {
-            self.reject(Obstacle::new(READS_SERVERS, fetch));
+        for reader in find_readers(line).filter(|reader| reader.backend == Some("")) {
+            self.counts_own_servers |= reader.fetch == "nbsrv";
+            if !reader.tests_emptiness {
+                self.reject(Obstacle::new(READS_SERVERS, reader.fetch));
+            }
         }
         if (1..line.words.len()).any(|index| line.word(index).contains("lua.")) {
             self.reject(Obstacle::unknown("lua"));
@@ -115,22 +120,38 @@ impl Method {
 
 const READS_SERVERS: &str = "a rule reads the state of the pool's servers";
 
-/// The fetch with which a rule of any section reads each backend. `None` stands for all backends.
+/// The backends that a rule of any section reads. `None` stands for all backends.
 #[derive(Default)]
-pub(super) struct ReadBackends(HashMap<Option<String>, String>);
+pub(super) struct ReadBackends {
+    /// A fetch whose result an avoidance can change.
+    obstacles: HashMap<Option<String>, String>,
+    /// The backends whose usable servers are counted.
+    counted: HashSet<Option<String>>,
+}
 
 impl ReadBackends {
     pub(super) fn read(&mut self, line: &Line) {
-        for (fetch, backend) in find_readers(line) {
-            self.0.insert(backend.map(str::to_owned), fetch.to_owned());
+        for reader in find_readers(line) {
+            let backend = reader.backend.map(str::to_owned);
+            if reader.fetch == "nbsrv" {
+                self.counted.insert(backend.clone());
+            }
+            if !reader.tests_emptiness {
+                self.obstacles.insert(backend, reader.fetch.to_owned());
+            }
         }
+    }
+
+    /// Returns whether a rule counts the usable servers of `backend`.
+    pub(super) fn counts_servers_of(&self, backend: &str) -> bool {
+        self.counted.contains(&None) || self.counted.contains(&Some(backend.to_owned()))
     }
 
     pub(super) fn find_obstacle(&self, backend: &str) -> Option<Obstacle> {
         let fetch = self
-            .0
+            .obstacles
             .get(&None)
-            .or_else(|| self.0.get(&Some(backend.to_owned())))?;
+            .or_else(|| self.obstacles.get(&Some(backend.to_owned())))?;
         Some(Obstacle::new(READS_SERVERS, fetch))
     }
 }
@@ -155,9 +176,17 @@ fn compares_with_empty(line: &Line, mut index: usize) -> bool {
     matches!(line.word(index + length), "" | "}")
 }
 
-/// Returns each fetch in `line` that reads servers, with their backend: its name, `""` for the current
-/// one, or `None` if a converter computes it.
-fn find_readers(line: &Line) -> impl Iterator<Item = (&str, Option<&str>)> {
+/// A fetch that reads servers.
+struct Reader<'a> {
+    fetch: &'a str,
+    /// The name of their backend, `""` for the current one, or `None` if a converter computes it.
+    backend: Option<&'a str>,
+    /// Whether the rule only tests for an empty backend.
+    tests_emptiness: bool,
+}
+
+/// Returns each fetch in `line` that reads servers.
+fn find_readers(line: &Line) -> impl Iterator<Item = Reader<'_>> {
     // The second word of these lines is a name, and no other word is an expression.
     let has_expressions = !matches!(
         line.word(0),
@@ -189,14 +218,15 @@ fn find_readers(line: &Line) -> impl Iterator<Item = (&str, Option<&str>)> {
             {
                 return None;
             }
-            if name == "nbsrv"
-                && !rest.contains(',')
-                && compares_with_empty(line, first + index + 1)
-            {
-                return None;
-            }
+            let reader = |backend| Reader {
+                fetch: name,
+                backend,
+                tests_emptiness: name == "nbsrv"
+                    && !rest.contains(',')
+                    && compares_with_empty(line, first + index + 1),
+            };
             if word[..at].ends_with(',') {
-                return Some((name, None));
+                return Some(reader(None));
             }
             let argument = rest
                 .strip_prefix('(')
@@ -207,7 +237,7 @@ fn find_readers(line: &Line) -> impl Iterator<Item = (&str, Option<&str>)> {
                 None if name.starts_with("srv_") => "",
                 None => argument,
             };
-            Some((name, Some(backend)))
+            Some(reader(Some(backend)))
         })
     })
 }

@@ -76,7 +76,10 @@ pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> 
             proxy.balancing.find_obstacle(servers),
             config.read_backends.find_obstacle(&proxy.name),
         ]);
+        let has_fallback = proxy.balancing.counts_own_servers
+            || config.read_backends.counts_servers_of(&proxy.name);
         for origin in &mut converter.out.origins[first..] {
+            origin.server.has_fallback = has_fallback;
             origin.server.set_avoidance_obstacle(obstacle.as_ref());
         }
     }

@@ -48,8 +48,13 @@ impl Node {
         self.reports.backgrounds.explain(now, check);
     }
 
+    /// Records that `check` has become avoided, so that its recent reports count as part of that fault.
+    pub fn confirm_reports(&mut self, now: Time, check: CheckId) {
+        self.reports.backgrounds.confirm(now, check);
+    }
+
     /// Handles the local proxy's `finding` about an origin of `check`, and returns whether it exceeds the
-    /// check's background. Call [`handle`](Self::handle) next.
+    /// check's background or the recent reports of that background. Call [`handle`](Self::handle) next.
     pub fn report_finding(&mut self, now: Time, check: CheckId, finding: Finding) -> bool {
         let me = self.own.actor.node;
         let winner = self.published_verdict(check);
@@ -79,12 +84,14 @@ impl Node {
                 self.trigger_probe(now, check, urgency, me)
             }
             (Some(prober), Some(_)) => self.reports.enqueue_for_prober(prober, report, capacity),
+            (Some(prober), None) if prober == me => {
+                self.probe_after_pause(now, check, assessment, me)
+            }
             // If each server has few requests, only the prober can see that the errors surge.
             (Some(prober), None) => {
-                if prober != me
-                    && assessment == Assessment::Sparse
-                    && self.reports.sample_rate.try_acquire(now)
-                {
+                let is_severe = assessment.shows_fault() && finding.severity > Severity::Isolated;
+                let is_sample = assessment.shows_fault() || assessment.ends_pause();
+                if is_severe || is_sample && self.reports.sample_rate.try_acquire(now) {
                     self.reports.enqueue_for_prober(prober, report, capacity);
                 }
             }
@@ -96,6 +103,7 @@ impl Node {
         let assessment = self.reports.assess(now, report);
         if self.avoided_checks().contains(&report.check) {
             self.explain_reports(now, report.check);
+            self.confirm_reports(now, report.check);
         }
         assessment
     }
@@ -183,10 +191,13 @@ impl Node {
             if assessment.shows_fault() {
                 self.reports.received.push(report.check);
             }
-            match find_urgency(report.finding.severity, assessment) {
-                Some(urgency) => self.trigger_probe(now, report.check, urgency, sender),
-                None if report.is_background => {}
-                None => unknown.push(report),
+            if let Some(urgency) = find_urgency(report.finding.severity, assessment) {
+                self.trigger_probe(now, report.check, urgency, sender);
+                continue;
+            }
+            self.probe_after_pause(now, report.check, assessment, sender);
+            if !report.is_background {
+                unknown.push(report);
             }
         }
         if let Some(first) = unknown.first()
@@ -224,6 +235,24 @@ impl Node {
             .is_some_and(|it| it.addr == from);
         self.counters.non_member_messages += u64::from(!is_member);
         is_member
+    }
+
+    /// Probes `check` for a report of its background that ends a pause. An origin with few requests can
+    /// show a fault in no other way.
+    fn probe_after_pause(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        assessment: Assessment,
+        reporter: NodeId,
+    ) {
+        if assessment.ends_pause()
+            && let Some(interval) = self.check_meta(check).map(|meta| meta.interval)
+            && self.reports.backgrounds.try_end_pause(now, check, interval)
+            && self.reports.pause_rate.try_acquire(now)
+        {
+            self.trigger_probe(now, check, Severity::Isolated, reporter);
+        }
     }
 
     /// Brings the next probe of `check`, which this node probes, forward if no limit applies.

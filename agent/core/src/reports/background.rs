@@ -30,8 +30,12 @@ const SURGE_WINDOW: Duration = Duration::from_secs(2);
 /// The factor by which the highest count of a window is discounted with each further window.
 const PEAK_DECAY: f32 = 0.98;
 
+/// The number of seconds for which reports are counted, and the number of those that are recent.
+const COUNTED_SECONDS: usize = 30;
+const RECENT_SECONDS: usize = 2;
+
 /// The time without a report after which a server may have too few requests to notice a fault by itself.
-const SPARSE_GAP: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_secs(10);
 
 /// The meaning of one report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,15 +44,34 @@ pub(crate) enum Assessment {
     Unusual,
     /// Such reports are more than twice as frequent as they have recently been.
     Surge,
-    /// The report belongs to the background, and is the first one for a while.
-    Sparse,
     /// The report belongs to the background.
-    Steady,
+    Background {
+        /// Whether the recent reports exceed half of the earlier ones.
+        is_rising: bool,
+        /// Whether it is the first report after a [pause](PAUSE).
+        ends_pause: bool,
+    },
 }
 
 impl Assessment {
+    const STEADY: Self = Self::Background {
+        is_rising: false,
+        ends_pause: false,
+    };
+
+    /// Returns whether the report shows that requests suffer, if a probe fails too.
     pub(crate) const fn shows_fault(self) -> bool {
-        matches!(self, Self::Unusual | Self::Surge)
+        match self {
+            Self::Unusual | Self::Surge => true,
+            Self::Background { is_rising, .. } => is_rising,
+        }
+    }
+
+    pub(crate) const fn ends_pause(self) -> bool {
+        match self {
+            Self::Unusual | Self::Surge => false,
+            Self::Background { ends_pause, .. } => ends_pause,
+        }
     }
 }
 
@@ -64,6 +87,12 @@ struct Series {
     window_end: Time,
     in_window: u16,
     peak: f32,
+    /// The reports in the second of the last one, and in each second before it.
+    counts: [u16; COUNTED_SECONDS],
+    /// One bit for each of those seconds, which is set if an avoidance has confirmed its reports.
+    confirmed: u32,
+    /// The time before which the end of a pause triggers no probe.
+    rests_until: Time,
 }
 
 impl Series {
@@ -112,10 +141,39 @@ impl Series {
             self.window_end = now + SURGE_WINDOW;
         }
         self.in_window = self.in_window.saturating_add(1);
+        let second_of = |time: Time| time.since(Time::ZERO).as_secs();
+        let elapsed = second_of(now).saturating_sub(self.reported_at.map_or(0, second_of));
+        let shift = elapsed.min(COUNTED_SECONDS as u64) as usize;
+        self.counts.rotate_right(shift);
+        self.counts[..shift].fill(0);
+        self.confirmed <<= shift;
+        self.counts[0] = self.counts[0].saturating_add(1);
         self.reported_at = Some(now);
         if self.explained_until <= now {
             self.incident.get_or_insert(now);
         }
+    }
+
+    fn is_rising(&self) -> bool {
+        let count = |second: usize| u32::from(self.counts[second]);
+        let recent: u32 = (0..RECENT_SECONDS).map(count).sum();
+        let earlier =
+            (RECENT_SECONDS..COUNTED_SECONDS).filter(|second| self.confirmed >> second & 1 == 0);
+        2 * recent > earlier.map(count).sum()
+    }
+
+    /// Confirms the reports since the last pause. Without a pause, they are steady, and only the recent
+    /// ones can belong to the fault.
+    fn confirm(&mut self, now: Time) {
+        if self
+            .reported_at
+            .is_none_or(|at| now.since(at) > SURGE_WINDOW)
+        {
+            return;
+        }
+        let mut periods = self.counts.windows(PAUSE.as_secs() as usize);
+        let pause = periods.position(|counts| counts.iter().all(|count| *count == 0));
+        self.confirmed |= (1 << pause.unwrap_or(RECENT_SECONDS)) - 1;
     }
 
     fn explain(&mut self, now: Time) {
@@ -156,25 +214,43 @@ impl Backgrounds {
         let has_room = self.observed.len() < BACKGROUNDS || self.observed.contains_key(&key);
         if finding.severity >= Severity::Outage || !has_room {
             return if is_known {
-                Assessment::Steady
+                Assessment::STEADY
             } else {
                 Assessment::Unusual
             };
         }
         let series = self.observed.entry(key).or_default();
-        let is_sparse = series
-            .reported_at
-            .is_none_or(|at| now.since(at) >= SPARSE_GAP);
+        let ends_pause = series.reported_at.is_none_or(|at| now.since(at) >= PAUSE);
         series.record(now);
         if !is_known {
             Assessment::Unusual
         } else if f32::from(series.in_window) > 2.0 * series.peak.max(1.0) {
             Assessment::Surge
-        } else if is_sparse {
-            Assessment::Sparse
         } else {
-            Assessment::Steady
+            Assessment::Background {
+                is_rising: series.is_rising(),
+                ends_pause,
+            }
         }
+    }
+
+    /// Returns whether the end of a pause may trigger a probe of `check`, which has this `interval`, and
+    /// records that probe.
+    pub(crate) fn try_end_pause(&mut self, now: Time, check: CheckId, interval: Duration) -> bool {
+        if self.series_of(check).any(|series| now < series.rests_until) {
+            return false;
+        }
+        self.series_of(check)
+            .for_each(|series| series.rests_until = now + interval.max(PAUSE));
+        true
+    }
+
+    fn series_of(&mut self, check: CheckId) -> impl Iterator<Item = &mut Series> {
+        let first = (check, Finding::of_responses(Severity::Uncounted));
+        let last = (check, Finding::of_connections(Severity::Outage));
+        self.observed
+            .range_mut(first..=last)
+            .map(|(_, series)| series)
     }
 
     /// Returns whether `finding`, or a more severe one of its kind, is the background of `check`.
@@ -192,11 +268,13 @@ impl Backgrounds {
 
     /// Records that a probe of `check` has failed, which explains its current reports.
     pub(crate) fn explain(&mut self, now: Time, check: CheckId) {
-        let first = (check, Finding::of_responses(Severity::Uncounted));
-        let last = (check, Finding::of_connections(Severity::Outage));
-        self.observed
-            .range_mut(first..=last)
-            .for_each(|(_, series)| series.explain(now));
+        self.series_of(check).for_each(|series| series.explain(now));
+    }
+
+    /// Records that `check` is avoided. Its last reports then belong to that fault, and must not outweigh
+    /// those that follow when the origin receives requests again.
+    pub(crate) fn confirm(&mut self, now: Time, check: CheckId) {
+        self.series_of(check).for_each(|series| series.confirm(now));
     }
 
     /// Lists the established backgrounds of the checks that `is_probed` accepts, from `first` on. Each is

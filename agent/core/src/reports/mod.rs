@@ -19,9 +19,9 @@ use self::background::{Assessment, Backgrounds};
 pub use self::holdoff::{Holdoff, ReportSeries};
 use self::holdoff::{Holdoffs, Rejection};
 use crate::limits::{
-    BACKGROUND_SAMPLES_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND, REPORT_FORWARD_HOLDOFF,
-    REPORT_MEMORY, REPORT_QUEUE_PROBERS, REPORT_TRIGGER_HOLDOFF, REPORTS_FAILING_FOR,
-    TRIGGER_BURST, TRIGGERS_PER_SECOND,
+    BACKGROUND_SAMPLES_PER_SECOND, PAUSE_PROBES_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND,
+    REPORT_FORWARD_HOLDOFF, REPORT_MEMORY, REPORT_QUEUE_PROBERS, REPORT_TRIGGER_HOLDOFF,
+    REPORTS_FAILING_FOR, TRIGGER_BURST, TRIGGERS_PER_SECOND,
 };
 use crate::mutations::{Mutation, Mutations};
 use crate::rate::TokenBucket;
@@ -89,6 +89,8 @@ pub struct FailureReports {
     /// The number of reports that belonged to a background.
     pub(crate) in_background: u64,
     pub(crate) sample_rate: TokenBucket,
+    /// Keeps the probes after pauses from using up `trigger_rate`.
+    pub(crate) pause_rate: TokenBucket,
     pub(crate) send_rate: TokenBucket,
     trigger_rate: TokenBucket,
     send_at: Time,
@@ -115,6 +117,7 @@ impl FailureReports {
                 BACKGROUND_SAMPLES_PER_SECOND,
                 4 * BACKGROUND_SAMPLES_PER_SECOND,
             ),
+            pause_rate: TokenBucket::new(PAUSE_PROBES_PER_SECOND, PAUSE_PROBES_PER_SECOND),
             send_rate: TokenBucket::new(REPORT_DATAGRAMS_PER_SECOND, REPORT_DATAGRAMS_PER_SECOND),
             trigger_rate: TokenBucket::new(TRIGGERS_PER_SECOND, TRIGGER_BURST),
             send_at: Time::ZERO,
@@ -162,7 +165,7 @@ impl FailureReports {
     /// Compares `report` with the background of its check, and learns from it.
     pub(crate) fn assess(&mut self, now: Time, report: CheckReport) -> Assessment {
         let assessment = self.backgrounds.assess(now, report);
-        self.in_background += u64::from(!assessment.shows_fault());
+        self.in_background += u64::from(matches!(assessment, Assessment::Background { .. }));
         self.expire_at = self.expire_at.min(now + EXPIRY_PERIOD);
         assessment
     }

@@ -170,6 +170,7 @@ impl<H: Storage> Host<H> {
         if !is_avoided {
             return self.suspects.record_end(check, wall_ms);
         }
+        self.node.confirm_reports(now, check);
         let own = scope.and_then(|_| self.suspects.get(check)?.evidence());
         let (cause, is_reported) = own.unwrap_or((AvoidanceCause::Owner, false));
         let record = AvoidanceRecord {

@@ -187,7 +187,8 @@ impl<H: Storage> Host<H> {
         while let Some((check, ask)) = self.local.take_overdue_probe(now) {
             self.finish_local_probe(now, check, ask, Outcome::NotMeasured(Unmeasured::Late));
         }
-        while let Some((check, step)) = self.local.checks.poll_due(now) {
+        while let Some((check, step)) = self.local.checks.poll_due(now, self.node.avoided_checks())
+        {
             let clearance = match step {
                 Step::Cancel => {
                     self.cancel_local_check(now, check);
@@ -251,6 +252,9 @@ impl<H: Storage> Host<H> {
     }
 
     fn finish_local_probe(&mut self, now: Time, check: CheckId, ask: u64, outcome: Outcome) {
+        if self.finish_connection_test(ask, outcome) {
+            return;
+        }
         let outcome = match outcome {
             // Other members accept the certificate, so the agent's trust store or clock is at fault.
             Outcome::Fail(reason) if reason.depends_on_verifier() => Outcome::Pass,

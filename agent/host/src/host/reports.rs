@@ -50,7 +50,9 @@ impl<H: Storage> Host<H> {
             for check in checks.drain(..) {
                 let shows_fault = self.node.report_finding(now, check, finding);
                 // Without counts, a background looks like an origin that blocks this server.
-                if shows_fault || finding.severity == Severity::Uncounted {
+                if finding.severity == Severity::Uncounted
+                    || shows_fault && !self.node.is_background(now, check, finding)
+                {
                     self.report_to_local_check(now, check, finding);
                 }
                 if shows_fault && (self.node.is_probing(check) || !self.local.is_disabled) {
@@ -71,6 +73,12 @@ impl<H: Storage> Host<H> {
     /// not current.
     pub fn set_unconfirmed_origins(&mut self, origins: BTreeSet<Arc<str>>) {
         self.publisher.set_unconfirmed(origins);
+    }
+
+    /// Sets the `names` of the servers whose checks stay with the local proxy, so that overrides apply
+    /// to them without an origin. The first call must precede the first change of the origins.
+    pub fn set_unprobed_servers(&mut self, now: Time, names: BTreeSet<Arc<str>>) {
+        self.publisher.set_unprobed(names, self.wall_ms(now));
     }
 
     /// Sets each tenant's quota for probes that failure reports trigger. A tenant that is not

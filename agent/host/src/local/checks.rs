@@ -72,6 +72,8 @@ pub(crate) struct Decision {
     pub(crate) at: Time,
     /// The time from which the path may be tested. A shared Down that arrives earlier saves the test.
     tests_at: Time,
+    /// The further time for which the deciding probe waits while the POP avoids the origin.
+    refusal_delay: Duration,
     /// The last probes, unless the origin has answered the last one.
     pub(crate) failures: Option<Failures>,
 }
@@ -253,6 +255,7 @@ impl LocalChecks {
             check.state = State::Deciding(Decision {
                 at: now,
                 tests_at: now,
+                refusal_delay: Duration::ZERO,
                 failures,
             });
             (check.due, check.measured_at) = (now, now);
@@ -322,8 +325,12 @@ impl LocalChecks {
 
     /// Returns the next check whose timer has expired. Unless its probe is running, the caller must call
     /// [`try_start_probe`](Self::try_start_probe), [`defer`](Self::defer) or
-    /// [`cancel`](Self::cancel).
-    pub(crate) fn poll_due(&mut self, now: Time) -> Option<(CheckId, Step)> {
+    /// [`cancel`](Self::cancel). The POP avoids the checks in `avoided`.
+    pub(crate) fn poll_due(
+        &mut self,
+        now: Time,
+        avoided: &BTreeSet<CheckId>,
+    ) -> Option<(CheckId, Step)> {
         loop {
             let &(_, id) = self.timers.first().filter(|it| it.0 <= now)?;
             let check = &self.all[&id];
@@ -335,12 +342,23 @@ impl LocalChecks {
                     self.update(id, |check| check.due = Time::NEVER);
                     return Some((id, Step::TestPath(decision)));
                 }
+                // The origin refuses the owner too, so it is probably restarting.
+                State::Deciding(decision)
+                    if !decision.refusal_delay.is_zero() && avoided.contains(&id) =>
+                {
+                    self.update(id, |check| check.delay_decision(decision));
+                }
                 State::Deciding(decision) if decision.tests_at <= now => {
                     return Some((id, Step::Decide(decision)));
                 }
                 _ => return Some((id, Step::Probe)),
             }
         }
+    }
+
+    /// Returns whether the rate limit allows a probe outside a local check.
+    pub(crate) fn try_acquire_probe(&mut self, now: Time) -> bool {
+        self.rate.try_acquire(now)
     }
 
     /// Marks the probe of `id` as started, if the rate limit and then `is_allowed` permit it.
@@ -538,6 +556,16 @@ impl LocalCheck {
             && connections.admits(earlier, finding.severity)
     }
 
+    /// Spends a part of the delay of `decision`, after which the avoidance is examined again.
+    fn delay_decision(&mut self, mut decision: Decision) {
+        let step = decision.refusal_delay.min(RETRY);
+        decision.refusal_delay -= step;
+        decision.at += step;
+        decision.tests_at += step;
+        self.state = State::Deciding(decision);
+        self.due = decision.at;
+    }
+
     /// Makes the check idle, and ignores reports like `finding` for at least `gap`.
     fn back_off(&mut self, now: Time, finding: Finding, gap: Duration) {
         self.state = State::Passing(finding);
@@ -562,10 +590,10 @@ impl LocalCheck {
         if count + 1 >= self.pace.fall {
             // The owner probes at the same pace. With `fall = 1`, its vote takes the time of another probe.
             let took = now.since(started_at);
-            let gap = match reason {
-                _ if self.pace.fall == 1 => Duration::ZERO,
-                Reason::ConnectRefused => self.pace.fast + self.pace.refusal_delay,
-                _ => self.pace.fast,
+            let (gap, refusal_delay) = match reason {
+                _ if self.pace.fall == 1 => (Duration::ZERO, Duration::ZERO),
+                Reason::ConnectRefused => (self.pace.fast, self.pace.refusal_delay),
+                _ => (self.pace.fast, Duration::ZERO),
             };
             let at = now + (gap + SPREAD / 2).max(SPREAD.saturating_sub(took));
             let tests_at = at + took.saturating_sub(RETRY);
@@ -573,6 +601,7 @@ impl LocalCheck {
                 State::Deciding(Decision {
                     at,
                     tests_at,
+                    refusal_delay,
                     failures,
                 }),
                 at,

@@ -36,6 +36,9 @@ pub enum LocalChange {
     Unreachable([bool; 2]),
     /// This server's table has begun to flag a check as avoided.
     Avoided(AvoidanceRecord),
+    /// The [test of a connection](crate::Host::test_connection) with this ID has ended, and whether the
+    /// origin has accepted the connection.
+    ConnectionTested(u64, bool),
 }
 
 /// The state of all local checks.
@@ -47,6 +50,8 @@ pub(crate) struct LocalView {
     pub(crate) unreachable: [bool; 2],
     pub(crate) check_probes: u64,
     pub(crate) sample_probes: u64,
+    /// The outstanding probes that only test a connection.
+    pub(crate) connection_tests: BTreeSet<u64>,
     /// The check and the deadline of each probe whose result is outstanding.
     pending: BTreeMap<u64, (CheckId, Time)>,
     deadlines: BTreeSet<(Time, u64)>,

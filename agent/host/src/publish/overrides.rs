@@ -155,6 +155,10 @@ impl ActiveOverrides {
         self.is_loaded = true;
     }
 
+    pub(crate) const fn is_loaded(&self) -> bool {
+        self.is_loaded
+    }
+
     /// Returns the origins whose probe-based entry is hidden by an override or the freeze.
     pub(crate) fn masked_origins(&self) -> Vec<Arc<str>> {
         self.masked.keys().cloned().collect()

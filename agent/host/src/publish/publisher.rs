@@ -9,6 +9,7 @@ mod avoidance;
 mod currency;
 #[cfg(test)]
 mod tests;
+mod unprobed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,6 +55,8 @@ pub struct Publisher<H: Storage> {
     throttled: BTreeSet<CheckId>,
     /// The origins for which the proxy may have loaded another check.
     unconfirmed: BTreeSet<Arc<str>>,
+    /// The servers whose checks stay with their proxy.
+    unprobed: BTreeSet<Arc<str>>,
     avoided: BTreeSet<CheckId>,
 }
 
@@ -71,6 +74,7 @@ impl<H: Storage> Publisher<H> {
             unverified: BTreeSet::new(),
             throttled: BTreeSet::new(),
             unconfirmed: BTreeSet::new(),
+            unprobed: BTreeSet::new(),
             avoided: BTreeSet::new(),
         };
         publisher.writer.register_node_name(me, name);
@@ -118,6 +122,7 @@ impl<H: Storage> Publisher<H> {
             if self.inheriting.remove(name) {
                 self.writer.set_override(name, None);
             }
+            self.rewrite_unprobed(name, wall_ms);
         }
         for (name, checks) in &change.names_set {
             let has_other_override = self.inherit_override(name);
@@ -141,9 +146,9 @@ impl<H: Storage> Publisher<H> {
             self.catalogue.remove_check(*id);
         }
         if change.first {
-            let catalogue = &self.catalogue;
-            self.writer
-                .remove_unconfigured(|name| catalogue.contains_origin(name));
+            self.writer.remove_unconfigured(|name, is_forced| {
+                self.catalogue.contains_origin(name) || is_forced && self.unprobed.contains(name)
+            });
         }
     }
 
@@ -343,7 +348,8 @@ impl<H: Storage> Publisher<H> {
     /// held back until then.
     pub(crate) fn mark_overrides_loaded(&mut self, wall_ms: u64) {
         self.writer.mark_overrides_loaded();
-        for name in self.writer.overrides().masked_origins() {
+        let masked = self.writer.overrides().masked_origins();
+        for name in masked.into_iter().chain(self.unprobed.clone()) {
             self.rewrite_entry(&name, wall_ms);
         }
     }
@@ -557,6 +563,8 @@ impl<H: Storage> Publisher<H> {
             let not_yet = || unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
             let measured = self.writer.measured_entry(name).unwrap_or_else(not_yet);
             self.writer.write_measured_entry(name, measured);
+        } else {
+            self.rewrite_unprobed(name, wall_ms);
         }
     }
 }

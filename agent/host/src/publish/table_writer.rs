@@ -197,11 +197,13 @@ impl<H: Storage> TableWriter<H> {
     }
 
     /// Removes every entry whose name fails `is_configured`, such as those left by a previous run.
-    pub(crate) fn remove_unconfigured(&mut self, is_configured: impl Fn(&str) -> bool) {
+    /// The second argument is whether the entry shows an override.
+    pub(crate) fn remove_unconfigured(&mut self, is_configured: impl Fn(&str, bool) -> bool) {
         let mut names = self.table.names();
         names.retain(|name| {
-            let configured = std::str::from_utf8(name).map(&is_configured);
-            configured != Ok(true)
+            let entry = self.table.get(name);
+            let is_forced = entry.is_some_and(|entry| entry.flags.contains(Flags::FORCED));
+            !std::str::from_utf8(name).is_ok_and(|name| is_configured(name, is_forced))
         });
         for name in names {
             self.table.remove(&name);

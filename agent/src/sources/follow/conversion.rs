@@ -61,6 +61,8 @@ pub(crate) struct Server {
     pub(super) can_avoid_by_moving: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_init_state: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_fallback: bool,
 }
 
 /// The way in which the proxy resolves a server's host name.
@@ -195,6 +197,17 @@ impl Conversion {
     }
 }
 
+/// Returns whether the conversion `saved` is from a release before 0.6.0. Those treated a pool's own `path`
+/// as a hand-written check, for which they stored no agreement.
+pub(super) fn lacks_path_agreements(saved: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Header {
+        #[serde(default)]
+        release: String,
+    }
+    serde_json::from_slice(saved).is_ok_and(|Header { release }| matches!(&*release, "" | "0.5.0"))
+}
+
 /// Returns whether `saved` and `current` are the conversions of two releases, and have the same
 /// servers and checks. Releases differ in the other fields, so these cannot reveal an edit.
 pub(super) fn differ_only_by_release(saved: &[u8], current: &[u8]) -> bool {
@@ -272,6 +285,7 @@ impl Server {
             can_avoid: origin.server.avoidance_obstacle.is_none(),
             can_avoid_by_moving: origin.server.is_avoidable_by_moving_clients(),
             has_init_state: origin.server.has_init_state,
+            has_fallback: origin.server.has_fallback,
             probe_signature: origin.server.probe_signature,
             guesses: origin.server.guessed_variables.clone(),
         }

@@ -7,6 +7,8 @@ use std::time::Instant;
 use watchfire_api::{FollowedProxy, SourceStatus};
 use watchfire_config::followed::{Followed, Proxy};
 use watchfire_config::{AgentConfig, ConfigError, ConfigErrors};
+use watchfire_table::link::ConvertedCheck;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::conversion::{Conversion, differ_only_by_release};
 use super::coverage::Inventory;
@@ -292,8 +294,23 @@ impl Follower {
             let retained = serde_json::to_vec(&self.retained).expect("all map keys are strings");
             write_if_changed(&self.origins_file.with_extension("retained"), &retained)?;
         }
+        let key_of = |index: usize, check: &ConvertedCheck| {
+            xxh3_64_with_seed(conversion.servers[index].pool.as_bytes(), check.fingerprint)
+        };
+        self.loaded.agreed_paths.get_or_insert_with(|| {
+            let with_path = rendered
+                .checks
+                .iter()
+                .filter(|(_, check)| !check.is_followed);
+            with_path
+                .map(|(index, check)| key_of(*index, check))
+                .collect()
+        });
         let checks = rendered.checks.into_iter().map(|(index, mut check)| {
             let server = &conversion.servers[index];
+            let agreed = self.loaded.agreed_paths.as_ref();
+            check.is_agreed = agreed.is_some_and(|keys| keys.contains(&key_of(index, &check)));
+            check.has_fallback = server.has_fallback;
             check.signature = server.probe_signature.unwrap_or(0);
             let period_ms = server
                 .resolution

@@ -1,13 +1,13 @@
 //! Tracks the proxy's last load, and how well the agent knows its content.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use super::conversion::{Conversion, Server};
+use super::conversion::{Conversion, Server, lacks_path_agreements};
 use super::version::{Version, Versions};
 use crate::links::{Links, Load};
 
@@ -54,6 +54,9 @@ pub(super) struct Loaded {
     pub(super) doubt: Doubt,
     /// Whether each assumption about the proxy's environment holds.
     assumptions: BTreeMap<String, bool>,
+    /// The pools whose own `path` was in effect in a release that stored no agreement for it, each as a hash
+    /// of the pool and its check. `None` means that the state is still that of such a release.
+    pub(super) agreed_paths: Option<BTreeSet<u64>>,
 }
 
 /// Decides whether the proxy's integration reports every load.
@@ -77,7 +80,7 @@ impl Loaded {
     /// Reads the record at `path`, which belongs to the saved conversion at `conversion`.
     pub(super) fn read(path: &Path, conversion: &Path) -> Self {
         let saved = std::fs::read(path).unwrap_or_default();
-        serde_json::from_slice(&saved).unwrap_or_else(|_| {
+        let mut loaded = serde_json::from_slice(&saved).unwrap_or_else(|_| {
             // Release 0.3.0 keeps no record, but it writes the conversion when the proxy loads it.
             let written_ms = modified_ms(conversion);
             Self {
@@ -85,7 +88,13 @@ impl Loaded {
                 ended_ms: written_ms,
                 ..Self::default()
             }
-        })
+        });
+        if loaded.agreed_paths.is_none()
+            && !lacks_path_agreements(&std::fs::read(conversion).unwrap_or_default())
+        {
+            loaded.agreed_paths = Some(BTreeSet::new());
+        }
+        loaded
     }
 
     /// Sets the time of the `marker` to that of this load, unless it is later. After a rollback, the

@@ -6,28 +6,23 @@ use super::*;
 
 const CHECK: CheckId = CheckId([7; 16]);
 
-fn shows_fault(backgrounds: &mut Backgrounds, ms: u64, severity: Severity) -> bool {
+fn assess(backgrounds: &mut Backgrounds, ms: u64, severity: Severity) -> Assessment {
     let now = Time::from_millis(ms);
     backgrounds.remove_expired(now);
-    backgrounds
-        .assess(
-            now,
-            CheckReport::new(CHECK, Finding::of_responses(severity)),
-        )
-        .shows_fault()
+    backgrounds.assess(
+        now,
+        CheckReport::new(CHECK, Finding::of_responses(severity)),
+    )
+}
+
+fn shows_fault(backgrounds: &mut Backgrounds, ms: u64, severity: Severity) -> bool {
+    assess(backgrounds, ms, severity).shows_fault()
 }
 
 #[test]
 fn a_steady_rate_is_no_evidence_on_any_number_of_servers() {
     for severity in [Uncounted, Isolated, Failing, Sustained] {
-        for (servers, gap_ms) in [
-            (1, 500),
-            (1, 2_500),
-            (1, 7_000),
-            (1, 50_000),
-            (28, 4_000),
-            (168, 4_000),
-        ] {
+        for (servers, gap_ms) in [(1, 500), (1, 2_500), (1, 7_000), (28, 4_000), (168, 4_000)] {
             let backgrounds = &mut Backgrounds::default();
             assert!(shows_fault(backgrounds, 0, severity));
             for ms in (gap_ms..600_000).step_by(gap_ms as usize) {
@@ -46,6 +41,80 @@ fn a_steady_rate_is_no_evidence_on_any_number_of_servers() {
                 Severity::ALL[severity as usize + 1]
             ));
         }
+    }
+}
+
+#[test]
+fn rare_reports_are_a_background_that_ends_a_pause() {
+    let expected = Assessment::Background {
+        is_rising: true,
+        ends_pause: true,
+    };
+    for severity in [Uncounted, Isolated, Failing, Sustained] {
+        let backgrounds = &mut Backgrounds::default();
+        for ms in (0..600_000).step_by(50_000) {
+            let assessment = assess(backgrounds, ms, severity);
+            assert!(
+                assessment == expected || ms <= 250_000,
+                "{severity:?} at {ms}"
+            );
+        }
+    }
+}
+
+#[test]
+fn reports_after_an_earlier_episode_are_evidence_until_they_are_steady() {
+    for severity in [Uncounted, Failing] {
+        let backgrounds = &mut Backgrounds::default();
+        for second in 0..21 {
+            assess(backgrounds, second * 1_000, severity);
+        }
+        let evidence = [55, 56, 57, 58, 59, 60, 61]
+            .map(|second| shows_fault(backgrounds, second * 1_000, severity));
+        assert_eq!(evidence, [true, true, true, true, true, false, false]);
+    }
+}
+
+#[test]
+fn the_reports_of_an_avoided_fault_stay_evidence() {
+    let backgrounds = &mut Backgrounds::default();
+    for second in 0..21 {
+        assess(backgrounds, second * 1_000, Failing);
+    }
+    // Each avoidance ends after 2 s, and the origin's next requests fail again.
+    for ms in (55_000..120_000).step_by(3_000) {
+        assert!(shows_fault(backgrounds, ms, Failing), "{ms}");
+        backgrounds.confirm(Time::from_millis(ms + 100), CHECK);
+    }
+}
+
+#[test]
+fn a_late_avoidance_confirms_the_reports_since_a_pause_but_not_steady_ones() {
+    for (first_s, is_evidence) in [(55, true), (21, false)] {
+        let backgrounds = &mut Backgrounds::default();
+        for second in (0..21).chain(first_s..60) {
+            assess(backgrounds, second * 1_000, Failing);
+        }
+        backgrounds.confirm(Time::from_millis(59_500), CHECK);
+        assert_eq!(shows_fault(backgrounds, 62_000, Failing), is_evidence);
+    }
+}
+
+#[test]
+fn pauses_cause_at_most_one_probe_per_interval_and_per_pause() {
+    for (interval_s, probes) in [(2, 25), (30, 9)] {
+        let backgrounds = &mut Backgrounds::default();
+        let mut count = 0;
+        for second in (0..600).step_by(6) {
+            // The two series have their own pauses.
+            let severity = if second % 12 == 0 { Isolated } else { Failing };
+            let now = Time::from_millis(second * 1_000);
+            let is_probed = assess(backgrounds, second * 1_000, severity).ends_pause()
+                && second >= 300
+                && backgrounds.try_end_pause(now, CHECK, Duration::from_secs(interval_s));
+            count += usize::from(is_probed);
+        }
+        assert!((probes..=probes + 1).contains(&count), "{count}");
     }
 }
 
@@ -72,7 +141,8 @@ fn the_first_errors_of_many_servers_are_a_surge() {
     for ms in (0..100_000).step_by(10_000) {
         shows_fault(backgrounds, ms, Isolated);
     }
-    let surge = [100_000, 100_100, 100_200].map(|ms| shows_fault(backgrounds, ms, Isolated));
+    let surge = [100_000, 100_100, 100_200]
+        .map(|ms| assess(backgrounds, ms, Isolated) == Assessment::Surge);
     assert_eq!(surge, [false, false, true]);
 }
 

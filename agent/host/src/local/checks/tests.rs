@@ -14,9 +14,21 @@ const RESPONSE: Finding = Finding::of_responses(Severity::Uncounted);
 const CONNECTION: Finding = Finding::of_connections(Severity::Uncounted);
 const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
 
+const NONE_AVOIDED: &BTreeSet<CheckId> = &BTreeSet::new();
+
 /// Reports `kinds` ten times a second, and returns the seconds of the probes and the changes.
 fn run(
     checks: &mut LocalChecks,
+    seconds: std::ops::Range<u64>,
+    kinds: &[Finding],
+    outcome: Outcome,
+) -> (Vec<u64>, Vec<Option<Reason>>) {
+    run_avoided(checks, NONE_AVOIDED, seconds, kinds, outcome)
+}
+
+fn run_avoided(
+    checks: &mut LocalChecks,
+    avoided: &BTreeSet<CheckId>,
     seconds: std::ops::Range<u64>,
     kinds: &[Finding],
     outcome: Outcome,
@@ -27,7 +39,7 @@ fn run(
         for kind in kinds {
             checks.on_report(now, ID, *kind, || Some(PACE));
         }
-        while checks.poll_due(now).is_some() {
+        while checks.poll_due(now, avoided).is_some() {
             assert!(checks.try_start_probe(now, ID, || true));
             probes.push(tenth / 10);
             changes.extend(checks.on_result(now, ID, outcome, |_| Clearance::Granted));
@@ -77,7 +89,7 @@ fn a_local_down_ends_if_a_quota_prevents_its_probes() {
     run(checks, 0..4, &[CONNECTION], REFUSED);
     let cancelled_s = (8..600).find(|second| {
         let now = Time::from_millis(second * 1_000);
-        checks.poll_due(now) == Some((ID, Step::Cancel))
+        checks.poll_due(now, NONE_AVOIDED) == Some((ID, Step::Cancel))
             || checks.try_start_probe(now, ID, || false)
     });
     assert_eq!(cancelled_s, Some(8 + LOCAL_UNMEASURED_MAX.as_secs()));
@@ -109,12 +121,12 @@ fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
     for start_ms in [0, 3_000, 6_500] {
         assert_eq!(checks.next_timeout(), at(start_ms));
         assert!(matches!(
-            checks.poll_due(at(start_ms)),
+            checks.poll_due(at(start_ms), NONE_AVOIDED),
             Some((_, Step::First(_) | Step::Probe))
         ));
         assert!(checks.try_start_probe(at(start_ms), ID, || true));
         let tests = matches!(
-            checks.poll_due(at(start_ms + 1_750)),
+            checks.poll_due(at(start_ms + 1_750), NONE_AVOIDED),
             Some((_, Step::TestPath(_)))
         );
         let timeout = Outcome::Fail(Reason::ConnectTimeout);
@@ -170,7 +182,23 @@ fn a_local_down_waits_for_an_owner_that_counts_refusals_on_schedule() {
     for (reason, last_s) in [(Reason::ConnectRefused, 3), (Reason::ConnectTimeout, 2)] {
         let checks = &mut LocalChecks::default();
         checks.on_report(Time::ZERO, ID, CONNECTION, || Some(pace));
-        let down = run(checks, 0..5, &[], Outcome::Fail(reason));
+        let down = run_avoided(checks, &[ID].into(), 0..5, &[], Outcome::Fail(reason));
         assert_eq!(down, (vec![0, 1, last_s], vec![Some(reason)]));
+    }
+}
+
+#[test]
+fn a_local_down_waits_only_while_the_pop_avoids_the_origin() {
+    let pace = ProbeSettings {
+        refusal_delay: 5 * PACE.fast,
+        ..PACE
+    };
+    for (avoided_s, last_s) in [(0, 2), (4, 4)] {
+        let checks = &mut LocalChecks::default();
+        checks.on_report(Time::ZERO, ID, CONNECTION, || Some(pace));
+        let (mut probes, _) = run_avoided(checks, &[ID].into(), 0..avoided_s, &[], REFUSED);
+        probes.extend(run(checks, avoided_s..6, &[], REFUSED).0);
+        assert_eq!(probes, [0, 1, last_s]);
+        assert!(checks.is_down(ID));
     }
 }

@@ -500,3 +500,41 @@ fn the_recorded_port_does_not_depend_on_when_a_pool_is_followed() {
         assert_eq!(applies_at_another_port(&fixture), [is_followed, false]);
     }
 }
+
+#[test]
+fn a_server_without_an_origin_has_an_entry_while_it_has_an_override() {
+    let mut fixture = Fixture::new();
+    let name: Arc<str> = "a".into();
+    let drain = || Some(override_with_op(Op::Drain));
+    let verdict = |fixture: &Fixture| fixture.read_entry("a").map(|entry| entry.verdict);
+    fixture.configure_tcp_origins(&[("a", 80), ("b", 81)]);
+    fixture.publisher.mark_overrides_loaded(3);
+    fixture.publisher.apply_override(&name, drain(), 9);
+
+    // The next release leaves both checks to the proxy.
+    fixture.restart();
+    let unprobed = BTreeSet::from([Arc::clone(&name), "b".into()]);
+    fixture.publisher.set_unprobed(unprobed.clone(), 10);
+    fixture.configure_tcp_origins(&[]);
+    assert_eq!(verdict(&fixture), Some(TableVerdict::Draining));
+    assert_eq!(fixture.read_entry("b"), None);
+    fixture.publisher.apply_override(&name, drain(), 11);
+    fixture.publisher.mark_overrides_loaded(12);
+    assert_eq!(verdict(&fixture), Some(TableVerdict::Draining));
+
+    fixture.publisher.apply_override(&name, None, 13);
+    assert_eq!(verdict(&fixture), None);
+    fixture.publisher.apply_override(&name, drain(), 14);
+    assert_eq!(verdict(&fixture), Some(TableVerdict::Draining));
+    fixture.publisher.set_unprobed(BTreeSet::new(), 15);
+    assert_eq!(verdict(&fixture), None);
+
+    // The override has expired while the agent was stopped.
+    fixture.publisher.set_unprobed(unprobed.clone(), 16);
+    assert_eq!(verdict(&fixture), Some(TableVerdict::Draining));
+    fixture.restart();
+    fixture.publisher.set_unprobed(unprobed, 17);
+    fixture.configure_tcp_origins(&[]);
+    fixture.publisher.mark_overrides_loaded(18);
+    assert_eq!(verdict(&fixture), None);
+}

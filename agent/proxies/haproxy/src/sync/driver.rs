@@ -125,6 +125,8 @@ struct Driver<'a> {
     has_rejection: bool,
     /// The HAProxy process from which the planner's server states were read.
     process: Option<Process>,
+    /// The number of HAProxy processes so far. In a container, their IDs can repeat.
+    loads: u64,
     /// The start time of `process`, in Unix milliseconds.
     haproxy_start_ms: Option<u64>,
     /// Whether the planner's state is valid for the HAProxy process that currently accepts
@@ -173,6 +175,7 @@ impl<'a> Driver<'a> {
             tracker: Tracker::default(),
             has_rejection: false,
             process: None,
+            loads: 0,
             haproxy_start_ms: None,
             is_current: false,
             is_reported: false,
@@ -392,8 +395,12 @@ impl<'a> Driver<'a> {
         let commands = self.planner.plan_backends(includes, rule_of, |server| {
             let found = options.find_origin(table?, server, now_ns)?;
             let is_redirected = options.origins.contains_key(&server.id);
-            Some(Found::new(&found, (!is_redirected).then_some(&self.link)))
+            let mut entry = Found::new(&found, (!is_redirected).then_some(&self.link));
+            let origin = found.origin.as_bytes();
+            entry.accepts_connection = self.link.accepts_connection(origin, self.loads);
+            Some(entry)
         });
+        self.request_connection_tests();
         self.send_commands(&commands)
     }
 
@@ -450,6 +457,7 @@ impl<'a> Driver<'a> {
             if self.process.replace(session.process).is_some() {
                 self.damage.mark_intact(&mut self.link, pid);
             }
+            self.loads += 1;
             self.counters = Counters::default();
             info!("synchronizing {count} servers of HAProxy process {pid}");
         }

@@ -77,3 +77,7 @@ pub(super) const REPORTED_DISPUTES: usize = 1_000;
 
 /// Number of consecutive commands for one server that must have no effect before that is a problem.
 pub(super) const INEFFECTIVE_COMMANDS: u8 = 3;
+
+/// Time after which the agent's test of a connection counts as failed if it has no result, in milliseconds.
+pub(super) const CONNECTION_REPLY_MS: u64 =
+    watchfire_table::limits::CONNECTION_TEST_TIMEOUT.as_millis() as u64 + 100;

@@ -61,6 +61,8 @@ struct ServerState {
     effect: Effect,
     ruling: Ruling,
     is_disputed: bool,
+    /// The time by which the origin must accept a connection to keep its fresh start after this reload.
+    connection_deadline_ms: Option<u64>,
     /// The state of the backend, if this is its first server.
     avoidance: Avoidance,
 }
@@ -132,6 +134,7 @@ impl Planner {
             if is_new_process {
                 state.own_check = OwnCheck::default();
                 state.effect = Effect::default();
+                state.connection_deadline_ms = None;
             }
             state.effect.verify(server);
             state.own_check.observe(server, self.authority.now_ms);

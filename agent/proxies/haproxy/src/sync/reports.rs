@@ -35,7 +35,9 @@ struct Counts {
     errors: u64,
     rejections: u64,
     successes: u64,
-    /// The tries that have ended in TCP mode, which has no counter of successes.
+    /// The tries that are no longer running.
+    ended_tries: u64,
+    /// The same in TCP mode, which has no counter of successes.
     ended_tcp_tries: u64,
 }
 
@@ -235,6 +237,7 @@ impl Counts {
             errors: self.errors.saturating_sub(before.errors),
             rejections: self.rejections.saturating_sub(before.rejections),
             successes: self.successes.saturating_sub(before.successes),
+            ended_tries: self.ended_tries.saturating_sub(before.ended_tries),
             ended_tcp_tries: self.ended_tcp_tries.saturating_sub(before.ended_tcp_tries),
         }
     }
@@ -257,7 +260,7 @@ impl Counts {
         } = self;
         // `retry-on` also retries error responses. Either the last try then counts as an error, or
         // one try counts both as a retry and as a redispatch, which a failed connection never does.
-        let other_tries = self.tries.saturating_sub(self.successes);
+        let other_tries = self.ended_tries.saturating_sub(self.successes);
         let is_counted_twice =
             retries == redispatches && other_tries.saturating_sub(self.rejections) / 2 < retries;
         let has_error = self.errors > 0 || is_counted_twice;
@@ -291,6 +294,8 @@ fn parse(response: &str) -> Result<Vec<Row>, SocketError> {
         let counts = counts.map(|it| it.parse::<u64>().unwrap_or(0));
         let sum = |counts: &[u64]| counts.iter().copied().fold(0, u64::wrapping_add);
         let [tries, connect, retries, redispatches, rejections, ..] = counts;
+        // HAProxy counts a try when it begins.
+        let ended_tries = tries.saturating_sub(running.parse().unwrap_or(0));
         Some(Row {
             backend: id.parse().ok()?,
             id: format!("{backend}/{name}"),
@@ -303,11 +308,8 @@ fn parse(response: &str) -> Result<Vec<Row>, SocketError> {
                 errors: sum(&counts[5..7]),
                 rejections,
                 successes: sum(&counts[7..]),
-                ended_tcp_tries: if mode == "tcp" {
-                    tries.saturating_sub(running.parse().unwrap_or(0))
-                } else {
-                    0
-                },
+                ended_tries,
+                ended_tcp_tries: if mode == "tcp" { ended_tries } else { 0 },
             },
         })
     });

@@ -51,6 +51,9 @@ pub struct Link {
     assumptions: Vec<String>,
     with_init_state: BTreeSet<String>,
     memory: HashMap<String, String>,
+    /// The load for which connections were last tested, and the result of each origin's test.
+    tested_load: u64,
+    connections: HashMap<Box<[u8]>, bool>,
 }
 
 fn without_controls(text: &str) -> String {
@@ -215,6 +218,27 @@ impl Link {
     /// Withdraws the announcements of the pools for which `exists` returns `false`.
     pub fn retain_pools(&mut self, exists: impl Fn(&str) -> bool) {
         self.retain("addresses", exists);
+    }
+
+    /// Requests that the agent connects to `origin` once. `load` identifies the proxy's load.
+    #[doc(hidden)]
+    pub fn test_connection(&mut self, origin: &str, load: u64) {
+        if std::mem::replace(&mut self.tested_load, load) != load {
+            self.connections.clear();
+        }
+        if !self.connections.contains_key(origin.as_bytes()) {
+            self.set("connect", &without_controls(origin), &load.to_string());
+        }
+    }
+
+    /// Returns whether `origin` has accepted the connection that was requested for `load`, once that is known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accepts_connection(&self, origin: &[u8], load: u64) -> Option<bool> {
+        if self.tested_load != load {
+            return None;
+        }
+        self.connections.get(origin).copied()
     }
 
     /// Makes the agent persist `text` for the next process of this instance.
@@ -401,6 +425,15 @@ impl Link {
             }
             "init-state" => _ = self.with_init_state.insert(key.to_owned()),
             "variable" => self.assumptions.push(key.to_owned()),
+            "connection" => {
+                if let Some((load, result)) = value.split_once(' ')
+                    && load.parse() == Ok(self.tested_load)
+                {
+                    self.connections
+                        .insert(key.as_bytes().into(), result == "true");
+                    self.set("connect", key, "");
+                }
+            }
             "applied" => {
                 self.is_applied = true;
                 let mut loads = value.split(' ').map(str::parse::<u64>);

@@ -14,12 +14,14 @@
 //! | integration | `figures` | `probes` | See [`Link::report_probes`](super::Link::report_probes) |
 //! | integration | `figures` | `trial` | The run, the compared servers, the failures, and those that Watchfire and the proxy saw first |
 //! | integration | `empty` | The servers of a pool without a usable origin, if their names do not include the pool | `true` |
+//! | integration | `connect` | An origin that the agent should connect to | A number that identifies the proxy's load |
 //! | both | `memory` | A name | Text that the agent persists, and returns after `hello` |
 //! | agent | `welcome` | | Whether the agent accepts this user's records |
 //! | agent | `checks` | | Nothing; the next three kinds of records replace all earlier ones |
 //! | agent | `check` | The origin | A [`ConvertedCheck`] |
 //! | agent | `init-state` | The origin name of an HAProxy server with that keyword | Nothing |
 //! | agent | `variable` | An assumption | Nothing |
+//! | agent | `connection` | The origin of a `connect` record | That number, and whether the origin has accepted the connection |
 //! | agent | `applied` | | The starts of the loads that the checks and the table account for |
 //!
 //! An integration deletes a record by sending it with an empty value.
@@ -75,6 +77,10 @@ pub struct ConvertedCheck {
     /// Whether the proxy's own check must keep running while the server is down, because its failures
     /// make the proxy resolve the server's host name again.
     pub runs_while_down: bool,
+    /// Whether a rule of the proxy reacts to the pool becoming empty, as it would with a backup.
+    pub has_fallback: bool,
+    /// Whether the check has replaced the proxy's own in a release that stored no agreement for it.
+    pub is_agreed: bool,
 }
 
 impl ConvertedCheck {
@@ -104,6 +110,8 @@ impl ConvertedCheck {
             is_unconfirmed: number()? == 1,
             signature: u64::from_str_radix(fields.next().unwrap_or("0"), 16).ok()?,
             runs_while_down: fields.next() == Some("1"),
+            has_fallback: fields.next() == Some("1"),
+            is_agreed: fields.next() == Some("1"),
         })
     }
 }
@@ -123,11 +131,9 @@ impl fmt::Display for ConvertedCheck {
             .iter()
             .chain(&flags)
             .try_for_each(|number| write!(f, " {number}"))?;
-        write!(
-            f,
-            " {:x} {}",
-            self.signature,
-            u8::from(self.runs_while_down)
-        )
+        write!(f, " {:x}", self.signature)?;
+        [self.runs_while_down, self.has_fallback, self.is_agreed]
+            .into_iter()
+            .try_for_each(|flag| write!(f, " {}", u8::from(flag)))
     }
 }

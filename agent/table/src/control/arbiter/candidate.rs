@@ -20,6 +20,8 @@ pub struct Found {
     pub check: Option<ConvertedCheck>,
     /// Whether the entry accounts for the proxy's last load.
     pub is_settled: bool,
+    /// The result of the agent's [test](Link::test_connection) since that load.
+    pub accepts_connection: Option<bool>,
 }
 
 impl Found {
@@ -33,6 +35,7 @@ impl Found {
             is_avoided: found.is_avoided,
             check: link.and_then(|link| link.converted_check(found.origin.as_bytes())),
             is_settled: link.is_none_or(Link::is_settled),
+            accepts_connection: None,
         }
     }
 
@@ -46,6 +49,7 @@ impl Found {
             is_avoided: false,
             check: None,
             is_settled: true,
+            accepts_connection: None,
         }
     }
 
@@ -90,6 +94,8 @@ pub struct Candidate {
     pub(super) is_carried: bool,
     /// Whether the proxy's last probe passed, or `None` if it has sent none since its check resumed.
     pub own_result: Option<bool>,
+    /// Whether the origin has failed to accept a connection since the proxy's last load.
+    pub(super) is_unreachable: bool,
     /// Whether the server is up in the proxy.
     pub is_up: bool,
     /// Whether the proxy would balance requests to the server if it were up, unlike a backup.
@@ -160,6 +166,20 @@ impl Candidate {
     pub(crate) fn join_group(&mut self, group: u64) {
         self.id = self.token();
         self.check.fingerprint = group;
+    }
+
+    /// Records that the origin has not accepted a connection since the proxy's last load, so that its Down
+    /// verdict still holds.
+    #[doc(hidden)]
+    pub const fn confirm_down(&mut self) {
+        self.is_unreachable = true;
+    }
+
+    /// Returns whether the last decision has set a Down verdict aside, because the proxy has reloaded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_fresh_start(&self) -> bool {
+        self.memory.state == State::FreshStart
     }
 
     /// Returns the server's converted check.

@@ -222,8 +222,10 @@ impl Pool {
             memory.token = server.token();
             memory.comparison = Comparison::NoObjection;
         }
-        memory.has_evidence_since_load |=
-            !server.is_up || server.own_result == Some(false) || server.verdict == Some(true);
+        memory.has_evidence_since_load |= server.is_unreachable
+            || !server.is_up
+            || server.own_result == Some(false)
+            || server.verdict == Some(true);
         memory.grace.advance(elapsed_ms);
         memory.grace = match memory.state {
             State::Maintenance if server.is_in_maintenance => Countdown::default(),
@@ -242,6 +244,8 @@ impl Pool {
         agreed: &mut BTreeSet<u64>,
         elapsed_ms: u64,
     ) {
+        let inherited = servers.iter().filter(|server| server.check.is_agreed);
+        agreed.extend(inherited.map(Candidate::token));
         trust::permit_differences(servers, agreed);
         let mut converted = Vec::from_iter(servers.iter_mut().filter(|server| server.is_converted));
         converted.sort_by_key(|server| server.check.fingerprint);

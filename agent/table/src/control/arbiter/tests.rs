@@ -184,3 +184,36 @@ fn an_adjusted_check_may_differ_once_it_has_passed_in_its_pool() {
     assert_eq!(proxy.run(100, "--", "++"), "DD");
     assert_eq!(proxy.probes, 0);
 }
+
+#[test]
+fn an_adjusted_check_needs_no_pass_if_an_earlier_release_has_applied_it() {
+    let mut proxy = Proxy::new(2);
+    for server in &mut proxy.servers {
+        server.check.is_adjusted = true;
+        server.check.is_agreed = true;
+        server.is_carried = true;
+    }
+    assert_eq!(proxy.run(1, "--", "++"), "DD");
+    assert_eq!(proxy.run(100, "--", "++"), "DD");
+}
+
+#[test]
+fn a_failed_connection_ends_a_fresh_start() {
+    let mut proxy = Proxy::new(2);
+    proxy.run(1, "++", "++");
+    assert_eq!(proxy.run(3, "--", "--"), "DD");
+    proxy.arbiter.record_reload();
+    for server in &mut proxy.servers {
+        (server.is_up, server.own_result) = (true, None);
+    }
+    let decide = |proxy: &mut Proxy| {
+        proxy
+            .arbiter
+            .decide(b"shop", &mut proxy.servers, false, proxy.now_ms);
+        Vec::from_iter(proxy.servers.iter().map(|server| server.ruling))
+    };
+    assert_eq!(decide(&mut proxy), [Ruling::Proxy; 2]);
+    assert!(proxy.servers.iter().all(Candidate::has_fresh_start));
+    proxy.servers[0].confirm_down();
+    assert_eq!(decide(&mut proxy), [Ruling::Watchfire, Ruling::Proxy]);
+}

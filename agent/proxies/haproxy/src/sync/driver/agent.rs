@@ -49,6 +49,21 @@ impl Driver<'_> {
         }
     }
 
+    /// Sends the planner's new requests to test a connection to the agent. This process has no network.
+    pub(super) fn request_connection_tests(&mut self) {
+        let servers = self.planner.take_connection_tests();
+        let Some(table) = self.table.opened().filter(|_| !servers.is_empty()) else {
+            return;
+        };
+        for server in servers {
+            if let Some(found) = self.options.find_origin(table, server, monotonic_ns()) {
+                let origin = String::from_utf8_lossy(found.origin.as_bytes());
+                self.link.test_connection(&origin, self.loads);
+            }
+        }
+        self.poll_link();
+    }
+
     /// Returns whether the agent's checks may have changed, after verifying their assumptions.
     pub(super) fn take_agent_update(&mut self) -> Result<bool, SocketError> {
         if self.has_agent_update && self.link.assumed_variables().next().is_some() {

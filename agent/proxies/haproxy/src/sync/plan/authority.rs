@@ -7,7 +7,9 @@ use std::ops::Range;
 use watchfire_table::arbiter::{Arbiter, Candidate, Found, Ruling};
 
 use super::{BlockReason, Planner, ServerState, is_same_backend, needs_health_restored};
-use crate::sync::limits::{RECONCILE_INTERVAL_PER_SERVER, RESULT_POLL_MS, RESULTS_PER_MS};
+use crate::sync::limits::{
+    CONNECTION_REPLY_MS, RECONCILE_INTERVAL_PER_SERVER, RESULT_POLL_MS, RESULTS_PER_MS,
+};
 use crate::sync::servers::{Check, Health, Server};
 use crate::sync::target::{Exception, Member, Rule};
 
@@ -30,6 +32,8 @@ pub(in crate::sync) struct Authority {
     pending: BTreeMap<usize, Pending>,
     /// The number of servers in the backends that are [polled](is_polled).
     polled_servers: u64,
+    /// Whether a server has begun to wait for the test of a connection since the driver last asked.
+    has_new_tests: bool,
 }
 
 /// Returns whether the backend of `servers` awaits a change that HAProxy does not signal: a new address
@@ -102,12 +106,21 @@ impl Authority {
             (0..servers.len())
                 .map(|at| classify(&servers[at], &mut states[at], entries[at].as_ref(), rule)),
         );
+        for (at, candidate) in candidates.iter_mut().enumerate() {
+            let result = entries[at].and_then(|found| found.accepts_connection);
+            if let Some(deadline_ms) = states[at].connection_deadline_ms
+                && !result.unwrap_or(self.now_ms < deadline_ms)
+            {
+                candidate.confirm_down();
+            }
+        }
         // Panic mode keeps a pool in use whatever the verdicts are.
         let is_serving = rule.pool.at_least > 0 || rule.pool.share_percent > 0;
         let name = servers[0].backend().as_bytes();
         let due_ms = self
             .arbiter
             .decide(name, &mut candidates, is_serving, self.now_ms);
+        self.test_fresh_starts(&candidates, states);
         let members = candidates
             .iter()
             .zip(states)
@@ -128,6 +141,28 @@ impl Authority {
                 member
             });
         (members.collect(), due_ms)
+    }
+
+    /// Makes each fresh start depend on a connection to the origin, if a backup can serve meanwhile.
+    /// HAProxy's own first check of a dead server can take an interval and a timeout.
+    fn test_fresh_starts(&mut self, candidates: &[Candidate], states: &mut [ServerState]) {
+        let has_backup = candidates.iter().zip(&*states).any(|(candidate, state)| {
+            state.keywords.is_some_and(|keywords| keywords.is_backup)
+                && !candidate.is_in_maintenance
+                && candidate
+                    .pinned
+                    .or(candidate.verdict)
+                    .unwrap_or(candidate.is_up)
+        });
+        for (candidate, state) in candidates.iter().zip(states) {
+            if candidate.has_fresh_start()
+                && (has_backup || candidate.check().has_fallback)
+                && state.connection_deadline_ms.is_none()
+            {
+                state.connection_deadline_ms = Some(self.now_ms + CONNECTION_REPLY_MS);
+                self.has_new_tests = true;
+            }
+        }
     }
 
     /// Returns the time of the next poll of a backend. All polls cost at most as much as reconciling.
@@ -198,6 +233,17 @@ impl Planner {
             self.servers[index] = server;
         }
         true
+    }
+
+    /// Returns the servers whose connections the agent must test, if one was added since the last call.
+    pub(in crate::sync) fn take_connection_tests(&mut self) -> Vec<&Server> {
+        if !std::mem::take(&mut self.authority.has_new_tests) {
+            return Vec::new();
+        }
+        let tested = self
+            .entries()
+            .filter(|(_, state)| state.connection_deadline_ms.is_some());
+        tested.map(|(server, _)| server).collect()
     }
 
     pub(in crate::sync) fn disputed_servers(&self) -> impl Iterator<Item = &Server> {

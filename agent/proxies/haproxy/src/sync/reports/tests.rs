@@ -166,3 +166,20 @@ fn a_try_in_tcp_mode_succeeds_if_it_has_ended_without_a_failure() {
         assert_eq!(server.update(rows[0].counts), expected);
     }
 }
+
+#[test]
+fn running_requests_do_not_change_the_kind_of_a_retried_failure() {
+    let read = |stot: u64, scur: u64, retries: u64, successes: u64| {
+        let header = "# pxname,svname,iid,status,scur,stot,wretr,wredis,hrsp_2xx";
+        let row = format!("shop,s,1,UP,{scur},{stot},{retries},{retries},{successes}");
+        parse(&format!("{header}\n{row}")).unwrap()[0].counts
+    };
+    let before = read(110, 10, 0, 100);
+    for running in [4, 10, 11, 25] {
+        // An error is one try that counts as a retry and as a redispatch. Two failed connections are two.
+        for (failed_tries, kind) in [(1, Kind::Error), (2, Kind::Connect)] {
+            let after = read(120 + failed_tries + running, running, 1, 120);
+            assert_eq!(after.since(before).find_failure(), Some(kind), "{running}");
+        }
+    }
+}
