@@ -23,6 +23,7 @@ COMMANDS = {
     "compare deployments": ("scenarios.deployments", "blue-green switches and rolling restarts"),
     "compare background": ("scenarios.background", "healthy origins with steady errors"),
     "compare mixed": ("scenarios.mixed", "all dimensions at once"),
+    "compare routing": ("routing.command", "the situations of the routing record"),
     "compare gate": ("scenarios.gate", "the selection for CI"),
     "replay": ("harness.replay", "play a saved scenario"),
     "failover": ("cost.verdict_delay", "the time from a verdict to the last request to a dead origin"),

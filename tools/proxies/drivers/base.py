@@ -50,6 +50,10 @@ class Driver(abc.ABC):
     def name_origin(self, pool: Pool, index: int) -> str:
         """Returns the name under which the integration looks up a server."""
 
+    def match_pool(self, pool: Pool) -> str:
+        """Returns the pattern with which the settings in agent.toml select `pool`."""
+        return pool.name
+
     def followed_files(self) -> list[str]:
         return [self.file]
 

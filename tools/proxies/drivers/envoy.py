@@ -67,7 +67,8 @@ class Envoy(Driver):
 
         def endpoint(member: Member) -> Json:
             address = envoy_proxy.socket_address(f"{member.host}:{ORIGIN_PORT}")
-            return {"load_balancing_weight": member.weight, "endpoint": {"address": address}}
+            port = {"health_check_config": {"port_value": check.port}} if check.port else {}
+            return {"load_balancing_weight": member.weight, "endpoint": {"address": address} | port}
 
         levels = ([endpoint(member) for member in pool.members if member.is_backup == is_backup] for is_backup in (False, True))
         localities = [{"priority": level, "lb_endpoints": endpoints} for level, endpoints in enumerate(levels) if endpoints]

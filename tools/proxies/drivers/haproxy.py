@@ -44,6 +44,8 @@ class Haproxy(Driver):
         keywords = f"check inter {check.interval_s * 1000:.0f} rise {check.rise} fall {check.fall}"
         if check.down_interval_s:
             keywords += f" downinter {check.down_interval_s * 1000:.0f}"
+        if check.port:
+            keywords += f" port {check.port}"
         lines = [f"balance {pool.options.get('balance', 'roundrobin')}", f"option httpchk GET {path}"]
         if check.timeout_s:
             lines.append(f"timeout check {check.timeout_s * 1000:.0f}")

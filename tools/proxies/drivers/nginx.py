@@ -1,6 +1,7 @@
 """Open-source nginx.
 
 A pool's options are further directives for its `upstream` and its `location`, and the `parameters` of all its servers.
+With `no_reports`, the module does not report the pool's failures.
 """
 
 import dataclasses
@@ -40,6 +41,8 @@ class Nginx(Driver):
             text += f" server {member.host}:{ORIGIN_PORT} weight={member.weight} {parameters};\n"
         if self.is_integrated and pool.options.get("no_panic"):
             text += " watchfire at_least=0;\n"
+        if self.is_integrated and pool.options.get("no_reports"):
+            text += " watchfire_reports off;\n"
         return text + "}\n"
 
     def command(self) -> list[str]:

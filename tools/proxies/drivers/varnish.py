@@ -120,6 +120,9 @@ class Varnish(Driver):
     def name_origin(self, pool: Pool, index: int) -> str:
         return f"{pool.name}_s{index}"
 
+    def match_pool(self, pool: Pool) -> str:
+        return f"{pool.name}_s*"
+
     def set_maintenance(self, pool: Pool, index: int, begins: bool) -> None:
         self.admin(f"backend.set_health {self.name_origin(pool, index)} {'sick' if begins else 'auto'}")
 

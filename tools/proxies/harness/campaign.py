@@ -29,7 +29,7 @@ def create_parser(description: str | None, jobs: int = 1) -> argparse.ArgumentPa
     parser.add_argument("--release", action="append", default=[], metavar="COMMIT", help="add a side with this commit's build")
     parser.add_argument("--build", metavar="COMMIT", help="judge this commit's build in place of the current one")
     parser.add_argument("--jobs", type=int, default=jobs, help="the number of simultaneous scenarios")
-    parser.add_argument("--minutes", type=float, default=float("inf"), help="start no scenario after this time")
+    parser.add_argument("--minutes", type=float, default=float("inf"), help="start no play after this time")
     parser.add_argument("--no-shorten", action="store_true", help="leave failing scenarios as they are")
     parser.add_argument("--out", type=Path, default=sandbox.REPOSITORY / "target/scenarios", help="the directory for scenarios and logs")
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
@@ -84,6 +84,8 @@ class Campaign:
             if not result.void:
                 break
             report(f"{scenario.name}: void, because {result.void}")
+            if time.monotonic() > self.deadline:
+                break
         return Outcome(scenario, result, file)
 
     def run(self, scenarios: Sequence[Scenario]) -> list[Outcome]:
@@ -100,6 +102,9 @@ class Campaign:
                 report(f"{scenario.name}: passed")
             return outcome
 
+        # A sandbox has no network from which to fetch the crates.
+        for commit in {scenario.site.upgrades_from for scenario in scenarios} - {""}:
+            builds.of_commit(commit)
         with ThreadPoolExecutor(self.args.jobs) as pool:
             outcomes = [outcome for outcome in pool.map(play_and_report, range(len(scenarios)), scenarios) if outcome]
         self.outcomes += outcomes

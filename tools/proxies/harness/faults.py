@@ -3,15 +3,18 @@
 Each is a generator that yields the seconds until its next step. Without `seconds`, a fault never ends.
 """
 
+import contextlib
 import json
 import math
 import signal
+import socket
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from proxies.fixtures import network
 from proxies.fixtures.zone import Zone
+from proxies.harness.installation import REPORTS_SOCKET
 from proxies.harness.testbed import Testbed
 
 Steps = Iterator[float]
@@ -22,6 +25,7 @@ RULES = {
     "refuse": network.REFUSE,
     # A process that stops gracefully completes the requests that it has accepted.
     "stop": f"tcp flags == syn {network.REFUSE}",
+    "close-check-port": f"tcp dport {network.CHECK_PORT} {network.REFUSE}",
 }
 
 
@@ -89,6 +93,31 @@ def drain(bed: Testbed, hosts: Hosts, notice_s: float, seconds: float) -> Steps:
     for _ in behave(bed, hosts, probe_status=503):
         yield notice_s
         yield from block(bed, "refuse", hosts, seconds - notice_s)
+
+
+def crash(bed: Testbed, hosts: Hosts, seconds: float) -> Steps:
+    """Refuses connections, and closes the running requests without a response."""
+    for _ in behave(bed, hosts, closes_requests=True):
+        yield from block(bed, "stop", hosts, seconds)
+
+
+def add_clients(bed: Testbed, pool: str, rate: float, seconds: float) -> Steps:
+    """Sends `rate` further requests per second to `pool`."""
+    bed.add_clients(bed.find_pool(pool), rate, seconds)
+    yield seconds
+
+
+def send_reports(bed: Testbed, pool: str, count: int, gap_s: float, severity: str = "", servers: Sequence[int] | None = None) -> Steps:
+    """Reports the first server of `pool` in place of the proxies on `servers`. Without a `severity`, the reports are uncounted."""
+    installations = bed.installations(servers)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sender:
+        for installation in installations * count:
+            name = installation.proxy.name_origin(bed.find_pool(pool), 0)
+            line = f'<11>1 - - - - {severity} [watchfire origin="{name}"]' if severity else name
+            # A proxy loses its report in the same way.
+            with contextlib.suppress(BlockingIOError):
+                sender.sendto(line.encode(), str(installation.server.path(REPORTS_SOCKET)))
+            yield gap_s / len(installations)
 
 
 def partition(bed: Testbed, server: int, seconds: float) -> Steps:

@@ -6,6 +6,7 @@ starts the units' command lines.
 
 import json
 import re
+import signal
 import subprocess
 import time
 from typing import Any
@@ -16,12 +17,13 @@ from proxies.fixtures.edge import AGENT_USER, replace_file
 from proxies.fixtures.network import ORIGIN_PORT
 from proxies.fixtures.sandbox import REPOSITORY, has_other_users, wait_until
 from proxies.fixtures.sync_unit import SyncUnit
-from proxies.harness.scenario import Json
+from proxies.harness.scenario import Json, Pool
 from proxies.harness.server import AGENT_RESOLVER
 
 SHIMS = 'apt-get() { :; }; usermod() { :; }; systemctl() { echo "$*" >> /run/requests; }\n'
 HAND_WRITTEN = "/etc/watchfire/origins.d/own.toml"
 SYNC_UNIT = "watchfire-sync-haproxy"
+REPORTS_SOCKET = "/run/watchfire/reports.sock"
 
 
 def read_commands(proxy: str) -> list[str]:
@@ -38,18 +40,16 @@ def render_keys(keys: Json) -> str:
 
 class Installation:
     def __init__(self, build: Build, proxy: Driver) -> None:
-        self.build = build
         self.proxy = proxy
         self.server = proxy.server
         self.site = proxy.site
-        self.units = {file.stem: file for file in (build.source_dir / "agent").rglob("*.service")}
+        # The socket to which the sync process sends its reports.
+        self.reports_socket = REPORTS_SOCKET
         self.sync: InstalledSync | None = None
         self.trial: subprocess.Popen[bytes] | None = None
         self.agent: subprocess.Popen[bytes] | None = None
-        self.server.run(
-            "mkdir -p /etc/watchfire /run/watchfire /run/watchfire-sync-haproxy /var/lib/watchfire && touch /usr/local/bin/watchfire"
-            f" && mount --bind '{build.program}' /usr/local/bin/watchfire && ln -sf '{build.library}' /usr/lib/libwatchfire_table.so.0"
-        )
+        self.server.run("mkdir -p /etc/watchfire /run/watchfire /run/watchfire-sync-haproxy /var/lib/watchfire && touch /usr/local/bin/watchfire")
+        self.install(build)
         if has_other_users():
             self.server.run(
                 f"sed -i /^watchfire/d /etc/passwd /etc/group; echo watchfire:x:{AGENT_USER}:{AGENT_USER}::/:/bin/false >> /etc/passwd;"
@@ -57,6 +57,22 @@ class Installation:
                 " chown watchfire: /run/watchfire /var/lib/watchfire; chgrp watchfire /etc/watchfire; chmod 2750 /etc/watchfire"
             )
         proxy.install_module(build)
+
+    def install(self, build: Build) -> None:
+        """Installs the program, its units and the library."""
+        self.units = {file.stem: file for file in (build.source_dir / "agent").rglob("*.service")}
+        self.server.run(f"mount --bind '{build.program}' /usr/local/bin/watchfire && ln -sf '{build.library}' /usr/lib/libwatchfire_table.so.0")
+
+    def upgrade(self, build: Build) -> None:
+        """Installs `build`, and restarts the services like agent/examples/restart-services. The proxy keeps its module."""
+        assert self.agent
+        self.install(build)
+        self.agent.terminate()
+        self.agent.wait()
+        self.start_agent()
+        if self.sync:
+            self.server.path(f"/run/{SYNC_UNIT}/servers.handover").touch()
+            self.sync.restart(signal.SIGKILL)
 
     def adopt(self, peers: "list[Installation]") -> None:
         """Follows the quick start. The first of `peers` has already done so, unless it is this server."""
@@ -99,24 +115,34 @@ class Installation:
         file = self.server.path("/etc/watchfire/agent.toml")
         head, _, tail = file.read_text().partition("\n[defaults]\n")
         resolver = f'[resolver]\nnameservers = ["{AGENT_RESOLVER}"]\n' + 'ttl_min = "1s"\n' * (self.site.source == "hand-written")
-        file.write_text(f"{head}\n[defaults]\n{render_keys(self.site.defaults)}{tail}\n{self.site.settings}\n{resolver}")
+        # The first table that matches a pool applies, and `init` has written some for Envoy.
+        adjusted = (pool for pool in self.site.pools if pool.keys and not pool.is_hand_written)
+        table = "[[origins.follow.pool]]\n"
+        tables = "".join(table + render_keys({"match": self.proxy.match_pool(pool)} | pool.keys) for pool in adjusted)
+        text = f"{head}\n[defaults]\n{render_keys(self.site.defaults)}{tail}\n"
+        before, first, after = text.partition(f"\n{table}")
+        file.write_text(f"{before}\n{tables}{first}{after}{self.site.settings}\n{resolver}")
         if self.site.source == "hand-written":
             self.server.run("rm /etc/watchfire/origins.d/*.toml")
+        if self.list_hand_written():
+            self.server.path(HAND_WRITTEN).parent.mkdir(exist_ok=True)
             self.write_origins({})
+
+    def list_hand_written(self) -> list[Pool]:
+        return [pool for pool in self.proxy.pools if pool.is_hand_written or self.site.source == "hand-written"]
 
     def write_origins(self, moved: dict[str, str]) -> None:
         """Writes origins like the proxy's checks, unless `[defaults]` differ. `moved` replaces their hosts."""
-        pools = self.proxy.pools
-        origins = [
-            (self.proxy.name_origin(pool, index), host, pool.check) for pool in pools for index, host in enumerate(pool.hosts)
-        ]
+        pools = self.list_hand_written()
+        origins = [(self.proxy.name_origin(pool, index), host, pool) for pool in pools for index, host in enumerate(pool.hosts)]
         text = ""
-        for name, host, check in origins + [(host, host, pools[0].check) for host in self.site.unused_hosts]:
-            keys = {"name": name, "address": f"{moved.get(host, host)}:{ORIGIN_PORT}", "path": check.path}
+        for name, host, pool in origins + [(host, host, pools[0]) for host in self.site.unused_hosts]:
+            check = pool.check
+            keys = {"name": name, "address": f"{moved.get(host, host)}:{check.port or ORIGIN_PORT}", "path": check.path}
             keys |= {"interval": f"{check.interval_s * 1000:.0f}ms", "timeout": f"{(check.timeout_s or check.interval_s) * 1000:.0f}ms"}
             keys |= {"addresses": "each"} if host.endswith(".test") else {}
             avoid = {"avoid": True} if self.site.avoids else {}
-            text += "[[origin]]\n" + render_keys(keys | {"rise": check.rise, "fall": check.fall} | avoid | self.site.defaults)
+            text += "[[origin]]\n" + render_keys(keys | {"rise": check.rise, "fall": check.fall} | avoid | self.site.defaults | pool.keys)
         replace_file(self.server.path(HAND_WRITTEN), text)
 
     def run(self, line: str) -> None:
@@ -178,4 +204,5 @@ class InstalledSync(SyncUnit):
         self.running.__enter__()
 
     def _spawn(self, key: str) -> subprocess.Popen[bytes]:
-        return self.installation.spawn(SYNC_UNIT, key, OPTIONS=self.options, NOTIFY_SOCKET=str(self.home / "notify.sock"))
+        variables = {"OPTIONS": self.options, "REPORTS": self.installation.reports_socket, "NOTIFY_SOCKET": str(self.home / "notify.sock")}
+        return self.installation.spawn(SYNC_UNIT, key, **variables)

@@ -16,10 +16,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from proxies.drivers import Driver, Envoy, Haproxy, Varnish
+from proxies.fixtures import network
 from proxies.fixtures.edge import TENANT_USER, replace_file
 from proxies.fixtures.sandbox import wait_until
 from proxies.harness import faults
 from proxies.harness.faults import Steps
+from proxies.harness.installation import REPORTS_SOCKET
 from proxies.harness.scenario import Json, Member
 from proxies.harness.testbed import Side, Testbed, for_each
 
@@ -27,6 +29,8 @@ from proxies.harness.testbed import Side, Testbed, for_each
 WARMING_UP = 425
 # More warm VCLs than the agent has links.
 BURST_RELOADS = 70
+# The time between the upgrades of two servers.
+UPGRADE_PAUSE_S = 2
 
 
 def observe(bed: Testbed) -> None:
@@ -122,6 +126,62 @@ def run_watchfire(bed: Testbed, words: str) -> None:
     for_each(bed.installations(), lambda installation: installation.command(words))
 
 
+def upgrade(bed: Testbed) -> None:
+    """Upgrades one server after the other from the site's release to each side's own build."""
+
+    def upgrade_side(side: Side) -> None:
+        for installation in side.installations:
+            assert side.build
+            installation.upgrade(side.build)
+            time.sleep(UPGRADE_PAUSE_S)
+
+    for_each(bed.sides, upgrade_side)
+
+
+def drain_server(bed: Testbed, pool: str, indexes: Sequence[int]) -> Steps:
+    """Drains servers with an override. The proxy alone uses its own command, if it has one."""
+
+    def drain_side(side: Side) -> None:
+        found = bed.find_pool(pool)
+        for index in indexes:
+            if side.installations:
+                side.installations[0].command(f"origin drain --yes {side.proxies[0].name_origin(found, index)}")
+            else:
+                for proxy in side.proxies:
+                    proxy.set_maintenance(found, index, True)
+
+    threading.Thread(target=for_each, args=[bed.sides, drain_side]).start()
+    yield 0
+
+
+def add_container_bridge(bed: Testbed, hosts: Sequence[str]) -> None:
+    """Gives every server a Docker bridge, whose /24 contains `hosts`. Their packets still go to the common origins."""
+    prefix = hosts[0].rpartition(".")[0]
+    for number, side in enumerate(bed.sides):
+        lines = ["link add name docker0 up type bridge", f"address add {prefix}.254/24 dev docker0"]
+        lines += [f"route add {host} via 10.2.{number}.254" for host in hosts]
+        for driver in side.drivers:
+            network.run([*driver.server.host.enter, "ip", "-batch", "-"], "\n".join(lines))
+
+
+def tap_reports(bed: Testbed) -> None:
+    """Records the figure "reported" for each report of a sync process, with its pool and its kind."""
+
+    def relay(tap: socket.socket, side: Side, agent: str) -> None:
+        while report := tap.recv(4096):
+            for pool in re.findall(rb'(?:^|origin=")(\w+)/', report):
+                bed.record("reported", side, pool.decode(), "connection" if b"connect_time" in report else "response")
+            with contextlib.suppress(OSError):
+                tap.sendto(report, agent)
+
+    for side in bed.sides:
+        for installation in side.installations:
+            installation.reports_socket = "/run/tap.sock"
+            tap = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+            tap.bind(str(installation.server.path(installation.reports_socket)))
+            threading.Thread(target=relay, args=(tap, side, str(installation.server.path(REPORTS_SOCKET))), daemon=True).start()
+
+
 def stop(bed: Testbed, process: str) -> None:
     """Stops the "agent" or the "sync" process on every server."""
     agents = [installation.agent for installation in bed.installations() if installation.agent and process == "agent"]
@@ -178,13 +238,15 @@ def maintain(bed: Testbed, pool: str, index: int, seconds: float = 0) -> Steps:
 def rolling_restart(
     bed: Testbed, pool: str, hosts: Sequence[str], how: str, down_s: float, gap_s: float, warm_s: float = 0, maintains: bool = False
 ) -> Steps:
-    """Restarts `hosts` in turn. Each answers "503" or does "stop" for `down_s`, warms up, and then works for `gap_s`."""
+    """Restarts `hosts` in turn. Each answers "503", or does "stop" or "crash", for `down_s`, warms up, and then works for `gap_s`."""
     for index, host in enumerate(hosts):
         for _ in maintain(bed, pool, index) if maintains else [0]:
             # The requests that are under way must end before the origin stops.
             yield 0.2 if maintains else 0
             if how == "stop":
                 yield from faults.block(bed, how, [host], down_s)
+            elif how == "crash":
+                yield from faults.crash(bed, [host], down_s)
             else:
                 yield from faults.behave(bed, [host], down_s, probe_status=503, client_status=503)
             if warm_s:
@@ -196,9 +258,14 @@ def switch(bed: Testbed, pool: str, to: str, lead_s: float) -> None:
     """Starts the idle pool `to`, and after `lead_s` reloads the proxies so that it serves in place of `pool`."""
     list(faults.unblock(bed, [member.host for member in bed.find_pool(to).members if not member.is_backup]))
     time.sleep(lead_s)
+    replace_pool(bed, pool, to)
+    reload(bed)
+
+
+def replace_pool(bed: Testbed, pool: str, to: str) -> None:
+    """Edits the proxies' files, so that `to` serves in place of `pool` after the next reload."""
     bed.find_pool(pool).replaced_by = to
     bed.write_files()
-    reload(bed)
 
 
 def await_takeover(bed: Testbed) -> None:
@@ -243,6 +310,15 @@ def sample_avoidance(bed: Testbed, samples: int, gap_s: float) -> Steps:
                 if state.health == "stopping":
                     bed.record("avoided", side, name.partition("/")[0])
         yield gap_s
+
+
+def count_local_downs(bed: Testbed, pool: str) -> None:
+    """Records the figure "local_down" for each local Down in `pool` that an agent has logged so far."""
+    for side in bed.sides:
+        for installation in side.installations:
+            for line in installation.server.read_log("watchfire").splitlines():
+                if "marked Down on this server only" in line and re.search(rf"\b{pool}[/_]", line):
+                    bed.record("local_down", side, pool)
 
 
 def sample_probe_rate(bed: Testbed) -> None:

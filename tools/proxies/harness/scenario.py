@@ -27,6 +27,8 @@ class Check:
     rise: int = 2
     fall: int = 3
     down_interval_s: float | None = None
+    # The port of the check, if it differs from the server's. nginx and Varnish need a hand-written check for that.
+    port: int | None = None
 
     @property
     def change_s(self) -> float:
@@ -71,6 +73,10 @@ class Pool:
     only: str = ""
     # Pools with the same value receive the same requests.
     twin: str = ""
+    # The keys of the pool's table in `[[origins.follow.pool]]`, or further keys of its hand-written origins.
+    keys: Json = field(default_factory=dict)
+    # Whether hand-written origins take precedence over the followed ones.
+    is_hand_written: bool = False
 
     @property
     def hosts(self) -> list[str]:
@@ -87,6 +93,8 @@ class Site:
     workers: int = 1
     source: str = "followed"
     avoids: bool = True
+    # The release that a later build runs until the event `upgrade`.
+    upgrades_from: str = ""
     # The keys of `[defaults]`, and further sections of agent.toml.
     defaults: Json = field(default_factory=dict)
     settings: str = ""

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from proxies.drivers import DRIVERS, Driver
 from proxies.fixtures import network
-from proxies.fixtures.builds import THIS, Build
+from proxies.fixtures.builds import THIS, Build, of_commit
 from proxies.fixtures.sandbox import need, wait_until
 from proxies.fixtures.traffic import zone_server
 from proxies.fixtures.zone import HeldAnswer, Zone
@@ -42,9 +42,12 @@ class Side:
     def __init__(self, bed: "Testbed", number: int, name: str, build: Build | None) -> None:
         site = bed.site
         self.name = name
+        self.build = build
         hosts = network.create(site.servers if build else site.proxied or site.servers, number)
         self.drivers = [DRIVERS[site.proxy](Server(host, number, index), site, bool(build)) for index, host in enumerate(hosts)]
         self.proxies = self.drivers[: site.proxied]
+        if build and site.upgrades_from and not build.precedes(site.upgrades_from):
+            build = of_commit(site.upgrades_from)
         self.installations = [Installation(build, driver) for driver in self.drivers] if build else []
 
 
@@ -58,8 +61,9 @@ class Testbed:
         self.filters: list[str] = []
         self.added_records: list[Record] = []
         program = need(str(THIS.program.with_name("watchfire-traffic")), "cargo build -p watchfire-traffic")
+        ports = [str(network.ORIGIN_PORT), str(network.CHECK_PORT)]
         with RECORDS.open("wb") as output:
-            self.traffic = subprocess.Popen([*network.ROUTER, program, str(network.ORIGIN_PORT)], stdin=subprocess.PIPE, stdout=output)
+            self.traffic = subprocess.Popen([*network.ROUTER, program, *ports], stdin=subprocess.PIPE, stdout=output)
         # This process is all origins and clients, so the proxies must not delay it.
         with contextlib.suppress(PermissionError):
             os.setpriority(os.PRIO_PROCESS, self.traffic.pid, -15)
@@ -107,18 +111,22 @@ class Testbed:
             wait_until("the adoption", installation.is_ready, 0.3)
 
     def start_clients(self) -> None:
-        traffic = self.scenario.traffic
         for pool in filter(self.scenario.rate_of, self.site.pools):
-            clients = {
-                "pool": pool.name,
-                "rate": self.scenario.rate_of(pool),
-                "seed": zlib.crc32(f"{self.scenario.name}/{pool.twin or pool.name}".encode()),
-                "timeout_s": traffic.timeout_s,
-                "has_sessions": pool.has_sessions,
-                "burst_share": traffic.background if traffic.is_bursty else 0,
-                "sides": [[str(proxy.socket) for proxy in side.proxies if pool in proxy.pools] for side in self.sides],
-            }
-            self.send({"clients": clients})
+            self.add_clients(pool, self.scenario.rate_of(pool))
+
+    def add_clients(self, pool: Pool, rate: float, seconds: float | None = None) -> None:
+        traffic = self.scenario.traffic
+        clients = {
+            "pool": pool.name,
+            "rate": rate,
+            "seconds": seconds,
+            "seed": zlib.crc32(f"{self.scenario.name}/{pool.twin or pool.name}".encode()),
+            "timeout_s": traffic.timeout_s,
+            "has_sessions": pool.has_sessions,
+            "burst_share": traffic.background if traffic.is_bursty else 0,
+            "sides": [[str(proxy.socket) for proxy in side.proxies if pool in proxy.pools] for side in self.sides],
+        }
+        self.send({"clients": clients})
 
     def send(self, command: Json) -> None:
         """Sends a command to `watchfire-traffic`."""

@@ -29,6 +29,8 @@ pub(crate) struct Clients {
     pool: String,
     /// The requests per second of each side.
     rate: f64,
+    /// The time after which the clients stop, if they do.
+    seconds: Option<f64>,
     seed: u32,
     timeout_s: f64,
     /// Whether a returning user should always reach the same origin.
@@ -51,7 +53,8 @@ impl Clients {
     pub(crate) async fn run(self) {
         let clients = Rc::new(self);
         let start = now() + draw("phase", clients.seed.into()) / clients.rate;
-        for index in 0_u32.. {
+        let count = clients.seconds.unwrap_or(f64::INFINITY) * clients.rate;
+        for index in 0..count as u32 {
             sleep_until(start + f64::from(index) / clients.rate).await;
             let number = u64::from(clients.seed) << 32 | u64::from(index);
             for side in (0..clients.sides.len()).filter(|&side| !clients.sides[side].is_empty()) {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use nix::time::ClockId;
 use serde::Deserialize;
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::{JoinSet, LocalSet, spawn_local};
 
 use self::clients::Clients;
 use self::origins::{Behaviour, Origins, Pause};
@@ -38,13 +38,14 @@ enum Command {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let port = std::env::args().nth(1).and_then(|port| port.parse().ok());
+    let ports: Result<Vec<u16>, _> = std::env::args().skip(1).map(|port| port.parse()).collect();
+    let ports = ports.ok().filter(|ports| !ports.is_empty());
     LocalSet::new()
-        .run_until(run(port.context("usage: watchfire-traffic PORT")?))
+        .run_until(run(ports.context("usage: watchfire-traffic PORT...")?))
         .await
 }
 
-async fn run(port: u16) -> anyhow::Result<()> {
+async fn run(ports: Vec<u16>) -> anyhow::Result<()> {
     let (sender, mut lines) = tokio::sync::mpsc::channel(QUEUED_COMMANDS);
     std::thread::spawn(move || {
         std::io::stdin()
@@ -52,15 +53,18 @@ async fn run(port: u16) -> anyhow::Result<()> {
             .try_for_each(|line| sender.blocking_send(line))
     });
     let origins = Rc::new(Origins::default());
-    let listener =
-        origins::listen(port).with_context(|| format!("failed to listen on port {port}"))?;
-    let mut serving = spawn_local(Rc::clone(&origins).serve(listener));
+    let mut serving = JoinSet::new();
+    for port in ports {
+        let listener =
+            origins::listen(port).with_context(|| format!("failed to listen on port {port}"))?;
+        serving.spawn_local(Rc::clone(&origins).serve(listener));
+    }
     spawn_local(watch_stalls());
     record("ready", now(), 0, "-", "-");
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
-            result = &mut serving => return result?.context("failed to accept a connection"),
+            Some(result) = serving.join_next() => return result?.context("failed to accept a connection"),
         };
         let Some(line) = line.transpose()? else {
             return Ok(());

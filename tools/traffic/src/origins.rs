@@ -25,6 +25,8 @@ pub(crate) struct Behaviour {
     client_status: Option<u16>,
     /// The share of the probes and requests to which these two statuses apply.
     failing_share: Option<f64>,
+    /// The period, in requests, with which `client_status` applies. The first request has it.
+    failing_period: Option<u64>,
     /// The only server, counted from 0, to which they apply.
     only_server: Option<usize>,
     /// The status for the probes that have Watchfire's `User-Agent`.
@@ -45,6 +47,8 @@ pub(crate) struct Behaviour {
     pauses: Option<(f64, f64)>,
     capacity: Option<Capacity>,
     keeps_alive: bool,
+    /// Whether running requests are closed without a response, as by a process that is killed.
+    closes_requests: bool,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -84,6 +88,8 @@ struct SideState {
     next_pause: Option<Pause>,
     /// The last time at which the origin was recorded as used.
     used_at: f64,
+    /// The number of requests since the behaviour has changed.
+    requests: u64,
 }
 
 #[derive(Default)]
@@ -122,7 +128,10 @@ impl Origins {
     }
 
     pub(crate) fn set_behaviour(&self, host: IpAddr, behaviour: Behaviour) {
-        self.with(host, |origin| origin.behaviour = behaviour);
+        self.with(host, |origin| {
+            origin.behaviour = behaviour;
+            origin.sides.iter_mut().for_each(|side| side.requests = 0);
+        });
     }
 
     pub(crate) fn pause(&self, host: IpAddr, pause: Pause) {
@@ -182,6 +191,9 @@ impl Origins {
             while at > now() {
                 sleep_until(at).await;
                 at = self.with(route.host, |origin| origin.sides[route.side].paused_until);
+            }
+            if self.with(route.host, |origin| origin.behaviour.closes_requests) {
+                return None;
             }
             let stays_open = number.is_some()
                 && request.version == Some(1)
@@ -295,7 +307,12 @@ impl Origin {
             ""
         };
         let mut at = behaviour.resumes_at(side, number);
+        let is_due = behaviour
+            .failing_period
+            .is_none_or(|period| side.requests.is_multiple_of(period));
+        side.requests += 1;
         if let Some(status) = behaviour.client_status
+            && is_due
             && behaviour.fails(route, number)
         {
             return Answer { at, status, marker };
