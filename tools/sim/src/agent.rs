@@ -171,6 +171,10 @@ impl Agent {
         self.host.report_findings(now, [(name, finding)]);
     }
 
+    pub(crate) const fn host_mut(&mut self) -> &mut Host<HeapStorage> {
+        &mut self.host
+    }
+
     pub(crate) fn record_probe_count(&mut self, now: Time, count: u64) {
         self.host.record_probe_count(now, count);
     }

@@ -67,7 +67,7 @@ impl Flaky {
             timeout_us: Some(2 * SECOND_US),
             ..Options::default()
         };
-        let mut world = start_avoiding_pop(options, seed);
+        let mut world = start_avoiding_pop(options, seed, History::default());
 
         let mut rng = SeededRng::new(seed).fork(3);
         let flaky = rng.sample(world.catalog.specs.len(), self.origins.into());
@@ -103,8 +103,16 @@ impl Flaky {
 }
 
 /// Returns a POP whose checks have early avoidance and their first verdicts.
-pub(crate) fn start_avoiding_pop(options: Options, seed: u64) -> World {
-    let mut world = World::new(options, seed, History::default());
+pub(crate) fn start_avoiding_pop(options: Options, seed: u64, trace: History) -> World {
+    let mut world = create_avoiding_world(options, seed, trace);
+    (0..options.nodes).for_each(|host| command::start_agent(&mut world, host));
+    driver::run_events_until(&mut world, 3 * INTERVAL_S * SECOND_US);
+    world
+}
+
+/// Returns a world whose checks have early avoidance, and in which no agent runs yet.
+pub(crate) fn create_avoiding_world(options: Options, seed: u64, trace: History) -> World {
+    let mut world = World::new(options, seed, trace);
     let specs = world
         .catalog
         .specs
@@ -119,7 +127,5 @@ pub(crate) fn start_avoiding_pop(options: Options, seed: u64) -> World {
     world.script.configure = Some(Box::new(move |config| {
         config.join_patience = config.join_patience.max(patience);
     }));
-    (0..options.nodes).for_each(|host| command::start_agent(&mut world, host));
-    driver::run_events_until(&mut world, 3 * INTERVAL_S * SECOND_US);
     world
 }

@@ -53,6 +53,8 @@ mod endpoint;
 pub mod endure;
 pub mod faults;
 pub mod flaky;
+#[doc(hidden)]
+pub mod hashes;
 pub mod incident;
 pub mod instructions;
 pub mod limits;

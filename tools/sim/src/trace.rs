@@ -4,12 +4,16 @@
 use std::fmt;
 use std::io::{self, Write};
 
+use crate::hashes::Recorder;
+
 /// A running hash (the fingerprint) of a simulation's events, and an optional writer that logs them
 /// as text.
 pub struct History {
     sink: Option<Box<dyn Write + Send>>,
     failed: Option<io::Error>,
     fingerprint: u64,
+    /// The detailed hashes, which only the `hashes` subcommand needs.
+    pub(crate) recorder: Option<Recorder>,
 }
 
 impl fmt::Debug for History {
@@ -26,6 +30,7 @@ impl Default for History {
             sink: None,
             failed: None,
             fingerprint: 0xcbf2_9ce4_8422_2325,
+            recorder: None,
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::clock::SECOND_US;
 use crate::driver::{self, inputs};
 use crate::flaky::start_avoiding_pop;
 use crate::options::Options;
+use crate::trace::History;
 use crate::world::World;
 
 /// The requests per second and origin in the whole POP. Each is combined with each of [`PERCENTS`].
@@ -84,21 +85,31 @@ struct Run {
     probes_by_host: Vec<u64>,
 }
 
+fn list_rows() -> Vec<Row> {
+    let rows = RATES.map(|rate| {
+        PERCENTS.map(|percent| Row {
+            rate,
+            percent,
+            probes_per_interval: 0.0,
+        })
+    });
+    rows.concat()
+}
+
 impl Traffic {
+    /// Plays the warm-up of `seed`, and writes its events to `trace`.
+    pub(crate) fn play(self, seed: u64, trace: History) -> History {
+        let mut run = Run::new(self, &list_rows(), seed, trace);
+        (0..self.seconds).for_each(|_| _ = run.play_second());
+        run.world.trace
+    }
+
     /// Plays the run with `seed`, and calls `announce` at the start of each phase.
     #[must_use]
     pub fn measure(self, seed: u64, announce: impl Fn(&str)) -> ProbeCounts {
-        let mut rows = RATES
-            .map(|rate| {
-                PERCENTS.map(|percent| Row {
-                    rate,
-                    percent,
-                    probes_per_interval: 0.0,
-                })
-            })
-            .concat();
+        let mut rows = list_rows();
         announce("warming up");
-        let mut run = Run::new(self, &rows, seed);
+        let mut run = Run::new(self, &rows, seed, History::default());
         (0..self.seconds).for_each(|_| _ = run.play_second());
 
         announce("measuring");
@@ -131,7 +142,7 @@ impl Traffic {
 }
 
 impl Run {
-    fn new(traffic: Traffic, rows: &[Row], seed: u64) -> Self {
+    fn new(traffic: Traffic, rows: &[Row], seed: u64, trace: History) -> Self {
         let options = Options {
             nodes: traffic.nodes.into(),
             checks: rows.len() * usize::from(traffic.origins),
@@ -141,7 +152,7 @@ impl Run {
         };
         let mut run = Self {
             traffic,
-            world: start_avoiding_pop(options, seed),
+            world: start_avoiding_pop(options, seed, trace),
             rng: SeededRng::new(seed).fork(3),
             streams: Vec::new(),
             errors: BTreeMap::new(),

@@ -8,6 +8,7 @@ mod endure;
 mod exhaustive;
 mod explore;
 mod flaky;
+mod hashes;
 mod incidents;
 mod instructions;
 mod mutations;
@@ -90,6 +91,11 @@ enum Command {
     /// With independent errors, the command fails if an origin receives too many probes, or if the rate
     /// that `watchfire status` would show is wrong by more than 10 %.
     Traffic(traffic::TrafficArgs),
+    /// Hash the table writes, probes and datagrams of incidents, reports, traffic and faults.
+    ///
+    /// A refactoring changes no behaviour if the output stays equal. If a seed differs, compare its
+    /// `--trace` from both builds.
+    Hashes(hashes::HashesArgs),
     /// Verify the switches between a verdict and a proxy's own check, in every reachable state.
     ///
     /// The command fails if a sequence of events breaks a property, or if a seeded bug is not found.
@@ -164,6 +170,7 @@ impl Cli {
                 Ok(true)
             }
             Command::Traffic(traffic) => Ok(traffic.run()),
+            Command::Hashes(hashes) => hashes.run().map(|()| true),
             Command::Switches(switches) => Ok(switches.run()),
             Command::Names(names) => {
                 names.run();
