@@ -77,7 +77,7 @@ pub use start::{detect_fallbacks, try_port_range};
 pub use statistics::{Statistics, ThreadFault};
 pub use tls_roots::{TrustedRoots, trusted};
 pub use watchfire_probe_core::crowd::ThrottledDestinations;
-pub use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Start};
+pub use watchfire_probe_core::engine::{Inherited, Notification, Report, ReportKind, Start};
 pub use watchfire_probe_core::trace::{CheckHistory, Excerpt, PastProbe};
 pub use watchfire_probe_core::{
     CheckDraft, CheckSpec, KIND_KEYS, Kind, Outcome, Phases, Stats, Tenant,

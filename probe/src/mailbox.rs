@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 use crossbeam::queue::ArrayQueue;
 use crossbeam::utils::CachePadded;
-use watchfire_probe_core::engine::{Report, Start};
+use watchfire_probe_core::engine::{Notification, Start};
 use watchfire_probe_core::limits::TRACED_CHECKS;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::stream::tls::TlsContext;
@@ -64,7 +64,7 @@ pub(crate) struct Mailbox {
     pub(crate) use_fast_interval: AtomicBool,
     /// The reports from the probe thread. If the queue is full, the thread buffers further reports
     /// and merges those of the same check.
-    pub(crate) reports: ArrayQueue<Report>,
+    pub(crate) reports: ArrayQueue<Notification>,
     pub(crate) wake: WakeFd,
     /// The number of seconds by which this host's wall clock is ahead of the true time.
     pub(crate) clock_ahead_s: AtomicI64,

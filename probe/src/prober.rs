@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use watchfire_probe_core::crowd::ThrottledDestinations;
-use watchfire_probe_core::engine::{Pacing, Report, ReportKind, Start};
+use watchfire_probe_core::engine::{Notification, Pacing, Report, ReportKind, Start};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::tape::Recorder;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
@@ -291,10 +291,15 @@ impl Prober {
         all
     }
 
-    /// Returns the next report from any probe thread, or `None` if no report is waiting.
+    /// Returns the next [notification](Self::poll_notification), as a report.
     pub fn poll(&mut self) -> Option<Report> {
+        self.poll_notification().map(Report::from)
+    }
+
+    /// Returns the next notification from any probe thread, or `None` if none is waiting.
+    pub fn poll_notification(&mut self) -> Option<Notification> {
         if let Some(report) = self.refused.pop_front() {
-            return Some(report);
+            return Some(Notification::Report(report));
         }
         for step in 0..self.threads.len() {
             let index = (self.next_poll_index + step) % self.threads.len();

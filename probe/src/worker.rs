@@ -7,7 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use watchfire_probe_core::engine::{Engine, EngineConfig, Report, ReportKind, SocketAction};
+use watchfire_probe_core::engine::{
+    Engine, EngineConfig, Notification, Report, ReportKind, SocketAction,
+};
 use watchfire_probe_core::limits::TRACE_WAITING;
 use watchfire_probe_core::sickness::ThreadHealthTracker;
 use watchfire_probe_core::stream::tls::TlsContext;
@@ -37,7 +39,7 @@ pub(crate) struct Worker<'a, D> {
     actions: Vec<SocketAction>,
     /// The reports that did not fit into the mailbox, and the reports that the worker created
     /// itself. They are sent before any new report from the engine.
-    held: VecDeque<Report>,
+    held: VecDeque<Notification>,
     /// The sequence number of the last statistics request that this thread has served.
     served: u64,
     /// The time at which the statistics are next published.
@@ -168,7 +170,7 @@ impl<'a, D: Driver> Worker<'a, D> {
                     let taken = self.engine.start(id, &spec, start, caps, now);
                     if taken.is_err() {
                         // The check's owner then releases it as a check that cannot be measured.
-                        self.held.push_back(Report {
+                        self.held.push_back(Notification::Report(Report {
                             check: id,
                             generation: start.generation,
                             degraded: false,
@@ -176,7 +178,7 @@ impl<'a, D: Driver> Worker<'a, D> {
                                 reason: Unmeasured::InFlightFull,
                                 in_a_row: u32::MAX,
                             },
-                        });
+                        }));
                     }
                 }
                 ThreadCommand::Trust(tls) => {
@@ -233,17 +235,22 @@ impl<'a, D: Driver> Worker<'a, D> {
     fn send_reports(&mut self) -> bool {
         let mut any = false;
         let all = loop {
-            let next = self.held.pop_front().or_else(|| self.engine.poll_report());
-            let Some(report) = next.map(|report| self.suppress_down_if_link_lost(report)) else {
-                break true;
-            };
-            match self.mailbox.reports.push(report) {
-                Ok(()) => any = true,
-                Err(report) => {
-                    self.held.push_front(report);
-                    break false;
+            let next = match self
+                .held
+                .pop_front()
+                .or_else(|| self.engine.poll_notification())
+            {
+                Some(Notification::Report(report)) => {
+                    Notification::Report(self.suppress_down_if_link_lost(report))
                 }
+                Some(other) => other,
+                None => break true,
+            };
+            if let Err(rejected) = self.mailbox.reports.push(next) {
+                self.held.push_front(rejected);
+                break false;
             }
+            any = true;
         };
         if any || !all {
             (self.waker)();

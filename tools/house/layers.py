@@ -31,7 +31,7 @@ OPTIONAL = {("watchfire", "origin")}
 FORBIDDEN = {("cli", "admin"), ("cli", "gossip"), ("cli", "history"), ("cli", "metrics")}
 
 MODULES = {
-    "agent/host/src/": ["limits", "avoidance", "local", "effect", "cpu_budget origins", "dns publish", "probing", "host"],
+    "agent/host/src/": ["limits", "effect", "cpu_budget origins", "view", "dns publish", "probing", "host"],
     "agent/core/src/": [
         "compact counters hasher limits mutations node_map prefetch probe_purpose rate rng rtt",
         "budget decision pop_clock query replay reports",

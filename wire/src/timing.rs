@@ -113,6 +113,12 @@ impl<K: Ord + Copy> Deadlines<K> {
         }
     }
 
+    /// Returns the keys whose deadlines are at or before `now`, in order.
+    pub fn list_due(&self, now: Time) -> impl Iterator<Item = K> + '_ {
+        let due = self.0.iter().take_while(move |(at, _)| *at <= now);
+        due.map(|&(_, key)| key)
+    }
+
     /// Removes and returns the first key whose deadline is at or before `now`.
     pub fn pop_due(&mut self, now: Time) -> Option<K> {
         let key = self.first_due(now)?;

@@ -11,6 +11,7 @@ use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
 use crate::decision::{Decision, PersistedOverrides};
 use crate::gate::Sealing;
 use crate::pop_clock::Wall;
+use crate::probe_purpose::ProbePurpose;
 use crate::query::QueryResults;
 
 /// An event or command that the driver (the agent or the simulator) passes to a node.
@@ -190,7 +191,27 @@ pub enum ReportKind {
     },
 }
 
-/// An action that a node requests from its driver. The driver must perform outputs in order.
+/// An action that a node requests from its driver. The driver must perform actions in order.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Action {
+    /// Probe a check once, like [`Output::Ask`], which this variant replaces.
+    #[non_exhaustive]
+    Probe {
+        /// The check to probe.
+        check: CheckId,
+        /// The reason for the probe.
+        purpose: ProbePurpose,
+        /// The request ID, which the reply must repeat.
+        ask: u64,
+    },
+    /// The check has entered or left the [avoided ones](crate::node::Node::avoided_checks).
+    AvoidanceChanged(CheckId),
+    /// Any other action.
+    Output(Output),
+}
+
+/// The released kinds of [`Action`], which cannot grow.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// Send a datagram. The protocols tolerate its loss.

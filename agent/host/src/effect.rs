@@ -1,6 +1,7 @@
 //! The actions that a [`Host`](crate::Host) requests from its caller.
 
 pub(crate) mod deprecated;
+pub(crate) mod local;
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use watchfire_probe_core::engine::Inherited;
 use watchfire_table::{Notice, TableError};
 use watchfire_wire::{Actor, CheckId, First, Verdict};
 
-use crate::local::LocalChange;
+use self::local::LocalChange;
 
 /// An action that the caller of a [`Host`](crate::Host) must perform. Effects must be performed in
 /// the order in which they are returned.

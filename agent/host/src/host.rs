@@ -4,9 +4,9 @@
 mod addresses;
 mod avoidance;
 mod causes;
-mod connections;
 mod convert;
 mod deprecated;
+mod extra_probes;
 mod local;
 mod reports;
 mod results;
@@ -17,11 +17,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_core::io::{CheckMeta, Event, Input, Output, Published};
+use watchfire_core::io::{Action, CheckMeta, Event, Input, Output, Published};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decided, Decision, DecisionError, DecisionRequest};
-use watchfire_core::ownership::is_path_probe;
 use watchfire_core::prefetch::BATCH;
+use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_core::query::TooManyQueries;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
 use watchfire_probe_core::crowd::ThrottledDestinations;
@@ -29,11 +29,9 @@ use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::{Storage, Writer};
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
-pub use self::local::LocalCounters;
-use crate::avoidance::Suspects;
+pub use self::reports::FailureKind;
 use crate::dns::demand::{NameDemand, NameDemands};
 use crate::effect::{Effect, ProbeEffect};
-use crate::local::LocalView;
 use crate::origins::addresses::opinion_report;
 use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
@@ -41,6 +39,7 @@ use crate::origins::change::{OriginChange, Refusal};
 use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
+use crate::view::admission::Purpose;
 
 /// The sans-IO state machine of one agent. It connects the POP core to the configured origins, the
 /// probe threads and the verdict table.
@@ -52,10 +51,6 @@ pub struct Host<H: Storage> {
     prober_healthy: bool,
     probes: Probes,
     demands: NameDemands,
-    local: LocalView,
-    suspects: Suspects,
-    /// The announced checks to whose addresses this server has no route.
-    unroutable: BTreeSet<CheckId>,
     own_addresses: addresses::OwnAddresses,
     causes: causes::CauseCounts,
     out: VecDeque<Effect>,
@@ -72,32 +67,36 @@ impl<H: Storage> Host<H> {
             prober_healthy: true,
             probes: Probes::default(),
             demands: NameDemands::default(),
-            local: LocalView::default(),
-            suspects: Suspects::default(),
             own_addresses: addresses::OwnAddresses::default(),
-            unroutable: BTreeSet::new(),
             causes: causes::CauseCounts::default(),
             out: VecDeque::new(),
         };
-        host.local.checks.mutations = host.node.mutations();
         host.process_core_outputs(Time::ZERO);
         host
     }
 
-    /// Passes `input` to the core ([`Node::handle`]), handles expired failover deadlines and queues
-    /// the resulting effects.
+    /// Passes `input` to the core ([`Node::handle`]), handles expired deadlines and queues the
+    /// resulting effects.
     pub fn handle(&mut self, now: Time, input: Input<'_>) {
+        self.feed_core(now, input);
+        self.run_timers(now);
+    }
+
+    fn feed_core(&mut self, now: Time, input: Input<'_>) {
         self.node.handle(now, input);
         self.process_core_outputs(now);
+    }
+
+    fn run_timers(&mut self, now: Time) {
         if self.probes.next_timeout() <= now {
             for report in self.probes.expire_sweeps(now, &mut self.out) {
-                self.forward_report_to_core(now, report);
+                self.route_report(now, report);
             }
         }
-        if self.local.next_timeout() <= now {
-            self.run_local_view(now);
+        if self.publisher.view.next_timeout() <= now {
+            self.run_local_checks(now);
         }
-        self.run_avoidance(now);
+        self.run_suspects(now);
     }
 
     /// Starts a POP-wide query, in which every living member probes `check` once. Returns the
@@ -148,7 +147,9 @@ impl<H: Storage> Host<H> {
             self.cancel_local_check(now, *check);
         }
         self.publisher.apply_origin_change(change, wall_ms);
-        self.publisher.forget_currency(&remove);
+        for check in &remove {
+            self.set_verified(*check, true, wall_ms);
+        }
         self.update_name_tracking(now, change);
         let added = change.checks_added.iter().map(|(id, _)| id);
         let add: Vec<_> = added
@@ -236,17 +237,14 @@ impl<H: Storage> Host<H> {
                 spec,
                 tenant,
             };
-            if let Some(report) = self.probes.handle_command(now, retarget, &mut self.out) {
-                self.forward_report_to_core(now, report);
-            }
+            let report = self.probes.handle_command(now, retarget, &mut self.out);
+            self.finish_probe(now, report);
         }
         for ask in self.demands.take_deferred_probes(check) {
             if let Some(reason) = refusal {
                 let outcome = Outcome::NotMeasured(reason);
-                self.forward_report_to_core(
-                    now,
-                    opinion_report(check, ask, outcome, Phases::default()),
-                );
+                let report = opinion_report(check, ask, outcome, Phases::default());
+                self.finish_probe(now, Some(report));
             } else if let Some(command) = self.one_off_probe_command(check, ask) {
                 self.probes.handle_command(now, command, &mut self.out);
             }
@@ -362,11 +360,11 @@ impl<H: Storage> Host<H> {
     /// unless another input arrives first.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        let own = self.probes.next_timeout().min(self.local.next_timeout());
-        self.node
+        let own = self
+            .probes
             .next_timeout()
-            .min(own)
-            .min(self.suspects.next_timeout())
+            .min(self.publisher.view.next_timeout());
+        self.node.next_timeout().min(own)
     }
 
     /// Returns the POP core, which holds the membership, ownership and replication state.
@@ -397,14 +395,14 @@ impl<H: Storage> Host<H> {
     fn process_core_outputs(&mut self, now: Time) {
         let wall_ms = self.wall_ms(now);
         for done in 0_usize.. {
-            let Some(output) = self.node.poll_output() else {
+            let Some(action) = self.node.poll_action() else {
                 break;
             };
             if done.is_multiple_of(BATCH) {
                 self.publisher
                     .prefetch_entries(self.node.pending_outputs().take(BATCH));
             }
-            match self.translate_output(now, output, wall_ms) {
+            match self.translate_action(now, action, wall_ms) {
                 // Only `Retarget` can produce a report, and the core never emits that command.
                 Some(Effect::Probe(what)) => {
                     self.probes.handle_command(now, what, &mut self.out);
@@ -413,15 +411,36 @@ impl<H: Storage> Host<H> {
                 None => {}
             }
         }
-        while let Some(check) = self.node.poll_avoidance_change() {
-            self.publish_avoidance(now, check);
-        }
         self.publish_path_states();
         self.emit_publisher_effects();
     }
 
-    /// Converts an output of the core into an effect. Returns `None` if the host handles the output
+    /// Converts an action of the core into an effect. Returns `None` if the host handles the action
     /// itself, or if its check is no longer configured.
+    fn translate_action(&mut self, now: Time, action: Action, wall_ms: u64) -> Option<Effect> {
+        match action {
+            Action::Output(output) => self.translate_output(now, output, wall_ms),
+            Action::Probe {
+                check,
+                purpose,
+                ask,
+                ..
+            } => {
+                self.demands.request_name(now, check);
+                let is_path_test = matches!(purpose, ProbePurpose::PathTest { .. });
+                if is_path_test && !self.admit_path_probe(now, check, ask) {
+                    return None;
+                }
+                self.one_off_probe_command(check, ask).map(Effect::Probe)
+            }
+            Action::AvoidanceChanged(check) => {
+                self.publish_avoidance(now, check);
+                None
+            }
+            _ => None,
+        }
+    }
+
     fn translate_output(&mut self, now: Time, output: Output, wall_ms: u64) -> Option<Effect> {
         self.track_name_demand(now, &output);
         Some(match output {
@@ -447,18 +466,15 @@ impl<H: Storage> Host<H> {
                     first,
                 })
             }
-            Output::Resolve { .. } => return None,
+            Output::Resolve { .. } | Output::Ask { .. } => return None,
             Output::Stop { check } => Effect::Probe(ProbeEffect::Stop(check)),
             Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),
-            Output::Expedite { check } => self.expedite_within_quota(now, check)?,
+            Output::Expedite { check } if !self.admit(now, check, Purpose::EarlyProbe) => {
+                return None;
+            }
+            Output::Expedite { check } => Effect::Probe(ProbeEffect::Expedite(check)),
             Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
-            Output::Ask { check, ask } => {
-                if is_path_probe(ask) && !self.admit_path_probe(now, check, ask) {
-                    return None;
-                }
-                Effect::Probe(self.one_off_probe_command(check, ask)?)
-            }
             Output::Publish { check, what } => {
                 // The table must not show Up between a local Down and a shared one.
                 let is_up = what.is_some_and(|it| it.verdict == Verdict::Up);
@@ -472,7 +488,7 @@ impl<H: Storage> Host<H> {
                 effect
             }
             Output::Current { check, is_current } => {
-                self.publisher.set_check_current(check, is_current, wall_ms);
+                self.set_verified(check, is_current, wall_ms);
                 return None;
             }
             Output::Override { name, what } => {
@@ -488,8 +504,8 @@ impl<H: Storage> Host<H> {
             Output::Left => Effect::Left,
             Output::Conflict { addr, actor } => Effect::Conflict { addr, actor },
             Output::Event(event) => {
-                self.observe_event_locally(now, &event);
                 match event {
+                    Event::Dissent(check) => self.observe_dissent(now, check),
                     Event::Joined(actor, _) => self.register_node_name(actor.node),
                     Event::Braked { .. } => self.publisher.writer.set_braked_since(Some(wall_ms)),
                     Event::Released(_) => self.publisher.writer.set_braked_since(None),
@@ -498,6 +514,12 @@ impl<H: Storage> Host<H> {
                 Effect::Event(event)
             }
         })
+    }
+
+    fn set_verified(&mut self, check: CheckId, is_verified: bool, wall_ms: u64) {
+        self.publisher.update_findings(check, wall_ms, |findings| {
+            findings.is_unverified = !is_verified
+        });
     }
 
     /// Writes the POP's verdict on `check` to the table, and returns the `Published` effect. If the
@@ -515,7 +537,7 @@ impl<H: Storage> Host<H> {
     /// have changed check ownership, also reevaluates which host names this member must resolve.
     fn track_name_demand(&mut self, now: Time, output: &Output) {
         match output {
-            Output::Resolve { check } | Output::Start { check, .. } | Output::Ask { check, .. } => {
+            Output::Resolve { check } | Output::Start { check, .. } => {
                 self.demands.request_name(now, *check);
             }
             Output::Stop { .. }

@@ -53,18 +53,16 @@
     )
 )]
 
-mod avoidance;
 mod cpu_budget;
 pub mod dns;
 mod effect;
 mod host;
 pub mod limits;
-mod local;
 mod origins;
 mod probing;
 mod publish;
+mod view;
 
-pub use avoidance::{AvoidanceCause, AvoidanceRecord};
 pub use cpu_budget::CpuBudget;
 pub use dns::demand::NameDemand;
 // These modules were released at the crate root.
@@ -73,9 +71,9 @@ pub use dns::deprecated::book;
 pub use dns::resolve;
 #[allow(deprecated)]
 pub use effect::deprecated::{JointTransition, Trouble};
+pub use effect::local::{AvoidanceCause, AvoidanceRecord, LocalChange};
 pub use effect::{Effect, OriginTransition, ProbeEffect, TableProblem};
-pub use host::{Host, LocalCounters};
-pub use local::{FailureKind, LocalChange};
+pub use host::{FailureKind, Host};
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};
 pub use origins::combine::{
@@ -86,9 +84,10 @@ pub use origins::deprecated::{Several, Together, together};
 pub use origins::{group, per_address};
 pub use probing::overload::OverloadChange;
 pub use probing::probes::Probes;
-pub use probing::trigger_quota::TriggerQuota;
 #[allow(deprecated)]
 pub use publish::deprecated::Tally;
 pub use publish::preview::preview_table;
 pub use publish::publisher::Publisher;
 pub use publish::verdict_counts::VerdictCounts;
+pub use view::LocalCounters;
+pub use view::trigger_quota::TriggerQuota;

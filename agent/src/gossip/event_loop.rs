@@ -311,14 +311,16 @@ impl LoopState {
             if budget.is_exhausted(count) {
                 break;
             }
-            let Some(report) = driver.prober.poll() else {
+            let Some(notification) = driver.prober.poll_notification() else {
                 self.reports_unread = false;
                 return Ok(());
             };
             executor
                 .periodic_tasks
-                .record_skipped_probe(&report, &driver.host);
-            driver.host.handle_probe_report(clock::now(), report);
+                .record_skipped_probe(&notification, &driver.host);
+            driver
+                .host
+                .handle_probe_notification(clock::now(), notification);
             executor.execute_effects(driver, registry)?;
         }
         Ok(())

@@ -47,13 +47,14 @@ use self::startup::Startup;
 use self::transport::SealedTransport;
 use crate::budget::Budget;
 use crate::gate::{Gate, Sealing};
-use crate::io::{CheckMeta, ConnId, Input, Output, Published, Report, ReportKind};
+use crate::io::{Action, CheckMeta, ConnId, Input, Output, Published, Report, ReportKind};
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::overrides::{
     Decided, DecisionError, DecisionRequest, Overrides, PersistedOverrides, Wall,
 };
 use crate::ownership::{Ownership, OwnershipCounters, Stretch};
+use crate::probe_purpose::ProbePurpose;
 use crate::query::{PopQueries, TooManyQueries};
 use crate::replica::{self, Replicator, Store};
 use crate::reports::FailureReports;
@@ -357,6 +358,19 @@ impl Node {
     }
 
     /// Removes and returns the next action for the caller to perform, or `None` if there is none.
+    pub fn poll_action(&mut self) -> Option<Action> {
+        match self.poll_output() {
+            Some(Output::Ask { check, ask }) => Some(Action::Probe {
+                check,
+                purpose: ProbePurpose::of(ask),
+                ask,
+            }),
+            Some(output) => Some(Action::Output(output)),
+            None => self.poll_avoidance_change().map(Action::AvoidanceChanged),
+        }
+    }
+
+    /// Like [`poll_action`](Self::poll_action), but returns only the released kinds of action.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.out.pop_front()
     }

@@ -82,8 +82,8 @@ impl<H: Storage> Host<H> {
             if state != AnnouncedCheck::No {
                 self.node.set_announced(now, check, true);
             }
-            if self.unroutable.remove(&check) {
-                self.set_local_down(now, check, None);
+            if self.publisher.view.findings(check).is_unroutable {
+                self.set_unroutable(now, check, false);
             }
         }
         self.unlist_own_addresses(now, change);
@@ -93,13 +93,18 @@ impl<H: Storage> Host<H> {
             match state {
                 AnnouncedCheck::No => self.node.set_announced(now, check, false),
                 AnnouncedCheck::Routable => {}
-                AnnouncedCheck::Unroutable => {
-                    self.unroutable.insert(check);
-                    self.set_local_down(now, check, Some(Reason::HostUnreachable));
-                }
+                AnnouncedCheck::Unroutable => self.set_unroutable(now, check, true),
             }
         }
         change.checks_removed.clone()
+    }
+
+    fn set_unroutable(&mut self, now: Time, check: CheckId, is_unroutable: bool) {
+        self.publisher
+            .update_findings(check, self.wall_ms(now), |findings| {
+                findings.is_unroutable = is_unroutable;
+            });
+        self.set_local_down(now, check, is_unroutable.then_some(Reason::HostUnreachable));
     }
 
     /// Estimates the probes per hour with which other members check the addresses that only their

@@ -1,5 +1,4 @@
-//! Maps a proxy's failure reports to checks, and applies the tenants' quotas to the probes that the
-//! reports trigger.
+//! Maps a proxy's failure reports to checks, and passes them to the POP core and to this server's view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,10 +9,19 @@ use watchfire_table::Storage;
 use watchfire_wire::{CheckId, Finding, Severity, Time};
 
 use super::Host;
-use crate::effect::{Effect, ProbeEffect};
 use crate::limits::CHECKS_PER_REPORT;
-use crate::local::FailureKind;
-use crate::probing::trigger_quota::TriggerQuota;
+use crate::view::suspect::Event;
+use crate::view::trigger_quota::TriggerQuota;
+
+/// The kind of failure that a proxy reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum FailureKind {
+    /// The origin sent an error response, or the kind is unknown. A client can provoke this.
+    Response,
+    /// The proxy failed to connect to the origin.
+    Connection,
+}
 
 impl<H: Storage> Host<H> {
     /// Handles the local proxy's reports of failed requests to the origins in `names`. A name that
@@ -55,8 +63,9 @@ impl<H: Storage> Host<H> {
                 {
                     self.report_to_local_check(now, check, finding);
                 }
-                if shows_fault && (self.node.is_probing(check) || !self.local.is_disabled) {
-                    self.observe_report(now, check);
+                if shows_fault && (self.node.is_probing(check) || !self.publisher.view.is_disabled)
+                {
+                    self.notify_suspect(now, check, Event::Report);
                 }
             }
         }
@@ -84,14 +93,6 @@ impl<H: Storage> Host<H> {
     /// Sets each tenant's quota for probes that failure reports trigger. A tenant that is not
     /// listed is not limited.
     pub fn set_trigger_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
-        self.probes.trigger_quotas.replace_quotas(quotas);
-    }
-
-    /// Returns the command that brings the next probe of `check` forward, or `None` if that would
-    /// exceed the tenant's quota.
-    pub(super) fn expedite_within_quota(&mut self, now: Time, check: CheckId) -> Option<Effect> {
-        let (tenant, members) = (self.tenant_of(check), self.node.live_member_count());
-        let is_allowed = self.probes.trigger_quotas.try_acquire(now, tenant, members);
-        is_allowed.then_some(Effect::Probe(ProbeEffect::Expedite(check)))
+        self.publisher.view.admission.tenants.replace_quotas(quotas);
     }
 }

@@ -4,50 +4,73 @@ use std::time::Duration;
 
 use watchfire_core::io::Input;
 use watchfire_core::ownership::timeout_period;
+use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::check::HealthRule;
-use watchfire_probe_core::engine;
+use watchfire_probe_core::engine::{self, Notification};
 use watchfire_table::Storage;
 use watchfire_wire::{Time, Verdict};
 
 use super::Host;
 use super::convert::to_core_report;
 use crate::effect::ProbeEffect;
-use crate::local::checks::ProbeSettings;
+use crate::view::local_check::ProbeSettings;
 
 /// The time by which an early vote follows the start of the deciding probe, so that a prompt pass
 /// saves the vote.
 const EARLY_VOTE_DELAY: Duration = Duration::from_millis(50);
 
 impl<H: Storage> Host<H> {
-    /// Handles a report from a probe thread, and queues the resulting effects.
+    /// Handles a [notification](Self::handle_probe_notification) in the form of a report.
     pub fn handle_probe_report(&mut self, now: Time, report: engine::Report) {
-        if let Some(signal) = report.timeliness()
-            && let engine::ReportKind::Opinion { outcome, .. } = report.kind
-        {
-            return self.observe_timeliness(now, report.check, signal, outcome);
-        }
-        self.causes.record_report(&report);
-        if let Some(report) = self.probes.handle_report(now, report, &mut self.out) {
-            self.forward_report_to_core(now, report);
+        self.handle_probe_notification(now, report.into());
+    }
+
+    /// Handles a notification from a probe thread, and queues the resulting effects.
+    pub fn handle_probe_notification(&mut self, now: Time, notification: Notification) {
+        match notification {
+            Notification::Signal(signal) => self.observe_signal(now, signal),
+            Notification::Report(report) => {
+                self.causes.record_report(&report);
+                let combined = self.probes.handle_report(now, report, &mut self.out);
+                self.finish_probe(now, combined);
+            }
+            _ => {}
         }
     }
 
-    /// Passes a probe report to the POP core, after per-address results have been combined. A
-    /// certificate expiry report is recorded locally instead.
-    pub(super) fn forward_report_to_core(&mut self, now: Time, report: engine::Report) {
-        if self.observe_probe_locally(now, &report) {
-            return;
+    /// Routes `report`, if there is one, and runs the timers if the POP core has received it.
+    pub(super) fn finish_probe(&mut self, now: Time, report: Option<engine::Report>) {
+        if report.is_some_and(|report| self.route_report(now, report)) {
+            self.run_timers(now);
         }
-        if let engine::ReportKind::Certificate { not_after_s } = report.kind
-            && self.node.is_probing(report.check)
-        {
-            self.probes
-                .record_certificate_expiry(report.check, not_after_s);
+    }
+
+    /// Passes a probe report to its recipient, after per-address results have been combined. Returns
+    /// whether that is the POP core.
+    pub(super) fn route_report(&mut self, now: Time, report: engine::Report) -> bool {
+        match report.kind {
+            engine::ReportKind::Opinion { ask, outcome, .. }
+                if matches!(ProbePurpose::of(ask), ProbePurpose::Local { .. }) =>
+            {
+                if self.finish_extra_probe(now, ask, outcome) {
+                    self.run_local_checks(now);
+                }
+                return false;
+            }
+            engine::ReportKind::Certificate { not_after_s }
+                if self.node.is_probing(report.check) =>
+            {
+                self.probes
+                    .record_certificate_expiry(report.check, not_after_s);
+            }
+            _ => {}
         }
-        if let Some(report) = to_core_report(report) {
-            self.handle(now, Input::Report(report));
-        }
+        let Some(input) = to_core_report(report) else {
+            return false;
+        };
+        self.feed_core(now, Input::Report(input));
         self.prepare_early_vote(now, &report);
+        true
     }
 
     /// Schedules the vote beside the next probe, if `report` is a slow failure and one more completes

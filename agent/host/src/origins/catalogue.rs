@@ -33,17 +33,15 @@ pub struct Catalogue {
     expansion: Expansion,
     /// Maps the name of each origin that belongs to a [`group`] to the name of that group.
     groups: BTreeMap<Arc<str>, Arc<str>>,
-    /// The checks that are Down on this server alone.
-    local_downs: BTreeMap<CheckId, Published>,
 }
 
 /// The verdicts that a combination is based on, as seen by the member that it contains.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Viewpoint {
+#[derive(Clone, Copy)]
+pub(crate) enum Viewpoint<'a> {
     /// The verdicts of the POP.
     Pop(NodeId),
     /// The verdicts of the POP, with this server's local Downs in their place.
-    Local(NodeId),
+    Local(NodeId, &'a dyn Fn(CheckId) -> Option<Published>),
 }
 
 // The released API allows sharing a catalogue between threads.
@@ -415,7 +413,7 @@ impl Catalogue {
         &self,
         name: &str,
         several: &CombinedChecks,
-        from: Viewpoint,
+        from: Viewpoint<'_>,
     ) -> CombinedVerdict {
         if group::is_group(name, several) {
             return self.combine_member_verdicts(several, from);
@@ -443,7 +441,11 @@ impl Catalogue {
 
     /// Combines the verdicts of the origins in `group` into the group's verdict. An origin with
     /// several checks contributes its own combined verdict.
-    fn combine_member_verdicts(&self, group: &CombinedChecks, from: Viewpoint) -> CombinedVerdict {
+    fn combine_member_verdicts(
+        &self,
+        group: &CombinedChecks,
+        from: Viewpoint<'_>,
+    ) -> CombinedVerdict {
         let verdict = |member: &str, ids: &[CheckId]| {
             if let [id] = ids {
                 return Some((0, self.verdict_of(*id, from)?));
@@ -472,42 +474,22 @@ impl Catalogue {
         }
     }
 
-    fn combine_check_verdicts(&self, several: &CombinedChecks, from: Viewpoint) -> CombinedVerdict {
+    fn combine_check_verdicts(
+        &self,
+        several: &CombinedChecks,
+        from: Viewpoint<'_>,
+    ) -> CombinedVerdict {
         let verdicts = |&id| self.verdict_of(id, from);
         let verdicts: Vec<_> = several.checks.iter().map(verdicts).collect();
         combine_verdicts(several.combine, &verdicts)
     }
 
-    fn verdict_of(&self, id: CheckId, from: Viewpoint) -> Option<Published> {
+    fn verdict_of(&self, id: CheckId, from: Viewpoint<'_>) -> Option<Published> {
         let (local, me) = match from {
             Viewpoint::Pop(me) => (None, me),
-            Viewpoint::Local(me) => (self.local_downs.get(&id).copied(), me),
+            Viewpoint::Local(me, find_down) => (find_down(id), me),
         };
         local.or_else(|| self.records.get(id)?.published_or_refusal(me))
-    }
-
-    pub(crate) fn local_downs(&self) -> impl Iterator<Item = (CheckId, Published)> + '_ {
-        self.local_downs.iter().map(|(id, down)| (*id, *down))
-    }
-
-    pub(crate) fn set_local_down(&mut self, id: CheckId, down: Option<Published>) {
-        match down {
-            Some(down) => self.local_downs.insert(id, down),
-            None => self.local_downs.remove(&id),
-        };
-    }
-
-    /// Returns the verdict of the origin `name` on this server, if local Downs make it Down.
-    pub(crate) fn local_down_of(&self, name: &str, me: NodeId) -> Option<Published> {
-        self.local_downs.first_key_value()?;
-        let several = match self.checks_of(name)? {
-            OriginChecks::One(id) => return self.local_downs.get(id).copied(),
-            OriginChecks::Several(several) => several,
-        };
-        match self.combined_verdict(name, several, Viewpoint::Local(me)) {
-            CombinedVerdict::Is(_, what) => Some(what).filter(|it| it.verdict == Verdict::Down),
-            CombinedVerdict::NotYet => None,
-        }
     }
 
     /// Records `verdict` as the last reported verdict of the multi-check origin `name`. Returns the

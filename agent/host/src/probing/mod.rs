@@ -3,6 +3,4 @@
 mod certificates;
 mod deprecated;
 pub(crate) mod overload;
-mod path_budget;
 pub(crate) mod probes;
-pub(crate) mod trigger_quota;

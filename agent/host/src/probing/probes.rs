@@ -1,20 +1,18 @@
 //! Translates commands and reports between the POP core and the probe threads.
 
 use std::collections::VecDeque;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::ownership::Stretch;
-use watchfire_probe_core::crowd::ThrottledDestinations;
+use watchfire_probe_core::crowd::{Limits, ThrottledDestinations};
 use watchfire_probe_core::engine::Report;
 use watchfire_probe_core::{CheckSpec, Tenant};
 use watchfire_wire::{CheckId, Time};
 
 use super::certificates::CertificateExpiries;
 use super::overload::OverloadMeter;
-use super::path_budget::PathBudget;
-use super::trigger_quota::TriggerQuotas;
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::addresses::Failovers;
 use crate::origins::addresses::MultiAddressChecks;
@@ -29,9 +27,7 @@ pub struct Probes {
     multi_address: MultiAddressChecks,
     certificates: CertificateExpiries,
     throttled_destinations: Arc<ThrottledDestinations>,
-    path_budget: PathBudget,
     pub(crate) overload: OverloadMeter,
-    pub(crate) trigger_quotas: TriggerQuotas,
 }
 
 impl Probes {
@@ -74,13 +70,8 @@ impl Probes {
         self.overload.stretch()
     }
 
-    pub(crate) fn try_acquire_path_probe(&mut self, now: Time, ip: IpAddr, members: usize) -> bool {
-        self.path_budget.try_acquire(
-            now,
-            ip.to_canonical(),
-            self.throttled_destinations.limits(),
-            members,
-        )
+    pub(crate) fn destination_limits(&self) -> &Limits {
+        self.throttled_destinations.limits()
     }
 
     /// Sets the addresses to try if the preferred addresses of `check` fail.

@@ -3,9 +3,10 @@
 use watchfire_core::io::Published;
 use watchfire_probe_core::Kind;
 use watchfire_table::{Entry, Flags, TableVerdict};
-use watchfire_wire::{NodeId, Reason, Unmeasured, Verdict};
+use watchfire_wire::{NodeId, Unmeasured, Verdict};
 
 use crate::origins::check_record::CheckRecord;
+use crate::view::entry::published_to_entry;
 
 pub(super) const fn entry_to_published(entry: Entry, owner: NodeId) -> Published {
     Published {
@@ -15,29 +16,6 @@ pub(super) const fn entry_to_published(entry: Entry, owner: NodeId) -> Published
         latency_us: entry.latency_us,
         owner,
         frozen: false,
-    }
-}
-
-pub(super) fn published_to_entry(what: Published, carried: bool) -> Entry {
-    let carried = if carried { Flags::CARRIED } else { Flags::NONE };
-    let frozen = if what.frozen {
-        Flags::FROZEN
-    } else {
-        Flags::NONE
-    };
-    let is_degraded = what.verdict == Verdict::Up && what.reason == Reason::Degraded.cause();
-    let degraded = if is_degraded {
-        Flags::DEGRADED
-    } else {
-        Flags::NONE
-    };
-    Entry {
-        verdict: what.verdict.into(),
-        flags: carried | frozen | degraded,
-        reason: what.reason,
-        since_ms: what.since_ms,
-        latency_us: what.latency_us,
-        owner: Some(what.owner),
     }
 }
 

@@ -5,8 +5,7 @@
 //! checks change, the origin keeps its old verdict, flagged as carried, until the new checks have
 //! one. An origin with a new address keeps nothing.
 
-mod avoidance;
-mod currency;
+mod local;
 #[cfg(test)]
 mod tests;
 mod unprobed;
@@ -18,12 +17,11 @@ use smallvec::SmallVec;
 use watchfire_core::io::{Carried, Output, Published};
 use watchfire_core::overrides::{Decision, POP};
 use watchfire_core::prefetch::{BATCH, prefetch};
-use watchfire_table::{Entry, Flags, Storage, TableVerdict, Writer};
+use watchfire_table::{Entry, Flags, ProbedAddress, Storage, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Unmeasured, Verdict};
 
 use super::entries::{
-    entry_for_check, entry_to_published, has_guessed_path, measured_verdict, published_to_entry,
-    unknown_entry,
+    entry_for_check, entry_to_published, has_guessed_path, measured_verdict, unknown_entry,
 };
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
@@ -34,12 +32,15 @@ use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::check_record::CheckRecord;
 use crate::origins::combine::{CombinedVerdict, OriginChecks};
 use crate::origins::group;
+use crate::view::LocalView;
+use crate::view::entry::published_to_entry;
 
 /// Keeps the shared-memory verdict table in sync with the configured origins, the verdicts of their
 /// checks and the active overrides.
 #[derive(Debug)]
 pub struct Publisher<H: Storage> {
     pub(crate) writer: TableWriter<H>,
+    pub(crate) view: LocalView,
     catalogue: Catalogue,
     me: NodeId,
     transitions: Vec<OriginTransition>,
@@ -49,15 +50,8 @@ pub struct Publisher<H: Storage> {
     /// The origin groups whose verdict must be recomputed at the next heartbeat, each with the time
     /// of its last change.
     deferred: BTreeMap<Arc<str>, u64>,
-    /// The checks whose verdicts are not current.
-    unverified: BTreeSet<CheckId>,
-    /// The checks whose local probes a limit delays.
-    throttled: BTreeSet<CheckId>,
-    /// The origins for which the proxy may have loaded another check.
-    unconfirmed: BTreeSet<Arc<str>>,
     /// The servers whose checks stay with their proxy.
     unprobed: BTreeSet<Arc<str>>,
-    avoided: BTreeSet<CheckId>,
 }
 
 impl<H: Storage> Publisher<H> {
@@ -66,16 +60,13 @@ impl<H: Storage> Publisher<H> {
         let me = NodeId::of_name(name);
         let mut publisher = Self {
             writer: TableWriter::new(table),
+            view: LocalView::default(),
             catalogue: Catalogue::default(),
             me,
             transitions: Vec::new(),
             inheriting: BTreeSet::new(),
             deferred: BTreeMap::new(),
-            unverified: BTreeSet::new(),
-            throttled: BTreeSet::new(),
-            unconfirmed: BTreeSet::new(),
             unprobed: BTreeSet::new(),
-            avoided: BTreeSet::new(),
         };
         publisher.writer.register_node_name(me, name);
         publisher
@@ -186,66 +177,42 @@ impl<H: Storage> Publisher<H> {
         // previous definition or a previous run.
         let undecided = what.is_some_and(|what| what.is_undecided());
         let entry = entry_for_check(me, record, wall_ms);
-        let multi_check_origins = record.multi_check_origins().to_vec();
-        for name in record.single_check_origins() {
-            if undecided && self.writer.has_measured_verdict(name) {
+        let is_degraded = entry.flags.contains(Flags::DEGRADED);
+        let lacks_path = is_degraded && has_guessed_path(record);
+        for name in self.list_single_check_origins(id) {
+            if undecided && self.writer.has_measured_verdict(&name) {
+                self.write_marks(&name);
                 continue;
             }
             if !is_observed {
                 self.transitions
-                    .extend(detect_transition(&self.writer, name, id, entry));
+                    .extend(detect_transition(&self.writer, &name, id, entry));
             }
-            if entry.flags.contains(Flags::DEGRADED) {
-                self.writer
-                    .set_lacks_health_path(name, has_guessed_path(record));
+            if is_degraded {
+                self.writer.set_lacks_health_path(&name, lacks_path);
             }
-            self.writer.write_measured_entry(name, entry);
+            self.write_entry(&name, entry);
         }
-        for name in &multi_check_origins {
-            self.write_or_defer_combined_verdict(name, wall_ms);
-        }
-        self.update_currency_of_check(id);
+        self.write_combinations_of(id, wall_ms);
     }
 
-    /// Writes the combined verdict of the origin `name` to the table. For a large origin group, the
-    /// write is deferred to the next heartbeat, because recomputing the verdict after each origin's
-    /// change would take quadratic time.
-    fn write_or_defer_combined_verdict(&mut self, name: &Arc<str>, wall_ms: u64) {
-        match self.catalogue.group_checks(name) {
-            Some(it) if it.checks.len() > group::IMMEDIATE_CHECKS => {
-                self.deferred.insert(Arc::clone(name), wall_ms);
+    fn list_single_check_origins(&self, id: CheckId) -> SmallVec<[Arc<str>; 2]> {
+        self.catalogue.single_check_origins_of(id).into()
+    }
+
+    /// Writes the verdicts of the origins that combine the check `id` with others. For a large origin
+    /// group, the write is deferred to the next heartbeat, because recomputing the verdict after each
+    /// origin's change would take quadratic time.
+    fn write_combinations_of(&mut self, id: CheckId, wall_ms: u64) {
+        let record = self.catalogue.check_record(id);
+        for name in record.map_or(Vec::new(), |record| record.multi_check_origins().to_vec()) {
+            match self.catalogue.group_checks(&name) {
+                Some(group) if group.checks.len() > group::IMMEDIATE_CHECKS => {
+                    self.deferred.insert(name, wall_ms);
+                }
+                _ => self.write_combined_verdict(&name, wall_ms),
             }
-            _ => self.write_combined_verdict(name, wall_ms),
         }
-    }
-
-    /// Starts or ends the local Down of the check `id`, and rewrites the entries of its origins.
-    pub(crate) fn set_local_down(&mut self, id: CheckId, down: Option<Published>, wall_ms: u64) {
-        self.catalogue.set_local_down(id, down);
-        let names: Vec<_> = self.catalogue.origins_using_check(id).cloned().collect();
-        for name in &names {
-            if self.catalogue.group_checks(name).is_some() {
-                self.write_or_defer_combined_verdict(name, wall_ms);
-                continue;
-            }
-            let measured = self.writer.measured_entry(name);
-            self.update_local_entry(name);
-            if let Some(measured) = measured {
-                self.writer.write_measured_entry(name, measured);
-            }
-            self.update_currency(name);
-        }
-    }
-
-    /// Returns the name, the local entry and the POP's entry of each origin that is Down on this
-    /// server alone.
-    pub fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
-        self.writer.local_entries()
-    }
-
-    fn update_local_entry(&mut self, name: &Arc<str>) {
-        let down = self.catalogue.local_down_of(name, self.me);
-        (self.writer).set_local_entry(name, down.map(|it| published_to_entry(it, false)));
     }
 
     /// Writes the table's heartbeat, and the updates that waited for it.
@@ -404,24 +371,15 @@ impl<H: Storage> Publisher<H> {
         let Some(OriginChecks::Several(several)) = self.catalogue.checks_of(name).cloned() else {
             return;
         };
-        self.update_local_entry(name);
         let from = Viewpoint::Pop(self.me);
-        let (index, what) = match self.catalogue.combined_verdict(name, &several, from) {
-            CombinedVerdict::Is(index, what) => (index, what),
-            CombinedVerdict::NotYet => {
-                if !self.writer.has_measured_verdict(name) {
-                    self.writer.write_measured_entry(
-                        name,
-                        unknown_entry(self.me, Unmeasured::NotYet, wall_ms),
-                    );
-                }
-                return self.update_currency(name);
-            }
+        let CombinedVerdict::Is(index, what) =
+            self.catalogue.combined_verdict(name, &several, from)
+        else {
+            let not_yet = unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
+            let kept = self.writer.entry_with_verdict(name);
+            return self.write_entry(name, kept.unwrap_or(not_yet));
         };
-        self.writer
-            .write_measured_entry(name, published_to_entry(what, false));
-        self.update_currency(name);
-        self.update_avoidance(name);
+        self.write_entry(name, published_to_entry(what, false));
         if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
@@ -450,7 +408,6 @@ impl<H: Storage> Publisher<H> {
         };
         let carried = carried.or_else(|| self.writer.entry_to_carry(name));
         self.catalogue.set_origin_checks(name, checks);
-        self.update_local_entry(name);
         let address = self.catalogue.probed_address(name);
         let has_moved = carried.is_some() && self.has_moved(name, before.as_ref(), address);
         if has_moved {
@@ -483,12 +440,10 @@ impl<H: Storage> Publisher<H> {
             self.transitions
                 .extend(detect_transition(&self.writer, name, *check, entry));
         }
-        self.writer.write_measured_entry(name, entry);
         let lacks_path =
             entry.flags.contains(Flags::DEGRADED) && record.is_some_and(has_guessed_path);
+        self.write_entry(name, entry);
         self.writer.set_lacks_health_path(name, lacks_path);
-        self.update_currency(name);
-        self.update_avoidance(name);
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so
         // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);
@@ -509,6 +464,42 @@ impl<H: Storage> Publisher<H> {
         }
     }
 
+    /// Returns whether the origin `name`, which now probes `address`, has left the address of its
+    /// table entry. `before` has its previous checks, unless the entry is from an earlier run.
+    fn has_moved(&self, name: &str, before: Option<&OriginChecks>, address: ProbedAddress) -> bool {
+        let specs = |ids: &[CheckId]| -> Vec<_> {
+            ids.iter()
+                .filter_map(|id| self.catalogue.unpack_spec(*id))
+                .collect()
+        };
+        let has_name = |id: &CheckId| {
+            self.catalogue
+                .check_settings(*id)
+                .is_some_and(|it| it.name.is_some())
+        };
+        let after = self
+            .catalogue
+            .checks_of(name)
+            .map_or(&[][..], OriginChecks::ids);
+        match before.map(OriginChecks::ids) {
+            // The table does not record host names.
+            Some(before) if before.iter().chain(after).any(has_name) => {
+                if before
+                    .iter()
+                    .chain(after)
+                    .any(|id| self.catalogue.awaits_expansion(*id))
+                {
+                    return false;
+                }
+                let (before, after) = (specs(before), specs(after));
+                !after
+                    .iter()
+                    .any(|new| before.iter().any(|old| old.authority() == new.authority()))
+            }
+            _ => self.writer.has_other_address(name, address),
+        }
+    }
+
     /// Sets or clears the reason why this agent does not probe the check `id`. If
     /// `Refusal::accepts_peer_verdicts` is `true`, the caller must then publish the POP's verdict
     /// on the check.
@@ -523,17 +514,14 @@ impl<H: Storage> Publisher<H> {
         record.published = None;
         let waits = record.refusal().is_none_or(is_awaiting_address);
         let entry = entry_for_check(self.me, record, wall_ms);
-        let multi_check_origins = record.multi_check_origins().to_vec();
-        for name in record.single_check_origins().to_vec() {
+        for name in self.list_single_check_origins(id) {
             let carried = self.writer.entry_to_carry(&name).filter(|_| waits);
             let entry = carried.unwrap_or(entry);
             self.transitions
                 .extend(detect_transition(&self.writer, &name, id, entry));
-            self.writer.write_measured_entry(&name, entry);
+            self.write_entry(&name, entry);
         }
-        for name in multi_check_origins {
-            self.write_or_defer_combined_verdict(&name, wall_ms);
-        }
+        self.write_combinations_of(id, wall_ms);
     }
 
     /// Returns the oldest verdict from before a reload or restart that an origin of the check `id`
@@ -562,7 +550,7 @@ impl<H: Storage> Publisher<H> {
         if self.catalogue.contains_origin(name) {
             let not_yet = || unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
             let measured = self.writer.measured_entry(name).unwrap_or_else(not_yet);
-            self.writer.write_measured_entry(name, measured);
+            self.write_entry(name, measured);
         } else {
             self.rewrite_unprobed(name, wall_ms);
         }

@@ -14,6 +14,7 @@ use super::overrides::{ActiveOverrides, EntryUpdate};
 use super::pop_state::PopConditions;
 use super::retry_queue::WriteRetryQueue;
 use crate::effect::TableProblem;
+use crate::view::entry::Shown;
 
 /// Wraps the table's [`Writer`]. It applies overrides and the freeze to each entry, and queues the
 /// entries for which the table has no room.
@@ -25,9 +26,9 @@ pub(crate) struct TableWriter<H: Storage> {
     /// The probed addresses of the origins that are not in the table yet.
     pending_addresses: BTreeMap<Box<[u8]>, ProbedAddress>,
     /// For each origin that is Down on this server alone, that entry and the POP's.
-    local: BTreeMap<Arc<str>, (Entry, Option<Entry>)>,
+    local: BTreeMap<Arc<str>, (Entry, Entry)>,
     /// Whether this server reaches no origin, for IPv4 and for IPv6.
-    unreachable: [bool; 2],
+    pub(crate) unreachable: [bool; 2],
     /// The number of table writes that have failed.
     pub(crate) failed: u64,
     problems: Vec<TableProblem>,
@@ -56,19 +57,27 @@ impl<H: Storage> TableWriter<H> {
         }
     }
 
-    /// Writes `measured` as the entry of the origin `name`, after applying any local Down, override
-    /// or freeze.
-    pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, mut measured: Entry) {
-        if let Some((local, shared)) = self.local.get_mut(name) {
-            *shared = Some(measured);
-            // No other member may have an address to which this server has no route.
-            let is_unroutable = local.reason == watchfire_wire::Reason::HostUnreachable.cause();
-            if measured.verdict == TableVerdict::Up
-                || is_unroutable && measured.verdict == TableVerdict::Unknown
-            {
-                measured = *local;
-            }
+    /// Writes the entry and the marks of the origin `name`, for which the POP has the entry `shared`.
+    pub(crate) fn write_shown(&mut self, name: &Arc<str>, shared: Entry, shown: &Shown) {
+        match shown.local_down {
+            Some(down) => self.local.insert(Arc::clone(name), (down, shared)),
+            None => self.local.remove(name),
+        };
+        self.write_measured_entry(name, shown.entry);
+        // A reader must find the new verdict before it finds the entry current.
+        self.write_marks(name, shown);
+    }
+
+    /// Stores whether the origin `name` is current and avoided.
+    pub(crate) fn write_marks(&mut self, name: &str, shown: &Shown) {
+        if let Some(is_current) = shown.is_current {
+            self.set_current(name, is_current);
         }
+        self.table.set_avoided(name.as_bytes(), shown.is_avoided);
+    }
+
+    /// Writes `measured` as the entry of the origin `name`, after applying any override or freeze.
+    pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, measured: Entry) {
         if self.overrides.is_unaffected(name) {
             self.write_entry(name, &measured);
         } else if let EntryUpdate::Entry(entry) =
@@ -77,16 +86,6 @@ impl<H: Storage> TableWriter<H> {
         {
             self.write_entry(name, &entry);
         }
-    }
-
-    /// Sets or clears the entry that replaces an Up verdict of `name` from the next write on.
-    pub(crate) fn set_local_entry(&mut self, name: &Arc<str>, local: Option<Entry>) {
-        match local {
-            Some(local) => self
-                .local
-                .insert(Arc::clone(name), (local, self.measured_entry(name))),
-            None => self.local.remove(name),
-        };
     }
 
     /// Sets whether this server reaches no origin. The table does not show that during a freeze.
@@ -109,10 +108,6 @@ impl<H: Storage> TableWriter<H> {
         self.table.set_current(name.as_bytes(), is_current);
     }
 
-    pub(crate) fn set_avoided(&mut self, name: &str, is_avoided: bool) {
-        self.table.set_avoided(name.as_bytes(), is_avoided);
-    }
-
     pub(crate) fn set_lacks_health_path(&mut self, name: &str, lacks_path: bool) {
         self.table
             .set_lacks_health_path(name.as_bytes(), lacks_path);
@@ -129,12 +124,8 @@ impl<H: Storage> TableWriter<H> {
 
     /// Returns the name, the local entry and the POP's entry of each origin with a local Down.
     pub(crate) fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
-        (self.local.iter()).filter_map(|(name, (local, shared))| Some((name, *local, (*shared)?)))
-    }
-
-    /// Returns whether the origin `name` is Down on this server alone.
-    pub(crate) fn has_local_entry(&self, name: &str) -> bool {
-        self.local.contains_key(name)
+        let entries = self.local.iter();
+        entries.map(|(name, (local, shared))| (name, *local, *shared))
     }
 
     /// Returns the entry that the table currently has for the origin `name`.
@@ -174,7 +165,7 @@ impl<H: Storage> TableWriter<H> {
     /// freeze, if known.
     pub(crate) fn measured_entry(&self, name: &str) -> Option<Entry> {
         if let Some((_, shared)) = self.local.get(name) {
-            return *shared;
+            return Some(*shared);
         }
         let current = self.table.get(name.as_bytes());
         self.overrides.measured_entry(name, current)

@@ -14,7 +14,7 @@ use super::entry::{CheckFlags, Entries, RunningCheck};
 use super::flight::Stage;
 use super::nonces::Nonces;
 use super::probe::{DeadlineResult, Probe, ProbeAction, ProbeResult};
-use super::report::Report;
+use super::report::{Notification, Report};
 use super::report_queue::ReportQueue;
 use super::sessions::Sessions;
 use super::slots::Slots;
@@ -104,7 +104,9 @@ impl Dispatcher {
                 // If the report queue is full as well, drop the request without a report.
                 if self.reports.opinions.len() < 2 * ASKS {
                     let report = Report::second_opinion(id, ask, full, Phases::default());
-                    self.reports.opinions.push_back(report);
+                    self.reports
+                        .opinions
+                        .push_back(Notification::Report(report));
                 }
             }
         }
@@ -195,14 +197,14 @@ impl Dispatcher {
     }
 
     /// Removes and returns the next report. Second opinions come first.
-    pub(super) fn poll_report(&mut self) -> Option<Report> {
+    pub(super) fn poll_notification(&mut self) -> Option<Notification> {
         if let Some(opinion) = self.reports.opinions.pop_front() {
             return Some(opinion);
         }
         while let Some(&index) = self.reports.pending_checks.front() {
             let entry = &mut self.entries[index];
             if let Some(report) = entry.take_report() {
-                return Some(report);
+                return Some(Notification::Report(report));
             }
             entry.flags.clear(CheckFlags::QUEUED);
             self.reports.pending_checks.pop_front();
@@ -560,7 +562,9 @@ impl Dispatcher {
         self.slots.shares.count_outcome(entry.destination, outcome);
         if entry.flags.contains(CheckFlags::SECOND_OPINION) {
             let report = Report::second_opinion(entry.id, entry.ask, outcome, phases);
-            self.reports.opinions.push_back(report);
+            self.reports
+                .opinions
+                .push_back(Notification::Report(report));
             self.stop_check(index);
             return None;
         }

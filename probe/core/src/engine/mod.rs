@@ -21,6 +21,7 @@ mod keep_alive;
 mod nonces;
 mod probe;
 mod queue;
+mod released;
 mod report;
 mod report_queue;
 mod response_tap;
@@ -54,8 +55,8 @@ pub use boundary::{
 use dispatcher::Dispatcher;
 use entry::{CheckFlags, RunningCheck};
 use flight::Stage;
-pub use report::{Report, ReportKind};
-pub use timeliness::Timeliness;
+pub use report::{Notification, Report, ReportKind};
+pub use timeliness::{Signal, Timeliness};
 
 pub use crate::socket_mode::SocketMode;
 
@@ -232,10 +233,10 @@ impl Engine {
         self.dispatcher.queue_second_opinion(entry, now);
     }
 
-    /// Removes and returns the next pending report. Reports that are not collected are coalesced,
-    /// so that only the latest state of each check remains.
-    pub fn poll_report(&mut self) -> Option<Report> {
-        self.dispatcher.poll_report()
+    /// Removes and returns the next pending notification. Reports that are not collected are
+    /// coalesced, so that only the latest state of each check remains.
+    pub fn poll_notification(&mut self) -> Option<Notification> {
+        self.dispatcher.poll_notification()
     }
 
     /// Returns the definition of check `id`, or `None` if it is not running.

@@ -2,9 +2,20 @@
 
 use watchfire_wire::{CheckId, Reason, Unmeasured, Verdict, Vote};
 
+use super::timeliness::Signal;
 use crate::outcome::{Outcome, Phases};
 
-/// A notification from the engine about one check.
+/// An output of the engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Notification {
+    /// A result for the POP core, or for the requester of a one-off probe.
+    Report(Report),
+    /// An observation for early avoidance.
+    Signal(Signal),
+}
+
+/// A result of the probes of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The id of the check.

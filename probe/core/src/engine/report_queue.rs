@@ -1,5 +1,6 @@
 //! Queues the engine's output: check reports, second opinions and probe history records.
 
+use core::time::Duration;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -7,8 +8,8 @@ use watchfire_wire::{Time, Verdict};
 
 use super::entry::{CheckFlags, RunningCheck};
 use super::flight::Flight;
-use super::report::Report;
-use super::timeliness::Timeliness;
+use super::report::Notification;
+use super::timeliness::{Signal, Timeliness};
 use crate::health::Transition;
 use crate::limits::ASKS;
 use crate::outcome::{Outcome, Phases};
@@ -20,8 +21,8 @@ use crate::trace::{EndedProbe, TransitionDetails, redact_head};
 pub(super) struct ReportQueue {
     /// The indexes of the checks that have a pending report.
     pub(super) pending_checks: VecDeque<u32>,
-    /// The results of second-opinion probes.
-    pub(super) opinions: VecDeque<Report>,
+    /// The results of second-opinion probes, and the signals.
+    pub(super) opinions: VecDeque<Notification>,
     /// The history records of finished probes, or `None` if the history is disabled.
     pub(super) history: Option<Vec<EndedProbe>>,
     /// The recorder for sent and received data, if a single probe is being displayed.
@@ -51,8 +52,12 @@ impl ReportQueue {
             // The next timely probe repeats the signal that ends an avoidance.
             watch.is_settled = false;
         } else if signal == Timeliness::Timely || entry.health.verdict() == Verdict::Up {
-            self.opinions
-                .push_back(signal.to_report(entry.id, watch, outcome));
+            self.opinions.push_back(Notification::Signal(Signal {
+                check: entry.id,
+                timeliness: signal,
+                outcome,
+                limit: Duration::from_micros(watch.new_connection_limit_us().into()),
+            }));
         }
     }
 

@@ -2,9 +2,8 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{CheckId, Unmeasured};
+use watchfire_wire::CheckId;
 
-use super::report::{Report, ReportKind};
 use crate::limits::OVERDUE_MARGIN_MIN;
 use crate::outcome::{Outcome, Phases};
 
@@ -20,55 +19,22 @@ pub enum Timeliness {
     Overdue,
     /// An overdue probe has passed.
     Late,
-    /// The probe failed with the report's outcome, and the check is still Up.
+    /// The probe failed, and the check is still Up.
     Failed,
 }
 
-impl Timeliness {
-    const ALL: [Self; 4] = [Self::Timely, Self::Overdue, Self::Late, Self::Failed];
-
-    /// Returns the request ID under which a report carries this signal in place of a vote, because
-    /// the released [`ReportKind`] cannot grow. The four highest IDs are reserved for that.
-    const fn request_id(self) -> u64 {
-        u64::MAX - self as u64
-    }
-
-    /// Returns the report with this signal. The report of a failure has its `outcome`.
-    pub(super) fn to_report(
-        self,
-        check: CheckId,
-        watch: &LatencyWatch,
-        outcome: Option<Outcome>,
-    ) -> Report {
-        let phases = Phases {
-            total_us: watch.new_connection_limit_us(),
-            ..Phases::default()
-        };
-        Report::second_opinion(
-            check,
-            self.request_id(),
-            match (self, outcome) {
-                (Self::Failed, Some(outcome)) => outcome,
-                _ => Outcome::NotMeasured(Unmeasured::NotYet),
-            },
-            phases,
-        )
-    }
-}
-
-impl Report {
-    /// Returns the signal that this report carries in place of an opinion, if any, and the time after
-    /// which a probe on a new connection is overdue. Only checks with early avoidance have such reports.
-    #[must_use]
-    pub fn timeliness(&self) -> Option<(Timeliness, Duration)> {
-        let ReportKind::Opinion { ask, phases, .. } = self.kind else {
-            return None;
-        };
-        let signal = Timeliness::ALL
-            .into_iter()
-            .find(|it| it.request_id() == ask)?;
-        Some((signal, Duration::from_micros(phases.total_us.into())))
-    }
+/// A scheduled probe that deviates from the usual latency of its check, or that returns to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Signal {
+    /// The probed check.
+    pub check: CheckId,
+    /// The state of the probe.
+    pub timeliness: Timeliness,
+    /// The outcome of the probe, unless it is still running.
+    pub outcome: Option<Outcome>,
+    /// The time after which a probe on a new connection is overdue.
+    pub limit: Duration,
 }
 
 /// The latency model of one check. A probe is overdue after 1.5 times the mean, plus a margin.
@@ -105,7 +71,7 @@ impl LatencyWatch {
             .saturating_add((self.mean_us / 2).saturating_mul(3))
     }
 
-    fn new_connection_limit_us(&self) -> u32 {
+    pub(super) fn new_connection_limit_us(&self) -> u32 {
         self.limit_us()
             .saturating_add(self.handshake_us * u32::from(self.reuses_connection))
     }
@@ -188,22 +154,5 @@ mod tests {
             let mut watch = LatencyWatch::NEW;
             assert!(count_overdue(&mut watch, latencies) < 200, "{period}");
         }
-    }
-
-    #[test]
-    fn a_signal_is_distinct_from_an_opinion() {
-        let check = CheckId([1; 16]);
-        for signal in Timeliness::ALL {
-            assert_eq!(
-                signal
-                    .to_report(check, &LatencyWatch::NEW, None)
-                    .timeliness(),
-                Some((signal, OVERDUE_MARGIN_MIN))
-            );
-        }
-        assert_eq!(
-            Report::second_opinion(check, 1, Outcome::Pass, Phases::default()).timeliness(),
-            None
-        );
     }
 }

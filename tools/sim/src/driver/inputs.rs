@@ -183,7 +183,12 @@ fn copy_to_aligned_buffer(world: &mut World, bytes: &[u8]) -> AlignedVec<16> {
 }
 
 /// Delivers a report from the probe thread to the agent on `host`.
-pub(crate) fn deliver_probe_report(world: &mut World, host: usize, report: engine::Report) {
+pub(crate) fn deliver_probe_report(
+    world: &mut World,
+    host: usize,
+    notification: engine::Notification,
+) {
+    let report = engine::Report::from(notification);
     let (check, kind) = (world.catalog.check_index(report.check), &report.kind);
     crate::oracle::reports::record_result(world, host, kind);
     if !matches!(kind, engine::ReportKind::Opinion { .. }) {
@@ -206,7 +211,9 @@ pub(crate) fn deliver_probe_report(world: &mut World, host: usize, report: engin
         .update_fingerprint(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
     world.write_trace(host, || format!("reports of check {check}: {kind:?}"));
     with_agent(world, host, |agent, now| {
-        agent.handle_probe_report(now, report)
+        agent
+            .host_mut()
+            .handle_probe_notification(now, notification);
     });
 }
 

@@ -228,13 +228,17 @@ fn an_entry_is_current_while_the_checks_that_decide_it_are() {
     fixture.publish_check("a", 0, Verdict::Up, 5);
     fixture.publish_check("a", 1, Verdict::Up, 5);
     let first = fixture.publisher.catalogue().checks_of("a").unwrap().ids()[0];
-    fixture.publisher.set_check_current(first, false, 6);
+    fixture
+        .publisher
+        .update_findings(first, 6, |findings| findings.is_unverified = true);
     assert!(fixture.is_unverified("a"));
     fixture.publish_check("a", 1, Verdict::Down, 7);
     assert!(!fixture.is_unverified("a"), "the other check decides");
     fixture.publish_check("a", 1, Verdict::Up, 8);
     assert!(fixture.is_unverified("a"));
-    fixture.publisher.set_check_current(first, true, 9);
+    fixture
+        .publisher
+        .update_findings(first, 9, |findings| findings.is_unverified = false);
     assert!(!fixture.is_unverified("a"));
 }
 

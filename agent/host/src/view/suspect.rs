@@ -5,9 +5,11 @@
 
 use std::time::Duration;
 
+use watchfire_probe_core::Outcome;
+use watchfire_wire::timing::Backoff;
 use watchfire_wire::{Time, Vote};
 
-use super::AvoidanceCause;
+use crate::effect::local::AvoidanceCause;
 use crate::limits::{
     AVOIDANCE_BACKOFF_INTERVALS, AVOIDANCE_BACKOFF_MAX, AVOIDANCE_RETRIES, AVOIDANCE_VOTERS,
 };
@@ -15,8 +17,8 @@ use crate::limits::{
 /// The time for which a report shows that requests fail.
 const REPORT_FRESHNESS: Duration = Duration::from_secs(2);
 
-/// The gap before the first retry, which doubles with each further one.
-const FIRST_RETRY_GAP: Duration = Duration::from_millis(250);
+/// The gaps between the retries, whose number is limited.
+const RETRY_GAP: Backoff = Backoff::new(Duration::from_millis(250), Duration::MAX);
 
 /// The time for which a wrong answer keeps an origin avoided after its reports have stopped. Only
 /// requests can show that requests still fail, so the origin must then receive some.
@@ -68,6 +70,20 @@ pub(crate) enum Event {
     Review,
     /// The check is not Up, or this agent can no longer observe it.
     Cancel,
+}
+
+impl Event {
+    /// Returns the event for a probe that has ended with `outcome`.
+    pub(crate) const fn of_outcome(source: Source, outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Pass => Self::Pass(source),
+            Outcome::Fail(reason) if reason.is_answer() => {
+                Self::Bad(source, AvoidanceCause::WrongAnswer)
+            }
+            Outcome::Fail(_) => Self::Bad(source, AvoidanceCause::NoResponse),
+            Outcome::NotMeasured(_) => Self::Unmeasured,
+        }
+    }
 }
 
 /// The work that an event requires.
@@ -459,7 +475,8 @@ impl Suspect {
         let lasted = now.since(avoidance.episode.began_at);
         self.history = match self.history {
             _ if self.is_reported_from(avoidance.since) => {
-                let backoff = (2 * avoidance.backoff).clamp(2 * ANSWER_HOLD, AVOIDANCE_BACKOFF_MAX);
+                let backoff =
+                    Backoff::new(2 * ANSWER_HOLD, AVOIDANCE_BACKOFF_MAX).after(avoidance.backoff);
                 self.forgotten_at = self.forgotten_at.max(now + BACKOFF_MEMORY);
                 History::Reported(backoff, now + BACKOFF_MEMORY)
             }
@@ -478,7 +495,7 @@ impl Suspect {
         {
             return self.enter(State::Avoided(avoidance));
         }
-        let gap = FIRST_RETRY_GAP * (1 << avoidance.retries);
+        let gap = RETRY_GAP.delay(avoidance.retries);
         avoidance.retries += 1;
         self.wait_in(State::Avoided(avoidance), now + gap);
     }
@@ -506,3 +523,6 @@ impl Suspect {
         self.wait_in(state, Time::NEVER);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,10 +1,6 @@
-use watchfire_wire::Vote;
-
 use super::AvoidanceCause::{NoResponse, Overdue, WrongAnswer};
-use super::suspect::Source::{Extra, Regular};
-use super::suspect::{Action, Event, Role};
+use super::Source::{Extra, Regular};
 use super::*;
-use crate::limits::AVOIDANCE_RETRIES;
 
 /// The owner of a check with an interval of 10 s, whose voters all fail.
 struct Owner {

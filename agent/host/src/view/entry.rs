@@ -1,0 +1,122 @@
+//! Derives an origin's table entry from the shared verdict and this server's view.
+
+use watchfire_core::io::Published;
+use watchfire_table::{Entry, EntryName, Flags, TableVerdict};
+use watchfire_wire::{CheckId, NodeId, Reason, Verdict};
+
+use super::LocalView;
+use crate::origins::catalogue::{Catalogue, Viewpoint};
+use crate::origins::combine::{CombinedVerdict, OriginChecks};
+use crate::origins::group;
+
+/// The state of an origin as this server's proxies should see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Shown {
+    pub(crate) entry: Entry,
+    /// The Down that this server's own probes have found, even while the shared verdict hides it.
+    pub(crate) local_down: Option<Entry>,
+    /// Whether a proxy may rely on the entry in place of its own check. `None` keeps the table's value.
+    pub(crate) is_current: Option<bool>,
+    pub(crate) is_avoided: bool,
+}
+
+/// Returns the state of the origin `name`, whose checks have given the POP the entry `shared`.
+///
+/// Only two things apply later: an override or a freeze replaces the entry (`publish/overrides.rs`), and
+/// a stale table or a dead path ends the currency of all entries at once.
+pub(crate) fn derive_entry(
+    name: &str,
+    shared: Entry,
+    catalogue: &Catalogue,
+    view: &LocalView,
+    me: NodeId,
+) -> Shown {
+    let checks = catalogue.checks_of(name);
+    let ids = checks.map_or(&[][..], OriginChecks::ids);
+    let is_down = |id: CheckId| {
+        let record = catalogue.check_record(id);
+        record.is_some_and(|record| record.verdict() == Verdict::Down)
+    };
+
+    // Down: the POP's verdict is, or this server's own Downs combine to one.
+    let find_down = |id: CheckId| view.findings(id).down;
+    let local_down = match checks {
+        Some(OriginChecks::One(id)) => find_down(*id),
+        Some(OriginChecks::Several(several)) if ids.iter().any(|&id| find_down(id).is_some()) => {
+            match catalogue.combined_verdict(name, several, Viewpoint::Local(me, &find_down)) {
+                CombinedVerdict::Is(_, down) if down.verdict == Verdict::Down => Some(down),
+                _ => None,
+            }
+        }
+        _ => None,
+    };
+    let local_down = local_down.map(|down| published_to_entry(down, false));
+    let entry = match (shared.verdict, local_down) {
+        (TableVerdict::Up, Some(down)) => down,
+        // No other member may have an address to which this server has no route.
+        (TableVerdict::Unknown, Some(down)) if down.reason == Reason::HostUnreachable.cause() => {
+            down
+        }
+        _ => shared,
+    };
+
+    // Not current: the proxy may have another check, a local probe is outstanding, or a check that
+    // decides the verdict is unverified.
+    let is_verified = |id: CheckId| !view.findings(id).is_unverified;
+    let is_carried = shared.flags.contains(Flags::CARRIED);
+    let is_current = match shared.verdict {
+        _ if is_unconfirmed(name, view) => false,
+        _ if ids.iter().any(|&id| view.findings(id).is_throttled) => false,
+        TableVerdict::Down if !is_carried => ids.iter().any(|&id| is_down(id) && is_verified(id)),
+        TableVerdict::Up if local_down.is_some() => true,
+        _ => ids.iter().all(|&id| is_verified(id)),
+    };
+
+    // Avoided: the origin would not be Up without its avoided checks. A group is never avoided.
+    let is_flagged = |id: CheckId| view.findings(id).is_avoided;
+    let is_avoided = match checks {
+        Some(OriginChecks::One(id)) => is_flagged(*id),
+        Some(OriginChecks::Several(several)) if !group::is_group(name, several) => {
+            let good = ids.iter().filter(|&&id| !is_flagged(id) && !is_down(id));
+            ids.iter().any(|&id| is_flagged(id))
+                && good.count() < several.combine.required_passes(ids.len())
+        }
+        _ => false,
+    };
+
+    Shown {
+        entry,
+        local_down,
+        // A carried verdict can cease to be current, but only a probe renews it.
+        is_current: if is_current && is_carried {
+            None
+        } else {
+            Some(is_current)
+        },
+        is_avoided,
+    }
+}
+
+/// Returns whether the proxy may have loaded another check for `name`, or for the origin of that address entry.
+fn is_unconfirmed(name: &str, view: &LocalView) -> bool {
+    let origins = &view.unconfirmed;
+    !origins.is_empty()
+        && (origins.contains(name)
+            || EntryName::parse(name).is_some_and(|entry| origins.contains(entry.origin)))
+}
+
+/// Returns the table entry for the verdict `what`, which `is_carried` if it predates the check's definition.
+pub(crate) fn published_to_entry(what: Published, is_carried: bool) -> Entry {
+    let flag = |is_set, flag| if is_set { flag } else { Flags::NONE };
+    let is_degraded = what.verdict == Verdict::Up && what.reason == Reason::Degraded.cause();
+    Entry {
+        verdict: what.verdict.into(),
+        flags: flag(is_carried, Flags::CARRIED)
+            | flag(what.frozen, Flags::FROZEN)
+            | flag(is_degraded, Flags::DEGRADED),
+        reason: what.reason,
+        since_ms: what.since_ms,
+        latency_us: what.latency_us,
+        owner: Some(what.owner),
+    }
+}

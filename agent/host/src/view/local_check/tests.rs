@@ -1,0 +1,243 @@
+//! Tests the state machine of a local check.
+
+use super::*;
+
+const PACE: ProbeSettings = ProbeSettings {
+    fall: 3,
+    rise: 2,
+    fast: Duration::from_secs(1),
+    down: Duration::from_secs(5),
+    refusal_delay: Duration::ZERO,
+};
+const RESPONSE: Finding = Finding::of_responses(Severity::Uncounted);
+const CONNECTION: Finding = Finding::of_connections(Severity::Uncounted);
+const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
+
+/// A local check, which a report creates and which can end.
+#[derive(Default)]
+struct Subject {
+    check: Option<LocalCheck>,
+    refusal_delay: Duration,
+    is_avoided: bool,
+}
+
+impl Subject {
+    fn report(&mut self, now: Time, finding: Finding) {
+        let pace = ProbeSettings {
+            refusal_delay: self.refusal_delay,
+            ..PACE
+        };
+        let new = LocalCheck::new(now, pace, Mutations::NONE);
+        self.check
+            .get_or_insert(new)
+            .on_report(now, finding, || true);
+    }
+
+    fn poll(&mut self, now: Time) -> Option<Step> {
+        let check = self
+            .check
+            .as_mut()
+            .filter(|check| check.wakes_at() <= now)?;
+        Some(check.on_timer(now, self.is_avoided))
+    }
+
+    fn check(&mut self) -> &mut LocalCheck {
+        self.check.as_mut().unwrap()
+    }
+
+    /// Applies `change`, and returns the new local verdict if it differs.
+    fn apply(
+        &mut self,
+        change: impl FnOnce(LocalCheck) -> Option<LocalCheck>,
+    ) -> Option<Option<Reason>> {
+        let before = self.check().down_reason();
+        self.check = self.check.and_then(change);
+        let after = self.check.and_then(|check| check.down_reason());
+        (after != before).then_some(after)
+    }
+
+    fn finish_probe(&mut self, now: Time, outcome: Outcome) -> Option<Option<Reason>> {
+        self.apply(|check| check.on_result(now, outcome, || true, |_| Clearance::Granted))
+    }
+}
+
+/// Reports `kinds` ten times a second, and returns the seconds of the probes and the changes.
+fn run(
+    subject: &mut Subject,
+    seconds: std::ops::Range<u64>,
+    kinds: &[Finding],
+    outcome: Outcome,
+) -> (Vec<u64>, Vec<Option<Reason>>) {
+    let (mut probes, mut changes) = (Vec::new(), Vec::new());
+    for tenth in seconds.start * 10..seconds.end * 10 {
+        let now = Time::from_millis(tenth * 100);
+        for kind in kinds {
+            subject.report(now, *kind);
+        }
+        while let Some(step) = subject.poll(now) {
+            match step {
+                Step::End => subject.check = None,
+                Step::Wait => {}
+                _ => {
+                    subject.check().start_probe(now);
+                    probes.push(tenth / 10);
+                    changes.extend(subject.finish_probe(now, outcome));
+                }
+            }
+        }
+    }
+    (probes, changes)
+}
+
+#[test]
+fn fall_failures_make_a_local_down_and_rise_passes_end_it() {
+    let subject = &mut Subject::default();
+    let down = run(subject, 0..10, &[CONNECTION], REFUSED);
+    assert_eq!(down, (vec![0, 1, 2, 7], vec![Some(Reason::ConnectRefused)]));
+    assert_eq!(
+        run(subject, 10..60, &[], Outcome::Pass),
+        (vec![12, 13], vec![None])
+    );
+    assert!(subject.check.is_none());
+}
+
+#[test]
+fn passing_probes_back_off_to_one_a_minute_for_any_mix_of_reports() {
+    for kinds in [&[RESPONSE][..], &[CONNECTION], &[RESPONSE, CONNECTION]] {
+        let (probes, changes) = run(&mut Subject::default(), 0..660, kinds, Outcome::Pass);
+        assert_eq!(
+            probes.iter().filter(|it| **it >= 60).count(),
+            10,
+            "{probes:?}"
+        );
+        assert!(changes.is_empty());
+    }
+}
+
+#[test]
+fn error_responses_do_not_delay_the_reaction_to_a_failed_connection() {
+    let subject = &mut Subject::default();
+    run(subject, 0..130, &[RESPONSE], Outcome::Pass);
+    assert_eq!(
+        run(subject, 130..134, &[CONNECTION], REFUSED).0,
+        [130, 131, 132]
+    );
+}
+
+#[test]
+fn a_local_down_ends_if_a_quota_prevents_its_probes() {
+    let subject = &mut Subject::default();
+    run(subject, 0..4, &[CONNECTION], REFUSED);
+    let cancelled_s = (8..600).find(|second| {
+        let now = Time::from_millis(second * 1_000);
+        let step = subject.poll(now);
+        subject.check().deny_probe(now);
+        step == Some(Step::End)
+    });
+    assert_eq!(cancelled_s, Some(8 + LOCAL_UNMEASURED_MAX.as_secs()));
+    assert!(subject.check().down_reason().is_some() && subject.check().is_throttled());
+}
+
+#[test]
+fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
+    let (down, at) = (Some(Reason::ConnectRefused), Time::from_millis);
+    for (outcome, probes, changes) in [
+        (REFUSED, vec![30, 35], vec![]),
+        (Outcome::Pass, vec![30], vec![None]),
+    ] {
+        let subject = &mut Subject::default();
+        run(subject, 0..4, &[CONNECTION], REFUSED);
+        assert_eq!(
+            subject.apply(|check| check.on_shared_verdict(at(4_000), true)),
+            None
+        );
+        assert_eq!(
+            subject.apply(|check| check.on_shared_verdict(at(4_000), false)),
+            Some(None)
+        );
+        assert_eq!(run(subject, 4..30, &[], REFUSED), (vec![], vec![]));
+        assert_eq!(
+            subject.apply(|check| check.on_shared_verdict(at(30_000), true)),
+            Some(down)
+        );
+        assert_eq!(run(subject, 30..40, &[], outcome), (probes, changes));
+    }
+}
+
+#[test]
+fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
+    let mut subject = Subject::default();
+    let at = Time::from_millis;
+    subject.report(at(0), CONNECTION);
+    for start_ms in [0, 3_000, 6_500] {
+        assert_eq!(subject.check().wakes_at(), at(start_ms));
+        assert!(matches!(
+            subject.poll(at(start_ms)),
+            Some(Step::First(_) | Step::Probe)
+        ));
+        subject.check().start_probe(at(start_ms));
+        let tests = matches!(subject.poll(at(start_ms + 1_750)), Some(Step::TestPath(_)));
+        let timeout = Outcome::Fail(Reason::ConnectTimeout);
+        let change = subject.finish_probe(at(start_ms + 2_000), timeout);
+        assert_eq!([tests, change.is_some()], [start_ms == 6_500; 2]);
+    }
+}
+
+#[test]
+fn an_idle_check_is_forgotten() {
+    let subject = &mut Subject::default();
+    run(subject, 0..1, &[RESPONSE], Outcome::Pass);
+    run(subject, 1..62, &[], Outcome::Pass);
+    assert!(subject.check.is_none());
+}
+
+#[test]
+fn milder_findings_do_not_delay_the_reaction_to_a_more_severe_one() {
+    for pair in Severity::ALL[1..].windows(2) {
+        for milder in [
+            Finding::of_responses(pair[0]),
+            Finding::of_connections(pair[0]),
+        ] {
+            let subject = &mut Subject::default();
+            run(subject, 0..130, &[milder], Outcome::Pass);
+            let (probes, _) = run(
+                subject,
+                130..134,
+                &[Finding::of_responses(pair[1])],
+                REFUSED,
+            );
+            assert_eq!(probes, [130, 131, 132], "{milder:?}");
+        }
+    }
+}
+
+#[test]
+fn a_local_down_waits_for_an_owner_that_counts_refusals_on_schedule() {
+    for (reason, last_s) in [(Reason::ConnectRefused, 3), (Reason::ConnectTimeout, 2)] {
+        let subject = &mut Subject {
+            check: None,
+            refusal_delay: PACE.fast,
+            is_avoided: true,
+        };
+        subject.report(Time::ZERO, CONNECTION);
+        let down = run(subject, 0..5, &[], Outcome::Fail(reason));
+        assert_eq!(down, (vec![0, 1, last_s], vec![Some(reason)]));
+    }
+}
+
+#[test]
+fn a_local_down_waits_only_while_the_pop_avoids_the_origin() {
+    for (avoided_s, last_s) in [(0, 2), (4, 4)] {
+        let subject = &mut Subject {
+            check: None,
+            refusal_delay: 5 * PACE.fast,
+            is_avoided: true,
+        };
+        subject.report(Time::ZERO, CONNECTION);
+        let (mut probes, _) = run(subject, 0..avoided_s, &[], REFUSED);
+        subject.is_avoided = false;
+        probes.extend(run(subject, avoided_s..6, &[], REFUSED).0);
+        assert_eq!(probes, [0, 1, last_s]);
+        assert!(subject.check().down_reason().is_some());
+    }
+}
