@@ -56,6 +56,8 @@ pub mod limits;
 #[cfg(feature = "gossip")]
 pub mod message;
 pub mod time;
+#[doc(hidden)]
+pub mod timing;
 pub mod verdict;
 
 pub use cause::Cause;
