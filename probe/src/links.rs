@@ -11,23 +11,34 @@ use std::path::Path;
 use nix::net::if_::InterfaceFlags;
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::Time;
+use watchfire_wire::timing::TokenBucket;
 
 use crate::host;
 use crate::limits::{LINK_POLL_BURST, LINK_POLL_INTERVAL};
 
+/// The cost of one poll in a bucket that gains one token per microsecond.
+const POLL_COST: i64 = LINK_POLL_INTERVAL.as_micros() as i64;
+
 /// Caches the names and addresses of the interfaces that had no link at the last poll.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LinkMonitor {
-    /// The time at which the whole burst of polls is available again.
-    refilled_at: Time,
+    polls: TokenBucket,
     names: HashSet<String>,
     addresses: HashSet<IpAddr>,
 }
 
 impl LinkMonitor {
+    pub(crate) fn new() -> Self {
+        Self {
+            polls: TokenBucket::metered(1, 1, POLL_COST * i64::from(LINK_POLL_BURST)),
+            names: HashSet::new(),
+            addresses: HashSet::new(),
+        }
+    }
+
     /// Returns whether the packets of the check `spec` leave through an interface that has no link.
     pub(crate) fn is_egress_link_down(&mut self, now: Time, spec: &CheckSpec) -> bool {
-        if self.try_acquire_poll(now) {
+        if self.polls.try_spend(now, POLL_COST) {
             self.poll_interfaces();
         }
         if self.names.is_empty() {
@@ -40,15 +51,6 @@ impl LinkMonitor {
         let source = egress.and_then(|egress| egress.source);
         source_address_for(spec.target, source)
             .is_some_and(|source| self.addresses.contains(&source))
-    }
-
-    fn try_acquire_poll(&mut self, now: Time) -> bool {
-        let refilled_at = self.refilled_at.max(now) + LINK_POLL_INTERVAL;
-        let is_allowed = refilled_at.since(now) <= LINK_POLL_INTERVAL * LINK_POLL_BURST;
-        if is_allowed {
-            self.refilled_at = refilled_at;
-        }
-        is_allowed
     }
 
     fn poll_interfaces(&mut self) {
@@ -102,8 +104,9 @@ mod tests {
 
     #[test]
     fn close_reports_each_get_a_poll_until_the_burst_is_used() {
-        let mut monitor = LinkMonitor::default();
-        let polls = (0..1_000).filter(|ms| monitor.try_acquire_poll(Time::from_millis(*ms)));
+        let mut monitor = LinkMonitor::new();
+        let polls =
+            (0..1_000).filter(|ms| monitor.polls.try_spend(Time::from_millis(*ms), POLL_COST));
         let expected = (0..u64::from(LINK_POLL_BURST)).chain([200, 400, 600, 800]);
         assert!(polls.eq(expected));
     }

@@ -70,7 +70,7 @@ impl<'a, D: Driver> Worker<'a, D> {
             health_tracker: ThreadHealthTracker::new(now),
             finished_probes: Vec::new(),
             tls,
-            links: LinkMonitor::default(),
+            links: LinkMonitor::new(),
             conntrack: ConntrackMonitor::default(),
         }
     }

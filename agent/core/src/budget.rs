@@ -11,6 +11,7 @@ use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
 use watchfire_wire::Time;
+use watchfire_wire::timing::TokenBucket;
 
 use crate::limits::{
     ACK_BURST_PER_PEER, ACK_DEBT, ACKS_PER_PEER_PER_SECOND, BULK_BURST, BULK_BYTES_PER_SECOND,
@@ -182,32 +183,26 @@ impl Allowance {
     }
 }
 
-/// The token buckets that limit one node's datagrams, acks per peer and bulk bytes.
+/// The token buckets that limit one node's datagrams, acks per peer and bulk bytes. The datagram
+/// bucket and the bulk bucket are always refilled together.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    milli_tokens: i64,
-    bulk_bytes: i64,
-    /// The time at which the datagram bucket and the bulk bucket were last refilled.
-    refilled_at: Time,
-    acks: BTreeMap<SocketAddr, AckBucket>,
+    /// The bucket for datagrams, in thousandths of a datagram.
+    datagrams: TokenBucket,
+    /// The bucket for bulk streams, in bytes.
+    bulk: TokenBucket,
+    acks: BTreeMap<SocketAddr, TokenBucket>,
     withheld: [u64; Class::ALL.len()],
     bulk_deferred: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct AckBucket {
-    milli_tokens: i64,
-    refilled_at: Time,
-}
-
 impl Budget {
-    /// Creates a budget whose buckets are full at `now`.
+    /// Creates a budget whose buckets are full.
     #[must_use]
-    pub const fn new(now: Time) -> Self {
+    pub const fn new(_now: Time) -> Self {
         Self {
-            milli_tokens: to_milli_tokens(DATAGRAM_BURST),
-            bulk_bytes: BULK_BURST as i64,
-            refilled_at: now,
+            datagrams: datagram_bucket(DATAGRAMS_PER_SECOND, DATAGRAM_BURST),
+            bulk: TokenBucket::metered(BULK_BYTES_PER_SECOND as i64, 1_000_000, BULK_BURST as i64),
             acks: BTreeMap::new(),
             withheld: [0; Class::ALL.len()],
             bulk_deferred: 0,
@@ -216,16 +211,16 @@ impl Budget {
 
     /// Refills the buckets, and returns the datagram allowance at `now`.
     pub fn allowance(&mut self, now: Time) -> Allowance {
-        self.refill(now);
+        self.bulk.refill(now);
         Allowance {
-            milli_tokens: self.milli_tokens,
+            milli_tokens: self.datagrams.refill(now),
         }
     }
 
     /// Charges a sent datagram of size `bytes` to the datagram bucket.
     pub fn charge_datagram(&mut self, now: Time, bytes: usize) {
-        self.refill(now);
-        self.milli_tokens -= datagram_cost_milli(bytes);
+        self.bulk.refill(now);
+        self.datagrams.spend(now, datagram_cost_milli(bytes));
     }
 
     /// Takes a token from the ack bucket of `to`, and returns `true` if the ack may be sent. Each
@@ -235,51 +230,46 @@ impl Budget {
         let full = to_milli_tokens(ACK_BURST_PER_PEER);
         if self.acks.len() >= crate::limits::ACK_BUCKETS && !self.acks.contains_key(&to) {
             // A full bucket is equivalent to a missing one, so it can be dropped.
-            self.acks.retain(|_, bucket| bucket.balance_at(now) < full);
+            self.acks.retain(|_, bucket| bucket.level_at(now) < full);
             if self.acks.len() >= crate::limits::ACK_BUCKETS {
                 self.record_withheld(Class::Ack);
                 return false;
             }
         }
-        let bucket = self.acks.entry(to).or_insert(AckBucket {
-            milli_tokens: full,
-            refilled_at: now,
-        });
-        bucket.milli_tokens = bucket.balance_at(now);
-        bucket.refilled_at = now;
-        if bucket.milli_tokens < to_milli_tokens(1) {
+        let unused = datagram_bucket(ACKS_PER_PEER_PER_SECOND, ACK_BURST_PER_PEER);
+        let bucket = self.acks.entry(to).or_insert(unused);
+        let is_granted = bucket.try_spend(now, to_milli_tokens(1));
+        if !is_granted {
             self.record_withheld(Class::Ack);
-            return false;
         }
-        bucket.milli_tokens -= to_milli_tokens(1);
-        true
+        is_granted
     }
 
     /// Returns `true` if a frame may be sent on a bulk stream at `now`, and counts a deferral
     /// otherwise. One frame may overdraw the bucket, in which case the next frame waits.
     pub fn try_grant_bulk_frame(&mut self, now: Time) -> bool {
-        self.refill(now);
-        if self.bulk_bytes <= 0 {
+        self.datagrams.refill(now);
+        let is_granted = self.bulk.refill(now) > 0;
+        if !is_granted {
             self.bulk_deferred += 1;
         }
-        self.bulk_bytes > 0
+        is_granted
     }
 
     /// Charges a sent bulk frame of size `bytes` to the bulk bucket.
     pub fn charge_bulk_frame(&mut self, now: Time, bytes: usize) {
-        self.refill(now);
-        self.bulk_bytes -= i64::try_from(bytes).unwrap_or(i64::MAX);
+        let cost = i64::try_from(bytes).unwrap_or(i64::MAX);
+        self.datagrams.refill(now);
+        self.bulk.spend(now, cost);
     }
 
     /// Returns the earliest time at which the next bulk frame may be sent.
     #[must_use]
     pub fn next_bulk_send_time(&self) -> Time {
-        if self.bulk_bytes > 0 {
+        if self.bulk.level_at(Time::ZERO) > 0 {
             return Time::ZERO;
         }
-        let missing = u64::try_from(1 - self.bulk_bytes).unwrap_or(0);
-        let wait_us = missing * 1_000_000 / BULK_BYTES_PER_SECOND + 1;
-        Time(self.refilled_at.0.saturating_add(wait_us))
+        self.bulk.exceeds_at(1)
     }
 
     /// Counts a datagram of `class` that was not sent because the budget did not allow it.
@@ -298,33 +288,12 @@ impl Budget {
     pub const fn bulk_deferred_count(&self) -> u64 {
         self.bulk_deferred
     }
-
-    fn refill(&mut self, now: Time) {
-        let elapsed_us = i64::try_from(now.since(self.refilled_at).as_micros()).unwrap_or(i64::MAX);
-        if elapsed_us == 0 {
-            return;
-        }
-        // The cap prevents overflow, and is still long enough to refill both buckets completely.
-        let elapsed_us = elapsed_us.min(REFILL_MAX_US);
-        self.refilled_at = now;
-        self.milli_tokens = (self.milli_tokens + elapsed_us * DATAGRAMS_PER_SECOND as i64 / 1_000)
-            .min(to_milli_tokens(DATAGRAM_BURST));
-        let bulk_bytes = elapsed_us * BULK_BYTES_PER_SECOND as i64 / 1_000_000;
-        self.bulk_bytes = (self.bulk_bytes + bulk_bytes).min(BULK_BURST as i64);
-    }
 }
 
-impl AckBucket {
-    fn balance_at(self, now: Time) -> i64 {
-        let elapsed_us =
-            i64::try_from(now.since(self.refilled_at).as_micros()).unwrap_or(REFILL_MAX_US);
-        let earned = elapsed_us.min(REFILL_MAX_US) * ACKS_PER_PEER_PER_SECOND as i64 / 1_000;
-        (self.milli_tokens + earned).min(to_milli_tokens(ACK_BURST_PER_PEER))
-    }
+/// Returns a full bucket for `per_s` datagrams per second, which counts thousandths of a datagram.
+const fn datagram_bucket(per_s: u64, burst: u64) -> TokenBucket {
+    TokenBucket::metered(to_milli_tokens(per_s), 1_000_000, to_milli_tokens(burst))
 }
-
-/// The time after which every bucket is full regardless of its previous level, in microseconds.
-const REFILL_MAX_US: i64 = 3_600_000_000;
 
 const fn to_milli_tokens(datagrams: u64) -> i64 {
     datagrams as i64 * 1_000

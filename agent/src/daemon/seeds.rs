@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Semaphore, mpsc};
 use watchfire_config::{AgentConfig, GossipConfig, JoinName};
+use watchfire_wire::timing::Backoff;
 
 use crate::dns::resolve_join_name;
 use crate::gossip::command::{Command, CommandSender};
@@ -111,7 +112,7 @@ async fn resolve_name_periodically(
             return;
         }
         tokio::time::sleep(delay).await;
-        delay = (delay * 2).min(JOIN_RESOLVE_MAX);
+        delay = Backoff::new(JOIN_RESOLVE_MIN, JOIN_RESOLVE_MAX).after(delay);
     }
 }
 

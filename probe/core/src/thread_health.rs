@@ -6,6 +6,7 @@
 
 use core::time::Duration;
 
+use watchfire_wire::timing::Backoff;
 use watchfire_wire::{Time, Unmeasured};
 
 use crate::limits::{UNHEALTHY_MIN_OUTCOMES, UNHEALTHY_RETRY_DELAY, UNHEALTHY_RETRY_DELAY_MAX};
@@ -19,10 +20,8 @@ pub struct ThreadHealthTracker {
     /// time at which it became healthy.
     since: Time,
     /// The time after which an unhealthy thread counts as healthy again if it runs too few probes
-    /// to be evaluated.
+    /// to be evaluated. It is zero until the thread first becomes unhealthy.
     retry_delay: Duration,
-    /// Whether the thread has ever been unhealthy.
-    was_unhealthy: bool,
 }
 
 impl ThreadHealthTracker {
@@ -32,8 +31,7 @@ impl ThreadHealthTracker {
         Self {
             is_unhealthy: false,
             since: now,
-            retry_delay: UNHEALTHY_RETRY_DELAY,
-            was_unhealthy: false,
+            retry_delay: Duration::ZERO,
         }
     }
 
@@ -55,15 +53,13 @@ impl ThreadHealthTracker {
 
     fn mark_unhealthy(&mut self, now: Time) {
         if !self.is_unhealthy {
-            let soon = self.was_unhealthy && now.since(self.since) < UNHEALTHY_RETRY_DELAY_MAX;
-            self.retry_delay = if soon {
-                (self.retry_delay * 2).min(UNHEALTHY_RETRY_DELAY_MAX)
-            } else {
-                UNHEALTHY_RETRY_DELAY
-            };
+            if now.since(self.since) >= UNHEALTHY_RETRY_DELAY_MAX {
+                self.retry_delay = Duration::ZERO;
+            }
+            let backoff = Backoff::new(UNHEALTHY_RETRY_DELAY, UNHEALTHY_RETRY_DELAY_MAX);
+            self.retry_delay = backoff.after(self.retry_delay);
         }
         self.is_unhealthy = true;
-        self.was_unhealthy = true;
         self.since = now;
     }
 

@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
 
 use watchfire_wire::message::replica::Replica;
+use watchfire_wire::timing::{Backoff, TokenBucket};
 use watchfire_wire::{CheckId, NodeId, Time};
 
 use self::set::{OwnSet, bucket_index};
@@ -30,7 +31,6 @@ use crate::limits::{
     SET_ANSWERS_BURST, SET_ANSWERS_PER_S, SET_BUCKETS, SET_CHANGES_WITHIN, SETS_ASKED, SETS_OWN,
     SETS_PREFIXES,
 };
-use crate::rate::TokenBucket;
 
 /// The delays for advertising this node's set of checks and for querying other members' sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -411,8 +411,8 @@ impl Holdings {
         let Some(&holder) = holders.get(at) else {
             return;
         };
-        let wait = self.config.repeat * (1 << asked.tries.min(8));
-        asked.next = now + wait.min(self.config.repeat_max);
+        let backoff = Backoff::new(self.config.repeat, self.config.repeat_max);
+        asked.next = now + backoff.delay(asked.tries.min(8));
         asked.tries += 1;
         let from = asked.from;
         self.counters.questions += 1;

@@ -9,6 +9,7 @@ use watchfire_wire::message::overrides::{
     ArchivedDecision, ArchivedOverridesBody, Decision as WireDecision, OverridesBody as Body,
 };
 use watchfire_wire::message::{self};
+use watchfire_wire::timing::Backoff;
 use watchfire_wire::{NodeId, Time};
 
 use crate::budget::Class;
@@ -32,8 +33,8 @@ pub struct OutgoingMessage {
 /// a random peer to compensate for packet loss.
 const ROUNDS: u8 = 3;
 
-/// The delay between an override's first and second push. The third follows after twice this delay.
-const REPEAT_DELAY: Duration = Duration::from_millis(60);
+/// The delays between the pushes of an override.
+const REPEAT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(60), Duration::MAX);
 
 /// The maximum number of datagrams for which a push is repeated and has a high priority. A larger
 /// override, such as one from a glob, is pushed only once, and digest comparison repairs any loss.
@@ -115,7 +116,7 @@ impl DecisionPushes {
             }
             let class = if few { Class::News } else { Class::Echo };
             tell(rng.random_below(peers.len()), class);
-            push.due = now + REPEAT_DELAY * (1 << push.round);
+            push.due = now + REPEAT_BACKOFF.delay(push.round.into());
             push.round += if few { 1 } else { ROUNDS };
         }
         self.pending.retain(|push| push.round < ROUNDS);

@@ -5,6 +5,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use watchfire_wire::message::replica::{Claim, Cover};
+use watchfire_wire::timing::Backoff;
 use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::limits::{
@@ -50,16 +51,13 @@ impl Suspensions {
     pub(super) fn suspend(&mut self, now: Time, actor: Actor, hi: u64) -> bool {
         let all = &mut self.until;
         let known = all.get(&actor).map(|row| row.wait);
-        if known.is_none() {
-            let soonest = all.iter().min_by_key(|(_, row)| row.until);
-            if let Some(soonest) = soonest
-                .map(|(actor, _)| *actor)
-                .filter(|_| all.len() >= SUSPENDED_AUTHORS)
-            {
-                all.remove(&soonest);
-            }
+        if known.is_none()
+            && all.len() >= SUSPENDED_AUTHORS
+            && let Some((&soonest, _)) = all.iter().min_by_key(|(_, row)| row.until)
+        {
+            all.remove(&soonest);
         }
-        let wait = known.map_or(SUSPENSION_MIN, |wait| (wait * 2).min(SUSPENSION_MAX));
+        let wait = Backoff::new(SUSPENSION_MIN, SUSPENSION_MAX).after(known.unwrap_or_default());
         let until = now + wait;
         all.insert(actor, Suspension { until, wait, hi });
         known.is_none()

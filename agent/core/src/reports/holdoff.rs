@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use watchfire_wire::timing::Backoff;
 use watchfire_wire::{CheckId, Severity, Time};
 
 use crate::limits::{REPORT_HOLDOFF_DOUBLINGS, REPORT_MEMORY, REPORTED_CHECKS};
@@ -75,8 +76,7 @@ impl Holdoff {
 /// hold-off) doubles with each one.
 #[derive(Clone, Debug)]
 pub(super) struct Holdoffs<T> {
-    first: Duration,
-    doublings: u32,
+    backoff: Backoff,
     series: BTreeMap<CheckId, (ReportSeries<T>, Holdoff)>,
 }
 
@@ -84,13 +84,9 @@ impl<T> Holdoffs<T> {
     /// Creates a tracker whose initial hold-off is `first`. The hold-off doubles only if
     /// `backs_off` is set.
     pub(super) const fn new(first: Duration, backs_off: bool) -> Self {
+        let longest = first.saturating_mul(1 << REPORT_HOLDOFF_DOUBLINGS);
         Self {
-            first,
-            doublings: if backs_off {
-                REPORT_HOLDOFF_DOUBLINGS
-            } else {
-                0
-            },
+            backoff: Backoff::new(first, if backs_off { longest } else { first }),
             series: BTreeMap::new(),
         }
     }
@@ -112,11 +108,7 @@ impl<T> Holdoffs<T> {
     /// Returns whether a report about `check` was accepted within the initial hold-off.
     pub(super) fn has_just_accepted(&self, now: Time, check: CheckId) -> bool {
         self.get(now, check)
-            .is_some_and(|series| now.since(series.last_at) < self.first)
-    }
-
-    fn holdoff_duration(&self, count: u32) -> Duration {
-        self.first * (1 << (count - 1).min(self.doublings))
+            .is_some_and(|series| now.since(series.last_at) < self.backoff.delay(0))
     }
 
     /// Records a report that [`check_admission`](Self::check_admission) has allowed.
@@ -140,7 +132,7 @@ impl<T> Holdoffs<T> {
             .get(&check)
             .map(|entry| entry.1)
             .unwrap_or_default();
-        holdoff.extend(now, severity, self.holdoff_duration(series.count));
+        holdoff.extend(now, severity, self.backoff.delay(count));
         self.series.insert(check, (series, holdoff));
     }
 
@@ -164,7 +156,7 @@ impl<T> Holdoffs<T> {
     /// Resets the minimum time between accepted failure reports about `check` to its initial value.
     pub(super) fn reset_holdoff(&mut self, check: CheckId) {
         if let Some((series, holdoff)) = self.series.get_mut(&check) {
-            holdoff.until = series.last_at + self.first;
+            holdoff.until = series.last_at + self.backoff.delay(0);
             (series.first_at, series.count) = (series.last_at, 1);
         }
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use watchfire_wire::Time;
+use watchfire_wire::timing::Deadlines;
 
 /// The default limit on concurrent DNS queries. At the limit, further queries wait for answers.
 pub const IN_FLIGHT: usize = 64;
@@ -32,18 +33,9 @@ pub(crate) struct QuestionQueue<K> {
 /// One tenant's scheduled DNS queries, and its number of queries in flight.
 #[derive(Debug)]
 struct Queue<K> {
-    scheduled: BTreeSet<(Time, K)>,
+    scheduled: Deadlines<K>,
     in_flight: usize,
     last_turn: u64,
-}
-
-impl<K> Queue<K>
-where
-    K: Ord,
-{
-    fn next_due(&self) -> Option<Time> {
-        self.scheduled.first().map(|(at, _)| *at)
-    }
 }
 
 impl<K: Clone + Ord> Default for QuestionQueue<K> {
@@ -65,11 +57,13 @@ impl<K: Clone + Ord> QuestionQueue<K> {
     }
 
     pub(crate) fn schedule(&mut self, tenant: &Arc<str>, at: Time, key: K) {
-        self.update_tenant_queue(tenant, |queue| queue.scheduled.insert((at, key)));
+        self.update_tenant_queue(tenant, |queue| queue.scheduled.insert(key, at));
     }
 
     pub(crate) fn unschedule(&mut self, tenant: &Arc<str>, at: Time, key: K) {
-        self.update_tenant_queue(tenant, |queue| queue.scheduled.remove(&(at, key)));
+        self.update_tenant_queue(tenant, |queue| {
+            queue.scheduled.reschedule(key, at, Time::NEVER);
+        });
     }
 
     /// Marks a due query of the least recently served tenant as in flight, and returns its key.
@@ -81,10 +75,10 @@ impl<K: Clone + Ord> QuestionQueue<K> {
         let tenant = Arc::clone(self.first_admitted_tenant(&self.due)?);
         self.turn += 1;
         let turn = self.turn;
-        let (_, key) = self.update_tenant_queue(&tenant, |queue| {
+        let key = self.update_tenant_queue(&tenant, |queue| {
             queue.last_turn = turn;
             queue.in_flight += 1;
-            queue.scheduled.pop_first()
+            queue.scheduled.pop_due(Time::NEVER)
         })?;
         self.in_flight.push((key.clone(), tenant));
         Some(key)
@@ -103,7 +97,8 @@ impl<K: Clone + Ord> QuestionQueue<K> {
     /// Returns when [`start_due_query`](Self::start_due_query) may have another query.
     pub(crate) fn next_due(&self) -> Option<Time> {
         let tenant = self.first_admitted_tenant(&self.due);
-        self.queues[tenant.or_else(|| self.first_admitted_tenant(&self.waiting))?].next_due()
+        let tenant = tenant.or_else(|| self.first_admitted_tenant(&self.waiting))?;
+        Some(self.queues[tenant].scheduled.next())
     }
 
     /// Returns the first of `tenants` that the concurrency limits allow to start a query.
@@ -127,19 +122,20 @@ impl<K: Clone + Ord> QuestionQueue<K> {
     ) -> T {
         let name = || Arc::clone(tenant);
         let queue = self.queues.entry(name()).or_insert_with(|| Queue {
-            scheduled: BTreeSet::new(),
+            scheduled: Deadlines::default(),
             in_flight: 0,
             last_turn: 0,
         });
-        if let Some(at) = queue.next_due() {
+        let at = queue.scheduled.next();
+        if at != Time::NEVER {
             self.waiting.remove(&(at, name()));
             self.due.remove(&(queue.last_turn, name()));
         }
         let result = change(queue);
-        match queue.next_due() {
-            Some(at) => drop(self.waiting.insert((at, name()))),
-            None if queue.in_flight == 0 => drop(self.queues.remove(tenant)),
-            None => {}
+        match queue.scheduled.next() {
+            Time::NEVER if queue.in_flight == 0 => drop(self.queues.remove(tenant)),
+            Time::NEVER => {}
+            at => drop(self.waiting.insert((at, name()))),
         }
         result
     }

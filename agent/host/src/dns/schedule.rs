@@ -7,6 +7,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use watchfire_probe_core::HostName;
 use watchfire_wire::Time;
+use watchfire_wire::timing::Backoff;
 
 use super::fair_queue::QuestionQueue;
 use super::records::{DnsAnswer, DnsQuestion, RecordKind};
@@ -196,10 +197,10 @@ impl Questions {
             DnsAnswer::Records(records, ttl) => (records, ttl, false),
             DnsAnswer::NoSuchName(ttl) => (Vec::new(), ttl, true),
             failure @ (DnsAnswer::Error(_) | DnsAnswer::NoResponse(_)) => {
-                let backoff = ttl_min.saturating_mul(1 << state.failures.min(16));
+                let delay = Backoff::new(ttl_min, ttl_max).delay(state.failures.min(16).into());
                 state.failures = state.failures.saturating_add(1);
                 state.failure = Some(failure);
-                self.schedule_query(question, now + backoff.min(ttl_max));
+                self.schedule_query(question, now + delay);
                 return true;
             }
         };

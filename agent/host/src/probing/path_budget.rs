@@ -22,17 +22,13 @@ impl PathBudget {
     ) -> bool {
         self.0.retain(|_, full_at| *full_at > now);
         let burst = Duration::from_secs(members as u64);
-        let charge = |key, limit: u32| {
-            (
-                key,
-                self.0.get(&key).copied().unwrap_or(now) + burst / limit.max(1),
-            )
+        let charge = |key, limit: Option<u32>| {
+            let cost = burst / limit?.max(1);
+            Some((key, self.0.get(&key).copied().unwrap_or(now) + cost))
         };
         let charged = [
-            limits.per_address.map(|limit| charge((ip, false), limit)),
-            limits
-                .per_prefix
-                .map(|limit| charge((limits.prefix(ip), true), limit)),
+            charge((ip, false), limits.per_address),
+            charge((limits.prefix(ip), true), limits.per_prefix),
         ];
         let is_allowed = charged
             .iter()

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use watchfire_wire::timing::Backoff;
+
 use super::transport::{DeliveryFailure, SizeFault};
 use crate::limits::{BATCH_EVENTS, DELIVERY_RETRY, DELIVERY_RETRY_MAX};
 
@@ -63,7 +65,7 @@ impl RetryState {
             SizeFault::Possible | SizeFault::Unrelated => self.in_doubt = self.in_doubt.max(events),
         }
         let delay = self.backoff * (256 + random % 512) / 512;
-        self.backoff = (self.backoff * 2).min(DELIVERY_RETRY_MAX);
+        self.backoff = Backoff::new(DELIVERY_RETRY, DELIVERY_RETRY_MAX).after(self.backoff);
         delay.max(requested)
     }
 }

@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Verdict};
+use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Verdict, timing};
 
 use super::Streak;
 use crate::compact::Interner;
@@ -470,8 +470,8 @@ impl Backoff {
     /// Starts a backoff of `first`, doubled for each consecutive backoff and capped at `most`.
     pub(crate) fn start(&mut self, now: Time, first: Duration, most: Duration, was_late: bool) {
         self.was_late = was_late;
-        let wait = first * (1_u32 << self.times.min(8));
-        self.until = Some(now + wait.min(most));
+        let wait = timing::Backoff::new(first, most).delay(self.times.min(8).into());
+        self.until = Some(now + wait);
         self.times = self.times.saturating_add(1);
     }
 }

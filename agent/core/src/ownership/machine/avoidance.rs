@@ -43,9 +43,7 @@ impl Ownership {
 
     /// Replies to the requests for prompt votes whose probes are overdue.
     pub(super) fn expire_prompt_votes(&mut self, ctx: &mut Ctx<'_>) {
-        while self.opinions.prompt.next_timeout() <= ctx.now
-            && let Some((_, ask)) = self.opinions.prompt.served.pop_first()
-        {
+        while let Some(ask) = self.opinions.prompt.served.pop_due(ctx.now) {
             let is_own_delay = ctx.load.late || self.checks.load.stretch != Stretch::NONE;
             self.on_one_off_result(
                 ctx,

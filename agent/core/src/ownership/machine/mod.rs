@@ -198,7 +198,7 @@ impl Ownership {
             .next_deadline()
             .min(self.opinions.rounds.next_timeout())
             .min(self.responder.next_timeout())
-            .min(self.opinions.prompt.next_timeout())
+            .min(self.opinions.prompt.served.next())
             .min(self.paths.next_timeout())
             .min(self.summaries.next_timeout())
             .min(self.roster.next_timeout())
@@ -434,10 +434,9 @@ impl Ownership {
         let responder = &mut self.responder;
         match responder.on_vote_request(ctx.now, from, question, able, linger) {
             Intake::Probe(ask) => {
-                self.opinions
-                    .prompt
-                    .served
-                    .extend(limit.map(|limit| (ctx.now + limit, ask)));
+                if let Some(limit) = limit {
+                    self.opinions.prompt.served.insert(ask, ctx.now + limit);
+                }
                 ctx.out.push_back(Output::Ask { check, ask });
             }
             Intake::Refused => ctx.counters.opinions_refused += 1,

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use watchfire_wire::timing::Backoff;
 use watchfire_wire::{CheckId, Time, Vote};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -257,7 +258,7 @@ impl Sampler {
         {
             (self.walk, self.demand) = (Some(walk), Some(true));
         }
-        self.retest_gap = (2 * self.retest_gap).clamp(PATH_GAP, PATH_GAP_MAX);
+        self.retest_gap = Backoff::new(PATH_GAP, PATH_GAP_MAX).after(self.retest_gap);
         self.retests_at = now + self.retest_gap;
     }
 

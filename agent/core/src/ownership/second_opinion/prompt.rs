@@ -2,10 +2,11 @@
 //! taken longer than the request allows, so such a vote is no evidence for a Down.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use watchfire_wire::NodeId;
 use watchfire_wire::message::replica::{Opinion, Question};
-use watchfire_wire::{NodeId, Time};
+use watchfire_wire::timing::Deadlines;
 
 use crate::limits::OPINIONS;
 
@@ -31,14 +32,10 @@ pub(crate) struct PromptVotes {
     /// The replies that the driver has not polled yet.
     pub(crate) received: Vec<Opinion>,
     /// The deadline and the ID of each probe for another member.
-    pub(crate) served: BTreeSet<(Time, u64)>,
+    pub(crate) served: Deadlines<u64>,
 }
 
 impl PromptVotes {
-    pub(crate) fn next_timeout(&self) -> Time {
-        self.served.first().map_or(Time::NEVER, |&(at, _)| at)
-    }
-
     pub(crate) fn record_request(&mut self, ask: u64, voter: NodeId) {
         if self.requested.len() >= OPINIONS {
             self.requested.pop_first();

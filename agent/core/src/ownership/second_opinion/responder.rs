@@ -4,10 +4,10 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::timing::{Deadlines, TokenBucket};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
 
 use crate::limits;
-use crate::rate::TokenBucket;
 
 /// Serves peers' second-opinion requests. A request causes one probe, however often it is resent.
 /// Probes are rate-limited, and this node abstains beyond the limit.
@@ -20,9 +20,8 @@ pub(crate) struct Responder {
     /// The highest expired request number of each requester's current instance. Numbers increase,
     /// so a request up to this number is late or replayed, and is ignored.
     expired: BTreeMap<NodeId, (Actor, u64)>,
-    /// The requester and request number for each probe ID, until the entry expires.
-    askers: BTreeMap<u64, (Actor, u64)>,
-    by_time: BTreeMap<(Time, u64), ()>,
+    /// The probe ID, requester and request number of each entry of `known`, by expiry time.
+    by_time: Deadlines<(u64, Actor, u64)>,
     next: u64,
     rate: TokenBucket,
     /// The replies that are waiting to be sent, by requester.
@@ -53,8 +52,7 @@ impl Default for Responder {
             pending: BTreeMap::new(),
             known: BTreeMap::new(),
             expired: BTreeMap::new(),
-            askers: BTreeMap::new(),
-            by_time: BTreeMap::new(),
+            by_time: Deadlines::default(),
             next: 0,
             rate: TokenBucket::new(limits::OPINIONS_PER_S, limits::OPINIONS_BURST),
             answers: BTreeMap::new(),
@@ -64,14 +62,13 @@ impl Default for Responder {
 
 impl Responder {
     pub(crate) fn next_timeout(&self) -> Time {
-        self.by_time
-            .first_key_value()
-            .map_or(Time::NEVER, |(&(at, _), ())| at)
+        self.by_time.next()
     }
 
     /// Sets the limit on probes to `per_s`, or to [`limits::OPINIONS_PER_S`] if that is higher.
     pub(crate) fn raise_rate_limit(&mut self, per_s: u32) {
-        self.rate.set_rate(per_s.max(limits::OPINIONS_PER_S));
+        self.rate
+            .scale_to_rate(per_s.max(limits::OPINIONS_PER_S).into());
     }
 
     /// Handles a vote request from the live member `from`. `able` is whether this node can probe
@@ -99,7 +96,7 @@ impl Responder {
             None if self.is_expired(from, ask) => return Intake::Known,
             None => {}
         }
-        let full = self.by_time.len() >= limits::OPINIONS;
+        let full = self.known.len() >= limits::OPINIONS;
         if !able || full || !self.rate.try_acquire(now) {
             self.queue_reply(from, ask, check, Vote::Silent);
             return Intake::Refused;
@@ -109,8 +106,7 @@ impl Responder {
         // The number may expire only when no request with a lower number can be in transit.
         let until = now + Duration::from_millis(u64::from(wait_ms)) + linger;
         self.known.insert(asker, None);
-        self.askers.insert(id, asker);
-        self.by_time.insert((until, id), ());
+        self.by_time.insert((id, from, ask), until);
         self.pending.insert(id, Pending { asker, check });
         Intake::Probe(id)
     }
@@ -147,16 +143,10 @@ impl Responder {
 
     /// Removes the requests that have expired by `now`.
     pub(crate) fn tick(&mut self, now: Time) {
-        while let Some((&(at, id), ())) = self.by_time.first_key_value() {
-            if at > now {
-                return;
-            }
-            self.by_time.remove(&(at, id));
+        while let Some((id, asker, ask)) = self.by_time.pop_due(now) {
             self.pending.remove(&id);
-            if let Some((asker, ask)) = self.askers.remove(&id) {
-                self.known.remove(&(asker, ask));
-                self.mark_expired(asker, ask);
-            }
+            self.known.remove(&(asker, ask));
+            self.mark_expired(asker, ask);
         }
     }
 

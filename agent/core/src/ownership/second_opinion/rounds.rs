@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::timing::{Deadlines, TokenBucket};
 use watchfire_wire::{CheckId, NodeId, Time, Vote};
 
 use crate::limits;
 use crate::ownership::checks::CheckIx;
 use crate::ownership::config::OwnershipConfig;
-use crate::rate::TokenBucket;
 
 /// The number of simultaneous rounds from which requests and votes may wait for a batch. Each round
 /// then has the longer deadline of an overloaded node.
@@ -27,7 +27,7 @@ pub(crate) struct OpinionRounds {
     /// The results of the rounds that ended before this node's deciding probe.
     pub(crate) early: BTreeMap<CheckIx, RoundResult>,
     by_ask: BTreeMap<u64, CheckIx>,
-    by_time: BTreeMap<(Time, CheckIx), ()>,
+    by_time: Deadlines<CheckIx>,
     next_ask: u64,
     rate: TokenBucket,
     /// The time until which rounds have the longer deadline, because a vote has missed its round.
@@ -159,12 +159,12 @@ const MAX_RETRY_FACTOR: u32 = 4;
 impl OpinionRounds {
     /// Creates an empty set of rounds, with request numbers that count up from `first`. Agent
     /// instances must use distinct ranges, so that a reply to one is never accepted by another.
-    pub(crate) const fn with_first_request_id(first: u64) -> Self {
+    pub(crate) fn with_first_request_id(first: u64) -> Self {
         Self {
             rounds: BTreeMap::new(),
             early: BTreeMap::new(),
             by_ask: BTreeMap::new(),
-            by_time: BTreeMap::new(),
+            by_time: Deadlines::default(),
             next_ask: first,
             rate: TokenBucket::new(limits::QUESTIONS_PER_S, limits::QUESTIONS_BURST),
             questions: BTreeMap::new(),
@@ -173,14 +173,13 @@ impl OpinionRounds {
     }
 
     pub(crate) fn next_timeout(&self) -> Time {
-        self.by_time
-            .first_key_value()
-            .map_or(Time::NEVER, |(&(at, _), ())| at)
+        self.by_time.next()
     }
 
     /// Sets the limit on requests to `per_s`, or to [`limits::QUESTIONS_PER_S`] if that is higher.
     pub(crate) fn raise_rate_limit(&mut self, per_s: u32) {
-        self.rate.set_rate(per_s.max(limits::QUESTIONS_PER_S));
+        self.rate
+            .scale_to_rate(per_s.max(limits::QUESTIONS_PER_S).into());
     }
 
     /// Queues a request to `peer` that belongs to no round and is not repeated. Returns its number.
@@ -261,16 +260,11 @@ impl OpinionRounds {
     pub(crate) fn tick(&mut self, env: RoundEnv<'_>) -> Vec<RoundResult> {
         let RoundEnv { now, config, .. } = env;
         let mut over = Vec::new();
-        while let Some((&(at, ix), ())) = self.by_time.first_key_value() {
-            if at > now {
-                break;
-            }
-            let Some(mut round) = self.remove_round(ix) else {
-                self.by_time.remove(&(at, ix));
-                continue;
-            };
+        while let Some(ix) = self.by_time.first_due(now)
+            && let Some(mut round) = self.remove_round(ix)
+        {
             // A stall of this node does not count towards the wait for an unconfirmed Down.
-            round.subject.since += now.since(at);
+            round.subject.since += now.since(round.due);
             if round.peers.is_empty() {
                 let found = self.add_voters(env, &mut round);
                 if !found || round.peers.is_empty() && round.ends <= now {
@@ -330,14 +324,14 @@ impl OpinionRounds {
         for ask in &round.asks {
             self.by_ask.remove(ask);
         }
-        self.by_time.remove(&(round.due, ix));
+        self.by_time.reschedule(ix, round.due, Time::NEVER);
         Some(round)
     }
 
     fn insert_round(&mut self, round: Round) {
         let ix = round.subject.ix;
         self.by_ask.extend(round.asks.iter().map(|&ask| (ask, ix)));
-        self.by_time.insert((round.due, ix), ());
+        self.by_time.insert(ix, round.due);
         self.rounds.insert(ix, round);
     }
 

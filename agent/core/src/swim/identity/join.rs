@@ -9,6 +9,7 @@ use core::time::Duration;
 
 use watchfire_wire::Time;
 use watchfire_wire::message::swim::Swim as Body;
+use watchfire_wire::timing::Backoff;
 
 use crate::budget::Class;
 use crate::rng::Rng;
@@ -142,7 +143,7 @@ impl Joining {
             let wait_us = self.backoff.as_micros() as usize;
             let jitter_us = shared.rng.random_below(wait_us / 2 + 1) as u64;
             self.next = now + self.backoff + Duration::from_micros(jitter_us);
-            self.backoff = (self.backoff * 2).min(JOIN_WAIT_MAX);
+            self.backoff = Backoff::new(JOIN_WAIT_MIN, JOIN_WAIT_MAX).after(self.backoff);
             let mut seeds = self.seeds.clone();
             shared.rng.shuffle(&mut seeds);
             // Seeds that reply without admitting this node are low on send budget, so contact only

@@ -1,13 +1,14 @@
 //! Runs sweeps. A sweep probes several addresses of a check once each, until one passes or all have
 //! failed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
+use watchfire_wire::timing::Deadlines;
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use crate::effect::ProbeEffect;
@@ -60,7 +61,7 @@ struct Sweep {
 #[derive(Debug, Default)]
 pub(super) struct Sweeps {
     running: BTreeMap<u64, Sweep>,
-    deadlines: BTreeSet<(Time, u64)>,
+    deadlines: Deadlines<u64>,
     next_id: u64,
 }
 
@@ -139,7 +140,7 @@ impl Sweeps {
         }
         sweep.started = end;
         sweep.deadline = now + sweep.spec.timeout * 2 + GRACE;
-        self.deadlines.insert((sweep.deadline, id));
+        self.deadlines.insert(id, sweep.deadline);
         self.running.insert(id, sweep);
     }
 
@@ -179,12 +180,12 @@ impl Sweeps {
     }
 
     pub(super) fn next_timeout(&self) -> Time {
-        self.deadlines.first().map_or(Time::NEVER, |(at, _)| *at)
+        self.deadlines.next()
     }
 
     /// Removes one sweep whose deadline has passed, and returns its result as not measured.
     pub(super) fn take_expired(&mut self, now: Time) -> Option<SweepResult> {
-        let (_, id) = *self.deadlines.first().filter(|(at, _)| *at <= now)?;
+        let id = self.deadlines.first_due(now)?;
         Some(SweepResult {
             outcome: Outcome::NotMeasured(Unmeasured::Late),
             ..self.remove_sweep(id)?.result
@@ -193,7 +194,7 @@ impl Sweeps {
 
     fn remove_sweep(&mut self, id: u64) -> Option<Sweep> {
         let sweep = self.running.remove(&id)?;
-        self.deadlines.remove(&(sweep.deadline, id));
+        self.deadlines.reschedule(id, sweep.deadline, Time::NEVER);
         Some(sweep)
     }
 }
