@@ -19,6 +19,10 @@ pub(crate) struct Api {
     /// The same for other libraries. A signature shows a foreign type at its definition, which may
     /// move without breaking any user.
     foreign_definitions: Renames,
+    /// Maps each path at which this library re-exports a foreign item to the path of its definition.
+    reexports: Renames,
+    /// The signatures of the other libraries' items.
+    foreign_items: HashSet<String>,
 }
 
 /// Maps the former path of each renamed type or trait, which is now an alias, to its current path.
@@ -77,6 +81,8 @@ impl Api {
             renames: find_renames(&api, &documented),
             definitions: find_definitions(&api, &documented),
             foreign_definitions: Renames::new(),
+            reexports: find_reexports(&api, &documented),
+            foreign_items: HashSet::new(),
         })
     }
 
@@ -86,6 +92,9 @@ impl Api {
         self.renames.extend(other.renames);
         self.foreign_definitions = other.foreign_definitions;
         self.foreign_definitions.extend(other.definitions);
+        self.foreign_items = other.foreign_items;
+        let lines = other.items.into_iter().map(|item| item.line);
+        self.foreign_items.extend(lines);
     }
 
     /// Returns the breaking changes against the items in the file `list`. If there are none and
@@ -130,7 +139,12 @@ impl Api {
             })
             .collect();
         let unified: HashSet<String> = offered.iter().map(|it| self.unify_paths(it)).collect();
-        let is_offered = |line: &str| unified.contains(&self.unify_paths(line));
+        // The items of a type that has moved to another library are listed only there.
+        let has_moved = |line: &str| {
+            let moved = apply_renames(line, &self.reexports);
+            moved != line && self.foreign_items.contains(&moved)
+        };
+        let is_offered = |line: &str| unified.contains(&self.unify_paths(line)) || has_moved(line);
         let gone = (promised.lines().zip(&renamed))
             .filter(|(line, renamed)| !is_offered(line) && !is_offered(renamed));
         let gone = gone.map(|(line, _)| Break::Gone {
@@ -293,6 +307,18 @@ fn find_definitions(api: &PublicApi, documented: &Crate) -> Renames {
     api.items().filter_map(find_definition).collect()
 }
 
+/// Returns the path of the definition of each re-exported foreign item, by its public path.
+fn find_reexports(api: &PublicApi, documented: &Crate) -> Renames {
+    let find_reexport = |item: &PublicItem| {
+        let ItemEnum::Use(reexport) = &documented.index.get(&item.id())?.inner else {
+            return None;
+        };
+        let definition = documented.paths.get(&reexport.id?)?.path.join("::");
+        Some((path(&item.to_string())?.to_owned(), definition))
+    };
+    api.items().filter_map(find_reexport).collect()
+}
+
 /// Returns the signature `line` with the current path of each renamed type or trait.
 fn apply_renames(line: &str, renames: &Renames) -> String {
     let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
@@ -388,6 +414,17 @@ mod tests {
             "  new, and missing in what users wrote: pub fn ours::h::T::duty(&self)",
         ];
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn a_type_may_move_to_a_dependency_that_has_all_of_its_items() {
+        let mut ours = api(["pub use core::time::Duration;"].into_iter());
+        let kept = "pub fn ours::a::Duration::kept()";
+        let lost = "pub fn ours::a::Duration::lost()";
+        let moved = "pub fn core::time::Duration::kept()";
+        ours.foreign_items.insert(moved.to_owned());
+        assert_eq!(ours.breaks(kept), []);
+        assert_eq!(ours.breaks(lost).len(), 1);
     }
 
     #[test]
