@@ -6,7 +6,7 @@ use serde::Serialize;
 use watchfire_config::limits::{EXPANDED_BYTES, ORIGINS};
 
 use super::keys::KeyValues;
-use super::remark::{ConvertError, Remark};
+use super::remark::{ConvertError, Remark, Severity};
 
 /// A proxy program whose health check configuration can be converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -39,7 +39,11 @@ pub struct Converted {
     /// The converted origins, including those that are commented out.
     pub origins: Vec<ConvertedOrigin>,
     /// The remarks about settings that were not converted exactly, sorted by line number.
-    pub remarks: Vec<Remark>,
+    pub findings: Vec<Remark>,
+    /// A copy of `findings` without their severities.
+    #[deprecated(note = "use `findings`")]
+    #[allow(deprecated)]
+    pub remarks: Vec<crate::deprecated::Remark>,
     /// The servers for which the proxy must keep running its own check.
     pub own_checks: Vec<OwnCheck>,
     /// The servers that get no origin.
@@ -63,8 +67,6 @@ pub struct Converted {
     pub health_path: Option<String>,
     /// The facts that decide how the integration is added to the configuration.
     pub layout: super::Layout,
-    /// The number of remarks that only state an assumption, and need no correction.
-    pub(super) assumption_count: usize,
     /// Lines that are written as comments at the top of the origins file. They are not remarks.
     pub(super) comments: Vec<String>,
     /// The `FILE:LINE` of each origin that an included file defines, by its index in `origins`.
@@ -151,13 +153,18 @@ impl Converted {
         self.locations.get(&index).map(String::as_str)
     }
 
-    /// Returns whether a remark reports an inexact conversion, and not only an assumption.
-    pub fn needs_review(&self) -> bool {
-        self.remarks.len() > self.assumption_count
+    /// Returns the highest severity of a remark, or `None` if there is no remark.
+    pub fn severity(&self) -> Option<Severity> {
+        self.findings.iter().map(|remark| remark.severity).max()
     }
 
     pub(super) fn remark(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
-        self.remarks.push(Remark::new(line, what, help));
+        self.findings.push(Remark::new(line, what, help));
+    }
+
+    pub(super) fn note(&mut self, line: usize, what: String, help: &str) {
+        let note = Remark::new(line, what, help).with_severity(Severity::Note);
+        self.findings.push(note);
     }
 
     pub(super) fn skip(&mut self, server: impl Into<String>, cause: &str) {
@@ -173,7 +180,7 @@ impl Converted {
     #[cfg(test)]
     pub(super) fn has_remark_with_help(&self, line: usize, what: &str) -> bool {
         let is_it = |it: &Remark| it.line == line && it.what.contains(what) && !it.help.is_empty();
-        self.remarks.iter().any(is_it)
+        self.findings.iter().any(is_it)
     }
 
     /// Adds an origin.

@@ -1,7 +1,7 @@
 //! The remarks about a part of a configuration, and whether its origins are usable.
 
 use crate::converted::Converted;
-use crate::remark::Remark;
+use crate::remark::{Remark, Severity};
 
 #[derive(Default)]
 pub(crate) struct Findings {
@@ -16,10 +16,19 @@ impl Findings {
         self.remarks.push(Remark::new(line, what, help));
     }
 
+    pub(crate) fn note(&mut self, line: usize, what: String, help: &str) {
+        let note = Remark::new(line, what, help).with_severity(Severity::Note);
+        self.remarks.push(note);
+    }
+
     /// Records a remark about an inexact conversion that can cause wrong verdicts. The affected
     /// origins are commented out.
     pub(crate) fn disable(&mut self, line: usize, what: impl Into<String>, help: &str) {
-        let mut remark = Remark::new(line, what, help);
+        self.block(Remark::new(line, what, help));
+    }
+
+    /// Records `remark` as a reason to comment out the affected origins.
+    pub(crate) fn block(&mut self, mut remark: Remark) {
         self.disabled.get_or_insert_with(|| remark.what.clone());
         remark
             .what
@@ -29,7 +38,7 @@ impl Findings {
 
     /// Moves the remarks to `out`. Returns the reason to comment out the origins, if any.
     pub(crate) fn finish(mut self, out: &mut Converted) -> Option<String> {
-        out.remarks.append(&mut self.remarks);
+        out.findings.append(&mut self.remarks);
         self.disabled
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn finish(
     converted.find_avoidance_obstacles();
     comment_out_undecodable(&mut converted);
     validate(&mut converted, program, path)?;
-    if converted.origins.is_empty() && converted.remarks.is_empty() {
+    if converted.origins.is_empty() && converted.findings.is_empty() {
         let unexplained = converted.uncovered.first().map(|it| {
             let what = format!(
                 "no origin was created for {}, because {}",
@@ -56,17 +56,17 @@ pub(super) fn finish(
             );
             Remark::new(1, what, "define the origins by hand")
         });
-        converted.remarks.extend(unexplained);
+        converted.findings.extend(unexplained);
     }
     let mut seen = HashSet::new();
-    converted.remarks.retain(|it| seen.insert(it.clone()));
-    converted.remarks.sort_by_key(|remark| remark.line);
-    for remark in &mut converted.remarks {
+    converted.findings.retain(|it| seen.insert(it.clone()));
+    converted.findings.sort_by_key(|remark| remark.line);
+    for remark in &mut converted.findings {
         remark.what = printable(&remark.what);
         remark.help = printable(&remark.help);
     }
     if converted.origins.is_empty() && converted.uncovered.is_empty() {
-        return Err(nothing_converted(&converted.remarks, program, path));
+        return Err(nothing_converted(&converted.findings, program, path));
     }
     Ok(converted)
 }
@@ -117,7 +117,7 @@ fn rename_duplicates(converted: &mut Converted) {
             "give the two origins distinct names, and make the proxy look up those names",
         );
         let location = converted.locations.get(&index);
-        converted.remarks.push(locate(remark, location));
+        converted.findings.push(locate(remark, location));
         numbers.insert(renamed.clone(), 1);
         numbers.insert(std::mem::replace(&mut origin.name, renamed), number);
     }
@@ -186,7 +186,7 @@ fn comment_out_undecodable(converted: &mut Converted) {
             let help = "save the configuration as UTF-8, or correct the value";
             let remark = comment_out(origin, &what, help);
             let location = converted.locations.get(&index);
-            converted.remarks.push(locate(remark, location));
+            converted.findings.push(locate(remark, location));
         }
     }
 }
@@ -254,7 +254,7 @@ fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<
         if let Some(error) = error {
             let remark = comment_out(origin, &error.what, &error.hint);
             let location = converted.locations.get(&index);
-            converted.remarks.push(locate(remark, location));
+            converted.findings.push(locate(remark, location));
         }
     }
     parse_file(converted).map_err(|what| {

@@ -145,7 +145,7 @@ impl Positions {
         if !self.has_several_files() {
             return;
         }
-        for remark in &mut converted.remarks {
+        for remark in &mut converted.findings {
             let (path, line) = self.locate(remark.line);
             (remark.file, remark.line) = (Some(path.to_owned()), line);
             remark.what = self.locate_in_text(&remark.what);

@@ -1,7 +1,7 @@
 //! Converts the health checks in another program's configuration to an origins file.
 //!
 //! Each program has a module that parses its grammar and expresses its behaviour, including its
-//! defaults, as origin keys. A setting that cannot be converted exactly produces a [`Remark`] with
+//! defaults, as origin keys. A setting that cannot be converted exactly produces a [`remark`] with
 //! its line number. Every origin is validated with [`watchfire_config::parse`] before it is
 //! written, so that the agent accepts the file. An invalid origin is commented out, and a remark
 //! gives the cause.
@@ -10,19 +10,20 @@
 
 mod avoidance;
 mod converted;
+mod deprecated;
 mod detect;
 mod envoy;
 mod findings;
 mod finish;
+mod following;
 mod haproxy;
 mod input;
 mod keys;
 mod layout;
 mod nginx;
-mod notes;
 mod options;
 mod proxy_server;
-mod remark;
+pub mod remark;
 mod value;
 mod varnish;
 mod write;
@@ -36,12 +37,13 @@ use watchfire_config::{ConfigError, Source};
 pub use self::converted::{
     Converted, ConvertedOrigin, OwnCheck, OwnCheckCause, Program, Uncovered,
 };
+#[allow(deprecated)]
+pub use self::deprecated::Remark;
 pub use self::input::Input;
 pub use self::keys::KeyValues;
 pub use self::layout::{AdminSocket, EnvoyCluster, Layout, NginxBlock, NginxLayout};
 pub use self::options::{Checks, Dependency, Options};
 pub use self::proxy_server::ProxyServer;
-pub use self::remark::Remark;
 pub use self::write::file;
 
 /// Reads and converts the configuration of `program` from the file or pipe at `path`, or from
@@ -104,6 +106,7 @@ impl Input {
         let mut converted = converted.map_err(|error| positions.locate_error(error))?;
         positions.locate_results(&mut converted);
         converted.dependencies.splice(..0, positions.dependencies);
+        converted.fill_deprecated_remarks();
         Ok(converted)
     }
 }

@@ -32,8 +32,21 @@ fn shortened(text: String) -> String {
     }
 }
 
+/// The consequence of a [`Remark`] for the operator, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Severity {
+    /// The conversion is exact if an assumption about the proxy's environment holds.
+    Assumption,
+    /// No action is needed, because the remark describes no difference from a running check.
+    Note,
+    /// The result may differ from a check that the proxy runs.
+    Warning,
+}
+
 /// A message about a setting in a proxy's configuration that was skipped or converted inexactly.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
+#[non_exhaustive]
 pub struct Remark {
     /// The file of the setting, if the input has several files.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,16 +57,25 @@ pub struct Remark {
     pub what: String,
     /// The action that the operator should take.
     pub help: String,
+    /// The kind of remark, which decides its label and a command's exit status.
+    #[serde(skip)]
+    pub severity: Severity,
 }
 
 impl Remark {
+    /// Creates a warning.
     pub(super) fn new(line: usize, what: impl Into<String>, help: impl Into<String>) -> Self {
         Self {
             file: None,
             line,
             what: shortened(what.into()),
             help: help.into(),
+            severity: Severity::Warning,
         }
+    }
+
+    pub(super) fn with_severity(self, severity: Severity) -> Self {
+        Self { severity, ..self }
     }
 }
 

@@ -41,7 +41,11 @@ fn names_that_are_the_same_are_told_apart() {
         "backend b\nserver s a:80 check\nserver s a:81 check\nserver s-2 a:82 check\nserver s a:83 check\n",
     );
     assert_eq!(names(&text), ["b/s", "b/s-3", "b/s-2", "b/s-4"]);
-    let lines: Vec<usize> = converted.remarks.iter().map(|remark| remark.line).collect();
+    let lines: Vec<usize> = converted
+        .findings
+        .iter()
+        .map(|remark| remark.line)
+        .collect();
     assert_eq!(lines, [3, 5]);
 }
 
@@ -51,7 +55,7 @@ fn the_system_ca_bundle_needs_no_ca_file() {
         "global\nca-base /etc/ssl/certs/\nbackend b\n\
          server s a:443 check ssl ca-file ca-certificates.crt\n",
     );
-    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.findings, []);
     assert!(text.contains("verify = true") && !text.contains("ca_file"));
 }
 
@@ -65,7 +69,7 @@ fn what_our_own_reader_refuses_is_written_as_comments() {
     assert_eq!(names(&text), ["b/t"]);
     assert!(text.contains("# name = \"b/s\"\n"), "{text}");
     let what: Vec<&str> = converted
-        .remarks
+        .findings
         .iter()
         .map(|remark| remark.what.as_str())
         .collect();
@@ -140,7 +144,7 @@ proptest! {
         match convert(*program, &source) {
             Ok(converted) => {
                 names(&super::file(&converted, *program, path));
-                prop_assert!(converted.remarks.iter().all(|remark| remark.line <= lines));
+                prop_assert!(converted.findings.iter().all(|remark| remark.line <= lines));
             }
             Err(error) => prop_assert!(error.line.is_none_or(|line| (1..=lines).contains(&line))),
         }

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use watchfire_convert::{ConvertedOrigin, Input, Program, Remark, Uncovered};
+use watchfire_convert::remark::{Remark, Severity};
+use watchfire_convert::{ConvertedOrigin, Input, Program, Uncovered};
 
 use super::output::{Failure, Format, print_json};
 use crate::sources::follow::snapshot;
@@ -47,7 +48,7 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
         converted.enable_avoidance();
     }
     if converted.origins.is_empty() {
-        print_remarks(input.path(), &converted.remarks);
+        print_remarks(input.path(), &converted.findings);
         return Err(Failure::Error(format!(
             "{}: found no {} health check to convert, so nothing was written",
             input.path().display(),
@@ -58,15 +59,15 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
     if options.format.json {
         print_json(&Output {
             origins: &converted.origins,
-            remarks: &converted.remarks,
+            remarks: &converted.findings,
             uncovered: &converted.uncovered,
             toml: &toml,
         })?;
     } else {
-        print_remarks(input.path(), &converted.remarks);
+        print_remarks(input.path(), &converted.findings);
         outln!("{}", toml.trim_end());
     }
-    if converted.needs_review() {
+    if converted.severity() > Some(Severity::Assumption) {
         Err(Failure::Negative)
     } else {
         Ok(())
@@ -96,7 +97,10 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
         };
         let file = remark.file.as_deref().unwrap_or(file).display();
         let lines = lines.join(",");
-        let label = if remark.is_note() { "note: " } else { "" };
+        let label = match remark.severity {
+            Severity::Note => "note: ",
+            _ => "",
+        };
         errln!(
             "{file}:{lines}{more}: {label}{}\n  help: {}",
             remark.what,

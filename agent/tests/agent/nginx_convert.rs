@@ -175,7 +175,7 @@ fn a_pattern_in_an_absent_directory_includes_nothing() {
         watchfire_convert::Program::Nginx,
         &watchfire_config::Source::from_text(Path::new("-"), main).unwrap(),
     );
-    let remarks = piped.unwrap().remarks;
+    let remarks = piped.unwrap().findings;
     let failures = remarks
         .iter()
         .filter(|it| it.what.contains("failed to include"));

@@ -6,7 +6,7 @@ use watchfire_probe_core::limits::WINDOW_MAX;
 use super::field::Field;
 use super::http;
 use crate::keys::{KeyValues, Timing, step};
-use crate::remark::Remark;
+use crate::remark::{Remark, Severity};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Protocol {
@@ -150,16 +150,10 @@ fn read_timing(check: Field<'_>, keys: &mut KeyValues) {
         "no action is needed: Watchfire probes at the same interval with or without traffic";
     const EDGE: &str =
         "set fast_interval, which applies while probe results contradict the verdict";
-    for (name, help) in [
-        ("no_traffic_interval", NO_TRAFFIC),
-        ("no_traffic_healthy_interval", NO_TRAFFIC),
-        ("unhealthy_edge_interval", EDGE),
-        ("healthy_edge_interval", EDGE),
-    ] {
-        if let Some(field) = check.get(name) {
-            field.remark(format!("{name} is not converted"), help);
-        }
-    }
+    check.report_unconverted("no_traffic_interval", Severity::Note, NO_TRAFFIC);
+    check.report_unconverted("no_traffic_healthy_interval", Severity::Note, NO_TRAFFIC);
+    check.report_unconverted("unhealthy_edge_interval", Severity::Warning, EDGE);
+    check.report_unconverted("healthy_edge_interval", Severity::Warning, EDGE);
 }
 
 /// Sets a window that turns a steady verdict after `rise` passes or `fall` failures. Envoy does not

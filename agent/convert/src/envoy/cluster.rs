@@ -15,7 +15,7 @@ use crate::avoidance::Obstacle;
 use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::{KeyValues, join};
 use crate::options::Checks;
-use crate::remark::ConvertError;
+use crate::remark::{ConvertError, Remark, Severity};
 
 /// The units of the conversion's work budget that are charged for each check of each origin.
 const CHECK_WORK: usize = 100;
@@ -239,7 +239,7 @@ fn skip_unchecked(
     if members.is_empty() {
         out.skip(format!("{name}/*"), CAUSE);
     }
-    out.remark(
+    out.note(
         cluster.line,
         format!("cluster {name} has no health check, so no origin was created"),
         "add a health check and convert again, or follow the running proxy with [[origins.proxy]]; \
@@ -251,24 +251,14 @@ fn skip_unchecked(
 fn report_unsupported(cluster: Field<'_>) {
     const RESOLVER: &str = "if the endpoints are host names, check that the agent resolves them \
                             to the same addresses";
-    for (name, help) in [
-        (
-            "outlier_detection",
-            "no action is needed: Watchfire uses only active probes, and Envoy can keep its \
-             outlier detection",
-        ),
-        (
-            "filters",
-            "check that the origin accepts connections without these network filters",
-        ),
-        ("dns_resolvers", RESOLVER),
-        ("dns_resolution_config", RESOLVER),
-        ("typed_dns_resolver_config", RESOLVER),
-    ] {
-        if let Some(field) = cluster.get(name) {
-            field.remark(format!("{name} is not converted"), help);
-        }
-    }
+    const OUTLIERS: &str = "no action is needed: Watchfire uses only active probes, and Envoy can \
+                            keep its outlier detection";
+    const FILTERS: &str = "check that the origin accepts connections without these network filters";
+    cluster.report_unconverted("outlier_detection", Severity::Note, OUTLIERS);
+    cluster.report_unconverted("filters", Severity::Warning, FILTERS);
+    cluster.report_unconverted("dns_resolvers", Severity::Warning, RESOLVER);
+    cluster.report_unconverted("dns_resolution_config", Severity::Warning, RESOLVER);
+    cluster.report_unconverted("typed_dns_resolver_config", Severity::Warning, RESOLVER);
 }
 
 /// Returns whether each address of a host name is an endpoint, and whether the cluster uses EDS.
@@ -380,7 +370,12 @@ impl Cluster<'_> {
         let status = status.filter(|it| !self.has_live_status || *it == "DRAINING");
         if let Some(status @ ("UNHEALTHY" | "DRAINING" | "TIMEOUT")) = status {
             let help = "uncomment the origin when the endpoint returns to service";
-            member.disable(format!("{name} has health_status {status}"), help);
+            let remark = Remark::new(
+                member.line,
+                format!("{name} has health_status {status}"),
+                help,
+            );
+            member.record(|findings| findings.block(remark.with_severity(Severity::Note)));
             return true;
         }
         false
@@ -418,10 +413,10 @@ impl Cluster<'_> {
         let canonical = ip.map_or(host.into(), |it| it.to_string());
         let name = format!("{}/{}", self.name, join(&canonical, port));
         if let Some(field) = disabled {
-            field.remark(
-                format!("active health checks are disabled for {name}, so no origin was created"),
-                "no action is needed if the endpoint should always count as healthy",
-            );
+            let what =
+                format!("active health checks are disabled for {name}, so no origin was created");
+            let help = "no action is needed if the endpoint should always count as healthy";
+            field.record(|findings| findings.note(field.line, what, help));
             return None;
         }
         let is_disabled = self.report_status(member, status, &name);

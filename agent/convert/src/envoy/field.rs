@@ -17,7 +17,7 @@ use super::tree::{Entry, Node, Value};
 use crate::converted::Converted;
 use crate::findings::Findings;
 
-use crate::remark::Remark;
+use crate::remark::{Remark, Severity};
 
 /// The units of the conversion's work budget that are charged for each remark.
 const REMARK_WORK: usize = 100;
@@ -124,20 +124,29 @@ impl<'a> Field<'a> {
         Self { scope, ..self }
     }
 
-    /// Records a remark about a difference from Envoy that does not require commenting out origins.
-    pub(super) fn remark(self, what: impl Into<String>, help: &str) {
+    /// Calls `write` with the findings of this field's scope, if the budget allows another remark.
+    pub(super) fn record(self, write: impl FnOnce(&mut Findings)) {
         if self.scope.budget.spend(REMARK_WORK) {
-            let mut findings = self.scope.findings.borrow_mut();
-            findings.remark(self.line, what, help);
+            write(&mut self.scope.findings.borrow_mut());
         }
+    }
+
+    /// Records a warning about a difference from Envoy that does not require commenting out origins.
+    pub(super) fn remark(self, what: impl Into<String>, help: &str) {
+        self.record(|findings| findings.remark(self.line, what, help));
     }
 
     /// Records a remark about a difference from Envoy that can cause wrong verdicts. The affected
     /// origins are commented out.
     pub(super) fn disable(self, what: impl Into<String>, help: &str) {
-        if self.scope.budget.spend(REMARK_WORK) {
-            let mut findings = self.scope.findings.borrow_mut();
-            findings.disable(self.line, what, help);
+        self.record(|findings| findings.disable(self.line, what, help));
+    }
+
+    /// Reports the field `name` as not converted, if it is present.
+    pub(super) fn report_unconverted(self, name: &'static str, severity: Severity, help: &str) {
+        if let Some(field) = self.get(name) {
+            let remark = Remark::new(field.line, format!("{name} is not converted"), help);
+            field.record(|findings| findings.remarks.push(remark.with_severity(severity)));
         }
     }
 

@@ -31,7 +31,7 @@ pub(super) fn read(text: &str, checks: Checks) -> Result<Converted, ConvertError
     let budget = Rc::new(Budget::new(text.len()));
     let document = tree::parse(text, &budget)?;
     let mut out = Converted::default();
-    out.remarks.extend(document.trailing);
+    out.findings.extend(document.trailing);
     // This scope is never finished, because the rest of a file has no effect on health checks.
     let untracked = Scope::new(&budget);
     let resources = Resources::find(untracked.root(&document.root), &mut out);

@@ -47,7 +47,7 @@ fn convert(text: &str) -> Converted {
 #[track_caller]
 fn assert_keys(text: &str, expected: &str) {
     let converted = convert(text);
-    assert_eq!(converted.remarks, [], "{text}");
+    assert_eq!(converted.findings, [], "{text}");
     assert_eq!(converted.origins.len(), 1, "{text}");
     for pair in expected.split("; ") {
         let key = pair.trim_start_matches("no ").split('=').next().unwrap();
@@ -60,7 +60,7 @@ fn the_system_ca_bundle_needs_no_ca_file() {
     let text = validation("trusted_ca: { filename: /etc/ssl/certs/ca-certificates.crt }");
     let source = watchfire_config::Source::from_text("envoy.yaml".as_ref(), text).unwrap();
     let converted = crate::convert(crate::Program::Envoy, &source).unwrap();
-    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.findings, []);
     assert_eq!(converted.origins.len(), 1);
     let keys = &converted.origins[0].keys;
     assert_eq!(keys.shown(&["verify"]), "verify=true");
@@ -291,7 +291,7 @@ fn a_harmless_difference_has_a_remark() {
         assert!(
             converted.has_remark_with_help(line, what),
             "{text}: {:?}",
-            converted.remarks
+            converted.findings
         );
         assert_eq!(converted.origins[0].off, None, "{text}");
     }
@@ -348,7 +348,7 @@ fn a_check_that_would_give_wrong_verdicts_is_commented_out() {
         assert!(
             converted.has_remark_with_help(line, what),
             "{text}: {:?}",
-            converted.remarks
+            converted.findings
         );
         assert!(converted.origins[0].off.is_some(), "{text}");
     }
@@ -380,7 +380,7 @@ fn a_missing_origin_has_a_remark() {
         assert!(
             converted.has_remark_with_help(line, what),
             "{text}: {:?}",
-            converted.remarks
+            converted.findings
         );
         assert!(converted.origins.is_empty(), "{text}");
     }
@@ -480,13 +480,13 @@ proptest! {
         value in prop::sample::select(vec!["1", "'a'", "~", "true", "[]", "[1, 2]", "{ path: / }"]),
         breaks in 0..3_usize,
     ) {
-        prop_assert_eq!(convert(&sample).remarks, []);
+        prop_assert_eq!(convert(&sample).findings, []);
         for (at, _) in sample.match_indices('{') {
             let (before, after) = sample.split_at(at + 1);
             let before = format!("{before}{}", "\n      ".repeat(breaks));
             let converted = convert(&format!("{before} {name}: {value},{after}"));
             let line = before.matches('\n').count() + 1;
-            prop_assert!(converted.has_remark_with_help(line, &name), "{before}: {:?}", converted.remarks);
+            prop_assert!(converted.has_remark_with_help(line, &name), "{before}: {:?}", converted.findings);
             // Only the maps that group endpoints cannot change a verdict.
             let is_group = ["assignment: {", "endpoints: [{"].iter().any(|it| before.trim_end().ends_with(it));
             prop_assert!(is_group || converted.origins[0].off.is_some(), "{before}");

@@ -69,10 +69,10 @@ impl Findings {
     /// Moves the unreported remarks to `out`. Returns the reason to comment an origin out, if any.
     pub(super) fn report(&self, out: &mut Converted) -> Option<String> {
         let nodes = std::iter::successors(self.last.as_deref(), |it| it.previous.as_deref());
-        let start = out.remarks.len();
-        out.remarks
+        let start = out.findings.len();
+        out.findings
             .extend(nodes.map_while(|node| node.remark.take()).map(|it| *it));
-        out.remarks[start..].reverse();
+        out.findings[start..].reverse();
         let blocker = self.blocker()?;
         Some(format!("{} (line {})", blocker.what, blocker.line))
     }

@@ -7,7 +7,7 @@ use super::expect::{Comparison, Expect, NEGATED_HELP, from_pcre};
 use super::findings::{Findings, Words};
 use super::format::Formats;
 use crate::keys::{KeyValues, add_header, literally, statuses};
-use crate::remark::Remark;
+use crate::remark::{Remark, Severity};
 
 /// The parts of a request that `option httpchk` or `http-check send` specifies.
 #[derive(Default)]
@@ -209,7 +209,8 @@ impl Request {
                 format!("the absolute URI {target} was converted to a path and a Host header");
             // HTTP/2 sends both forms alike.
             if matches!(self.version.as_deref(), Some("HTTP/2" | "HTTP/2.0")) {
-                findings.warn(Remark::new(self.line, what, "no action is needed"));
+                let remark = Remark::new(self.line, what, "no action is needed");
+                findings.warn(remark.with_severity(Severity::Note));
             } else {
                 findings.block(Remark::new(
                     self.line,

@@ -42,7 +42,7 @@ use self::variables::Env;
 use crate::avoidance::Obstacle;
 use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::KeyValues;
-use crate::remark::{ConvertError, Remark};
+use crate::remark::{ConvertError, Remark, Severity};
 use crate::{OwnCheckCause, ProxyServer};
 
 /// Converts the configuration `text`, with the environment variables from `env`.
@@ -131,15 +131,18 @@ impl Converter<'_> {
         let mut values = self.config.environment.values.clone();
         values.retain(|name, _| lines.contains_key(name) || (self.env)(name).is_some());
         self.out.expected_variables = values;
-        self.out.assumption_count = lines.len();
-        self.out.remarks.extend(lines.into_iter().map(|(name, line)| Remark::new(
+        self.out
+            .findings
+            .extend(lines.into_iter().map(|(name, line)| {
+                Remark::new(
             line,
             format!("this server's check assumes that the environment variable {name} is not set"),
             format!(
                 "if HAProxy runs with the variable, repeat the command with {name}=VALUE in its \
                  environment, or add the variable to `env` in [[origins.follow]]"
             ),
-        )));
+        ).with_severity(Severity::Assumption)
+            }));
     }
 
     fn skip_unchecked(&mut self, proxy: &Proxy, server: &Server) {
@@ -150,8 +153,8 @@ impl Converter<'_> {
         self.skip(proxy, server, "the server has no `check`");
         // The part that was not understood may have been meant to enable the check.
         let blocker = server.settings.findings.blocker();
-        self.out.remarks.extend(blocker.cloned());
-        self.out.remark(server.line, what, help);
+        self.out.findings.extend(blocker.cloned());
+        self.out.note(server.line, what, help);
     }
 
     fn add_checked(
@@ -178,9 +181,9 @@ impl Converter<'_> {
             Ok(checks) => checks,
             Err(remark) => {
                 self.out
-                    .remarks
+                    .findings
                     .extend(settings.findings.blocker().cloned());
-                self.out.remarks.push(remark);
+                self.out.findings.push(remark);
                 self.skip(
                     proxy,
                     server,
@@ -249,7 +252,7 @@ impl Converter<'_> {
         }
         if proxy.disabled || server.settings.disabled {
             let name = full_name(proxy, &server.name);
-            self.out.remark(
+            self.out.note(
                 server.line,
                 format!("{name} is disabled, so its origin is commented out"),
                 "uncomment the origin when the server returns to service",

@@ -40,8 +40,8 @@ fn is_equivalent(a: &Converted, b: &Converted) -> bool {
         )
     }
     // The remarks distinguish a known value from an assumed one that has the same effect.
-    let known: HashSet<_> = b.remarks.iter().collect();
-    let has_new_remark = a.remarks.iter().any(|remark| !known.contains(remark));
+    let known: HashSet<_> = b.findings.iter().collect();
+    let has_new_remark = a.findings.iter().any(|remark| !known.contains(remark));
     !has_new_remark
         && a.origins
             .iter()

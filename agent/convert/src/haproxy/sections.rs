@@ -11,7 +11,7 @@ use super::proxy::{Proxy, ProxyBuilder};
 use super::server::{Server, Tls, read_verify};
 use super::variables::{Env, Environment};
 use crate::layout::AdminSocket;
-use crate::remark::{ConvertError, Remark};
+use crate::remark::{ConvertError, Remark, Severity};
 
 /// The parts of a configuration that affect health checks.
 #[derive(Default)]
@@ -248,15 +248,18 @@ impl Config {
             }
             self.global.tls.findings = findings;
         } else if mentions_checks(directive) && directive != "external-check" {
-            let help = match directive {
-                "spread-checks" | "max-spread-checks" => {
-                    "no action is needed, because Watchfire always spreads probes over their \
-                     interval"
-                }
-                _ => "no action is needed if the directive only tunes HAProxy",
+            let (severity, help) = match directive {
+                "spread-checks" | "max-spread-checks" => (
+                    Severity::Note,
+                    "no action is needed, because Watchfire always spreads probes over their interval",
+                ),
+                _ => (
+                    Severity::Warning,
+                    "no action is needed if the directive only tunes HAProxy",
+                ),
             };
-            let what = format!("{directive} is not converted");
-            self.findings.warn(Remark::new(line.number, what, help));
+            let remark = Remark::new(line.number, format!("{directive} is not converted"), help);
+            self.findings.warn(remark.with_severity(severity));
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::findings::{Findings, Words, leading_number};
 use super::keywords::{is_balancing_setting, unrelated_server_values};
 use super::lexer::Line;
-use crate::remark::Remark;
+use crate::remark::{Remark, Severity};
 
 /// A `server` or `server-template` line.
 pub(super) struct Server {
@@ -106,45 +106,52 @@ pub(super) struct Settings {
     pub(super) findings: Findings,
 }
 
+enum Effect {
+    Note,
+    Warn,
+    /// The verdicts could be wrong, so the affected origins are commented out.
+    Block,
+}
+
 /// The `server` keywords that have no equivalent in Watchfire. Each tuple holds the keyword, its
-/// number of values, whether ignoring it could cause wrong verdicts, and the help text.
-const UNSUPPORTED: &[(&str, usize, bool, &str)] = &[
-    ("agent-addr", 1, false, AGENT_HELP),
-    ("agent-check", 0, false, AGENT_HELP),
-    ("agent-inter", 1, false, AGENT_HELP),
-    ("agent-port", 1, false, AGENT_HELP),
-    ("agent-send", 1, false, AGENT_HELP),
-    ("error-limit", 1, false, PASSIVE_HELP),
-    ("observe", 1, false, PASSIVE_HELP),
-    ("on-error", 1, false, PASSIVE_HELP),
+/// number of values, the effect of ignoring it, and the help text.
+const UNSUPPORTED: &[(&str, usize, Effect, &str)] = &[
+    ("agent-addr", 1, Effect::Warn, AGENT_HELP),
+    ("agent-check", 0, Effect::Warn, AGENT_HELP),
+    ("agent-inter", 1, Effect::Warn, AGENT_HELP),
+    ("agent-port", 1, Effect::Warn, AGENT_HELP),
+    ("agent-send", 1, Effect::Warn, AGENT_HELP),
+    ("error-limit", 1, Effect::Warn, PASSIVE_HELP),
+    ("observe", 1, Effect::Warn, PASSIVE_HELP),
+    ("on-error", 1, Effect::Warn, PASSIVE_HELP),
     (
         "check-reuse-pool",
         0,
-        true,
+        Effect::Block,
         "to share a similar check, uncomment the origins and set connection = \"reuse\"",
     ),
     (
         "init-state",
         1,
-        true,
+        Effect::Block,
         "to share the check, remove init-state, which HAProxy applies again whenever its check resumes",
     ),
     (
         "resolve-net",
         1,
-        false,
+        Effect::Note,
         "no action is needed, because each address of a host name has its own verdict",
     ),
     (
         "namespace",
         1,
-        true,
+        Effect::Block,
         "run the agent in that network namespace, or set interface = \"...\"",
     ),
     (
         "tcp-md5sig",
         1,
-        true,
+        Effect::Block,
         "check a port that does not require TCP MD5 signatures",
     ),
 ];
@@ -241,14 +248,15 @@ fn skip_keyword(keyword: &str, words: &mut Words<'_>, findings: &mut Findings) {
     if let Some(values) = unrelated_server_values(keyword) {
         return words.skip(values);
     }
-    let Some((_, values, blocks, help)) = UNSUPPORTED.iter().find(|it| it.0 == keyword) else {
+    let Some((_, values, effect, help)) = UNSUPPORTED.iter().find(|it| it.0 == keyword) else {
         return words.reject();
     };
     words.skip(*values);
     let remark = words.remark(format!("{keyword} is not converted"), *help);
-    match blocks {
-        true => findings.block(remark),
-        false => findings.warn(remark),
+    match effect {
+        Effect::Note => findings.warn(remark.with_severity(Severity::Note)),
+        Effect::Warn => findings.warn(remark),
+        Effect::Block => findings.block(remark),
     }
 }
 

@@ -83,7 +83,7 @@ fn lines_become_keys_without_a_remark() {
             Some((setenv, rest)) => backend(&format!("global; {setenv}; backend b; {rest}")),
             None => backend(lines),
         };
-        assert_eq!(converted.remarks, [], "{lines}");
+        assert_eq!(converted.findings, [], "{lines}");
         let [origin] = &converted.origins[..] else {
             panic!("{lines}: {converted:?}");
         };
@@ -230,7 +230,7 @@ fn a_healthcheck_section_applies_only_to_the_servers_that_name_it() {
         "b/u no path no expect recipe=redis",
     ];
     assert_eq!(summary(&converted, &["path", "expect", "recipe"]), expected);
-    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.findings, []);
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn a_resolved_template_becomes_one_origin_with_a_verdict_per_address() {
         "c/u6 address=c:80 addresses=each",
     ];
     assert_eq!(summary(&converted, &["address", "addresses"]), expected);
-    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.findings, []);
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn global_tls_settings_apply_to_all_servers() {
     let names = ["ca_file", "client_key", "tls_min_version"];
     let expected = ["b/s ca_file=/etc/ssl/ca.pem client_key=/c.pem tls_min_version=1.3"];
     assert_eq!(summary(&converted, &names), expected);
-    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.findings, []);
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn each_connection_becomes_a_check() {
         "option tcp-check; tcp-check connect port 1; tcp-check connect port 2 ssl; \
          server s a:80 check verify none",
     );
-    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.findings, []);
     let checks = converted.origins[0].checks.iter();
     let checks: Vec<_> = checks.map(|it| it.shown(&["address", "kind"])).collect();
     let expected = [r#"address="a:1" kind="tcp""#, r#"address="a:2" kind="tls""#];
@@ -327,7 +327,7 @@ fn an_inherited_remark_is_reported_once() {
         "default-server observe layer7\n".repeat(50_000),
         "backend b\nserver s a:80 check\n".repeat(100)
     );
-    assert_eq!(convert(&text).remarks.len(), 50_000);
+    assert_eq!(convert(&text).findings.len(), 50_000);
 }
 
 #[test]
@@ -391,12 +391,12 @@ proptest! {
         position in any::<prop::sample::Index>(),
         unknown in "zz[a-z-]{1,8}( [a-z0-9]{1,4}_)?",
     ) {
-        prop_assert_eq!(convert(&COMPLETE.replace('|', "")).remarks, []);
+        prop_assert_eq!(convert(&COMPLETE.replace('|', "")).findings, []);
         let positions: Vec<_> = COMPLETE.match_indices('|').map(|(at, _)| at).collect();
         let (before, after) = COMPLETE.split_at(*position.get(&positions));
         let converted = convert(&format!("{before}{unknown}{after}").replace('|', ""));
         let line = before.matches('\n').count() + 1;
-        prop_assert!(converted.has_remark_with_help(line, ""), "line {line}: {:?}", converted.remarks);
+        prop_assert!(converted.has_remark_with_help(line, ""), "line {line}: {:?}", converted.findings);
         prop_assert!(converted.origins.iter().any(|origin| origin.off.is_some()));
     }
 
@@ -414,7 +414,7 @@ proptest! {
         prop_assume!(!unknown.contains("default-server") || has_server || index <= 8);
         lines.insert(index, &unknown);
         let converted = convert(&lines.join("\n"));
-        prop_assert!(converted.has_remark_with_help(index + 1, ""), "line {}: {:?}", index + 1, converted.remarks);
+        prop_assert!(converted.has_remark_with_help(index + 1, ""), "line {}: {:?}", index + 1, converted.findings);
     }
 }
 
@@ -498,7 +498,7 @@ fn a_default_that_affects_a_check_is_a_guess() {
             "{lines}"
         );
         let warns = converted
-            .remarks
+            .findings
             .iter()
             .any(|remark| remark.what.contains("assumes"));
         assert_eq!(warns, is_guess, "{lines}");

@@ -31,7 +31,7 @@ use self::section::Section;
 use self::syntax::Directive;
 use self::upstream::{enables_module, reports_500};
 use crate::converted::Converted;
-use crate::remark::ConvertError;
+use crate::remark::{ConvertError, Remark};
 
 const FALLBACK_COMMENT: &str = "\
     An upstream that has no active health check in nginx gets a TCP connection check.\n\
@@ -63,9 +63,10 @@ pub(super) fn read(
         let (line, what) = locate(error.line, error.what);
         ConvertError::new(line, what, error.hint)
     })?;
-    for (line, what, help) in report.into_remarks() {
+    for (line, what, help, severity) in report.into_remarks() {
         let (line, what) = locate(line, what);
-        converted.remark(line, what, help);
+        let remark = Remark::new(line, what, help).with_severity(severity);
+        converted.findings.push(remark);
     }
     for (index, origin) in converted.origins.iter_mut().enumerate() {
         let (line, position) = files.locate(origin.line);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::syntax::{Directive, Word};
-use crate::remark::Remark;
+use crate::remark::{Remark, Severity};
 
 /// The maximum number of arguments that are examined in one directive. The limit bounds the work,
 /// because many checks can inherit the same directive.
@@ -13,9 +13,9 @@ pub(super) const SET_KEYS: &str = "set origin keys that have the same effect";
 
 #[derive(Default)]
 pub(super) struct Report {
-    /// The line, message and help text of each remark. The set removes the duplicates that arise
-    /// when many checks inherit one directive.
-    remarks: BTreeSet<(usize, String, String)>,
+    /// The line, message, help text and severity of each remark. The set removes the duplicates that
+    /// arise when many checks inherit one directive.
+    remarks: BTreeSet<(usize, String, String, Severity)>,
     /// The first reason why the check that is being converted would give wrong verdicts.
     pub(super) defect: Option<String>,
     /// The total size of the directive arguments that were read, in bytes. An inherited argument
@@ -26,7 +26,8 @@ pub(super) struct Report {
 impl Report {
     /// Records a remark about a difference from nginx that does not affect verdicts.
     pub(super) fn warn(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
-        self.remarks.insert((line, what.into(), help.into()));
+        self.remarks
+            .insert((line, what.into(), help.into(), Severity::Warning));
     }
 
     /// Records a remark about a difference from nginx that can change a verdict. The affected
@@ -113,11 +114,12 @@ impl Report {
 
     pub(super) fn extend(&mut self, remarks: Vec<Remark>) {
         for remark in remarks {
-            self.warn(remark.line, remark.what, remark.help);
+            self.remarks
+                .insert((remark.line, remark.what, remark.help, remark.severity));
         }
     }
 
-    pub(super) fn into_remarks(self) -> impl Iterator<Item = (usize, String, String)> {
+    pub(super) fn into_remarks(self) -> impl Iterator<Item = (usize, String, String, Severity)> {
         self.remarks.into_iter()
     }
 }

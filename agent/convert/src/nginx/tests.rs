@@ -25,7 +25,7 @@ fn names(converted: &Converted) -> Vec<&str> {
 #[track_caller]
 fn assert_keys(converted: &Converted, expected: &str) {
     let origin = &converted.origins[0];
-    assert_eq!(origin.off, None, "{:?}", converted.remarks);
+    assert_eq!(origin.off, None, "{:?}", converted.findings);
     let table: toml::Table = format!("keys = {{ {expected} }}").parse().unwrap();
     for (key, value) in table["keys"].as_table().unwrap() {
         assert_eq!(origin.keys.get(key), Some(value), "{key} in {origin:?}");
@@ -35,7 +35,7 @@ fn assert_keys(converted: &Converted, expected: &str) {
 /// Asserts the same as [`assert_keys`], and that there is no remark.
 #[track_caller]
 fn assert_exact(converted: &Converted, expected: &str) {
-    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.findings, []);
     assert_keys(converted, expected);
 }
 
@@ -44,7 +44,7 @@ fn assert_rejected(converted: &Converted, line: usize, what: &str) {
     assert!(
         converted.has_remark_with_help(line, what),
         "{:?}",
-        converted.remarks
+        converted.findings
     );
     assert!(converted.origins.iter().all(|it| it.off.is_some()));
 }
@@ -83,7 +83,7 @@ fn servers_get_the_names_that_the_module_looks_up() {
            server 192.0.2.3:84; watchfire; watchfire_origin 192.0.2.3:84 large;
          } }",
     );
-    assert_eq!(converted.remarks, []);
+    assert_eq!(converted.findings, []);
     let origins: Vec<String> = (converted.origins.iter())
         .map(|it| format!("{} {}", it.name, it.keys.shown(&["address", "addresses"])))
         .collect();
@@ -114,7 +114,7 @@ fn a_server_that_cannot_be_probed_costs_only_itself() {
         assert!(
             converted.has_remark_with_help(line, what),
             "{:?}",
-            converted.remarks
+            converted.findings
         );
     }
 }
@@ -216,7 +216,7 @@ fn a_dump_is_assembled_from_its_sections() {
     assert_keys(&converted, "kind = 'http'");
     assert!(converted.has_remark_with_help(9, "/n/conf.d/a.conf:3: the directive \"odd\""));
     assert!(converted.has_remark_with_help(18, "/n/stray:1: no include"));
-    assert_eq!(converted.remarks.len(), 2);
+    assert_eq!(converted.findings.len(), 2);
 }
 
 #[test]
@@ -416,7 +416,7 @@ health_check match=m;
 #[test]
 fn the_configuration_of_the_property_tests_has_no_remarks() {
     let converted = convert(CHECKED);
-    assert_eq!((converted.origins.len(), converted.remarks), (3, vec![]));
+    assert_eq!((converted.origins.len(), converted.findings), (3, vec![]));
 }
 
 proptest! {
@@ -437,7 +437,7 @@ proptest! {
         }
         lines.insert(index + 1, format!("{word}{}", [";", "=1;", ";", " a b;", " { a; }"][form]));
         let converted = convert(&lines.join("\n"));
-        prop_assert!(converted.has_remark_with_help(index + 2, &word), "{lines:#?}\n{:?}", converted.remarks);
+        prop_assert!(converted.has_remark_with_help(index + 2, &word), "{lines:#?}\n{:?}", converted.findings);
     }
 
     #[test]
@@ -455,7 +455,7 @@ proptest! {
         let text = String::from_iter(chars);
         let lines = 1..=text.lines().count() + 1;
         match try_convert(&text) {
-            Ok(done) => prop_assert!(done.remarks.iter().all(|it| lines.contains(&it.line))),
+            Ok(done) => prop_assert!(done.findings.iter().all(|it| lines.contains(&it.line))),
             Err(error) => prop_assert!(error.line.is_none_or(|line| lines.contains(&line))),
         }
     }

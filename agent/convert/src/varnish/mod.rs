@@ -97,7 +97,7 @@ pub(super) fn read(
                 format!("backend {name} has no probe in this file, so no origin was created"),
                 "make the included file readable",
             ),
-            (None, None) => out.remark(
+            (None, None) => out.note(
                 backend.line,
                 format!("backend {name} has no probe, so no origin was created"),
                 "add a probe and convert again; no action is needed if the backend should always \

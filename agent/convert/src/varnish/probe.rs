@@ -196,7 +196,7 @@ fn read_window(
     let (window, threshold) = (block.number("window")?, block.number("threshold")?);
     let implied = threshold.map(|threshold| threshold.saturating_add(1).min(limit));
     if window.is_none() && threshold == Some(limit) {
-        findings.remark(
+        findings.note(
             block.line_of("threshold"),
             format!("the implied window of {} was changed to {limit}", limit + 1),
             "no action is needed, because Varnish also stores only that many results",
@@ -218,7 +218,7 @@ fn read_window(
     match block.number("initial")? {
         Some(0) => keys.set("initial", "down"),
         Some(initial) if initial >= threshold => keys.set("initial", "up"),
-        Some(_) => findings.remark(
+        Some(_) => findings.note(
             block.line_of("initial"),
             format!(".initial is not converted; a new origin needs {threshold} passing probes before it is Up"),
             "no action is needed: verdicts survive restarts, and a new origin is Unknown until its probes decide",

@@ -175,7 +175,7 @@ pub(super) fn parse<'a>(
                 if matches!(parser.peek(), Some(Text::Word(none)) if none.eq_ignore_ascii_case("none"))
                 {
                     parser.at += 1;
-                    out.remark(
+                    out.note(
                         line,
                         format!("backend {name} is declared as none, so no origin was created"),
                         "no action is needed, because this backend serves no requests",

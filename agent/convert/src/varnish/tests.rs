@@ -20,7 +20,7 @@ fn convert(text: &str) -> Converted {
 #[track_caller]
 fn assert_keys(text: &str, expected: &str) {
     let converted = convert(text);
-    assert_eq!(converted.remarks, [], "{text}");
+    assert_eq!(converted.findings, [], "{text}");
     for pair in expected.split("; ") {
         let key = pair.trim_start_matches("no ").split('=').next().unwrap();
         assert_eq!(converted.origins[0].keys.shown(&[key]), pair, "{text}");
@@ -136,7 +136,7 @@ fn a_missing_origin_has_a_remark() {
         assert!(
             converted.has_remark_with_help(line, what),
             "{text}: {:?}",
-            converted.remarks
+            converted.findings
         );
         assert!(converted.origins.is_empty(), "{text}");
     }
@@ -189,7 +189,7 @@ fn a_difference_has_a_remark_and_disables_a_wrong_check() {
         assert!(
             converted.has_remark_with_help(2, what),
             "{text}: {:?}",
-            converted.remarks
+            converted.findings
         );
         assert_eq!(converted.origins[0].off.is_some(), is_off, "{text}");
     }
@@ -231,12 +231,12 @@ proptest! {
         name in "x[a-z_]{1,12}",
         value in prop::sample::select(vec!["1", "2.5 s", "true", "\"a\" \"b\"", "{\"a\n\"}", ":AA==:"]),
     ) {
-        prop_assert_eq!(convert(sample).remarks, []);
+        prop_assert_eq!(convert(sample).findings, []);
         for (at, _) in sample.match_indices("\n ") {
             let (before, after) = sample.split_at(at + 1);
             let converted = convert(&format!("{before}.{name} = {value};\n{after}"));
             let line = before.lines().count() + 1;
-            prop_assert!(converted.has_remark_with_help(line, &name), "{before}: {:?}", converted.remarks);
+            prop_assert!(converted.has_remark_with_help(line, &name), "{before}: {:?}", converted.findings);
             prop_assert!(converted.origins[0].off.is_some(), "{before}");
         }
     }
@@ -263,7 +263,7 @@ fn includes_are_followed_and_keep_their_own_line_numbers() {
     assert_eq!(converted.origins[0].keys.get("path"), Some(&"/x".into()));
     assert!(converted.location(0).unwrap().ends_with("sites/a.vcl:3"));
     assert_eq!(
-        (converted.remarks.len(), converted.dependencies.len()),
+        (converted.findings.len(), converted.dependencies.len()),
         (0, 4)
     );
 

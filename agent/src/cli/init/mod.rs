@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 use watchfire_config::AgentConfig;
-use watchfire_convert::{Converted, Input, OwnCheck, Program, Remark};
+use watchfire_convert::remark::{Remark, Severity};
+use watchfire_convert::{Converted, Input, OwnCheck, Program};
 
 use self::coverage::Coverage;
 use self::files::{Entry, Outcome};
@@ -221,12 +222,10 @@ fn conclude(options: &Options, report: &Report, import: Option<&Import>) -> Resu
         report.coverage.iter().for_each(Coverage::print);
         avoidance::print(&report.avoidance);
     }
-    let needs_review = import.is_some_and(|import| {
-        if import.is_snapshot {
-            import.converted.needs_review()
-        } else {
-            !import.converted.is_exact()
-        }
+    let needs_review = import.is_some_and(|import| match import.converted.severity() {
+        None | Some(Severity::Assumption) => false,
+        Some(Severity::Note) => import.is_snapshot,
+        Some(_) => true,
     });
     if !needs_review && report.warnings.is_empty() {
         Ok(())
@@ -344,7 +343,7 @@ fn write_converted_origins<'a>(
 ) -> Result<(), Failure> {
     let (program, converted) = (import.program, &import.converted);
     report.proxy = Some(&import.setup);
-    report.remarks = &converted.remarks;
+    report.remarks = &converted.findings;
     report.own_checks = &converted.own_checks;
     report.proxy_lines = Some(steps::proxy_lines(import));
     // An empty file would prevent a second run from writing the origins.

@@ -57,7 +57,7 @@ impl Stamps {
         let converted = converted?;
         self.uses_module = converted.uses_module;
         self.servers = converted.origins.len() + converted.uncovered.len();
-        let remarks = converted.remarks.iter().map(|it| {
+        let remarks = converted.findings.iter().map(|it| {
             let file = it.file.as_ref().unwrap_or(&proxy.files[0]);
             format!("{}:{}: {}", file.display(), it.line, it.what)
         });

@@ -1,13 +1,6 @@
-//! Distinguishes notes from warnings, and words the remarks for a configuration that the agent follows.
-//!
-//! [`Remark`] cannot gain a field, so the converters mark a note by the phrases in its help.
+//! Words the remarks for a configuration that the agent follows.
 
-use crate::{Converted, Remark};
-
-const NO_ACTION: &str = "no action is needed";
-
-/// The phrases for a server that the proxy does not check either.
-const UNCHECKED: [&str; 2] = ["should always count as", "returns to service"];
+use crate::Converted;
 
 /// The phrases that refer to a snapshot, and their replacements in order.
 const SNAPSHOT_PHRASES: [(&str, &str); 8] = [
@@ -33,45 +26,26 @@ const SNAPSHOT_PHRASES: [(&str, &str); 8] = [
     ("commented out", "omitted"),
 ];
 
-impl Remark {
-    /// Returns whether the remark needs no action, because it does not describe a difference from a running check.
-    pub fn is_note(&self) -> bool {
-        // A space would begin a condition.
-        let is_unconditional = self
-            .help
-            .strip_prefix(NO_ACTION)
-            .is_some_and(|rest| !rest.starts_with(' '));
-        is_unconditional || UNCHECKED.iter().any(|phrase| self.help.contains(phrase))
+impl Converted {
+    /// Removes the advice that applies only to a snapshot from the remarks.
+    pub fn reword_for_following(&mut self) {
+        for remark in &mut self.findings {
+            reword(&mut remark.what);
+            reword(&mut remark.help);
+        }
+        self.reword_deprecated_remarks();
     }
 }
 
-impl Converted {
-    /// Returns whether every check that the proxy runs is converted exactly, so that any remark is a note
-    /// or an assumption.
-    pub fn is_exact(&self) -> bool {
-        self.remarks
-            .iter()
-            .filter(|remark| !remark.is_note())
-            .count()
-            <= self.assumption_count
-    }
-
-    /// Removes the advice that applies only to a snapshot from the remarks.
-    pub fn reword_for_following(&mut self) {
-        for text in self
-            .remarks
-            .iter_mut()
-            .flat_map(|remark| [&mut remark.what, &mut remark.help])
-        {
-            for (phrase, replacement) in SNAPSHOT_PHRASES {
-                *text = text.replace(phrase, replacement);
-            }
-        }
+pub(crate) fn reword(text: &mut String) {
+    for (phrase, replacement) in SNAPSHOT_PHRASES {
+        *text = text.replace(phrase, replacement);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::remark::Severity;
     use crate::{Input, Program};
 
     #[test]
@@ -99,9 +73,13 @@ mod tests {
                 .convert(program)
                 .unwrap();
             converted.reword_for_following();
-            let remarks = format!("{:?}", converted.remarks);
+            let remarks = format!("{:?}", converted.findings);
+            let severity = converted.severity();
             assert_eq!(
-                (converted.needs_review(), converted.is_exact()),
+                (
+                    severity > Some(Severity::Assumption),
+                    severity <= Some(Severity::Note)
+                ),
                 (true, is_exact),
                 "{remarks}"
             );
