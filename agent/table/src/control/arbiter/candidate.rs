@@ -1,8 +1,7 @@
 //! Classifies what the table says about one server. Every integration uses this classification.
 
+use super::Ruling;
 use super::state::State;
-use super::trust::{Comparison, Standing};
-use super::{Countdown, Ruling};
 use crate::connection::link::{ConvertedCheck, Link};
 use crate::storage::layout::hash_name;
 use crate::{AddressMatch, Flags, Lookup, ServerMatch, TableVerdict};
@@ -60,20 +59,7 @@ impl Found {
     }
 }
 
-/// What the arbiter remembers about a server between two decisions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Memory {
-    pub(super) state: State,
-    /// Identifies the server together with the last known version of its converted check.
-    pub(super) token: u64,
-    pub(super) comparison: Comparison,
-    /// The time after a maintenance in which Watchfire's probes may not have noticed the recovery.
-    pub(super) grace: Countdown,
-    /// Whether the server has failed, or has had an Up verdict, since the proxy last loaded it.
-    pub(super) has_evidence_since_load: bool,
-}
-
-/// One server of a pool, as the table and the proxy describe it.
+/// One server of a pool, as the table and the proxy describe it, and the result of its last decision.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Candidate {
@@ -81,9 +67,6 @@ pub struct Candidate {
     pub(super) id: u64,
     pub(super) check: ConvertedCheck,
     pub(super) is_converted: bool,
-    /// Whether the verdict applies even against the proxy's own check. That holds for a hand-written
-    /// check, and for an adjusted one that has passed in its pool.
-    pub(super) may_differ: bool,
     /// Whether the origin is Up, or `None` without a current verdict or under an override.
     pub verdict: Option<bool>,
     /// Whether the verdict is Down because the origin has answered wrongly, as a replica answers a role check.
@@ -102,31 +85,18 @@ pub struct Candidate {
     pub is_primary: bool,
     /// Whether the server is in a maintenance at whose end the proxy marks it up without a probe.
     pub is_in_maintenance: bool,
+    /// Whether no other primary server can take this one's requests.
+    pub(crate) is_needed: bool,
+
     /// The decision of [`Arbiter::decide`](super::Arbiter::decide).
     pub ruling: Ruling,
     /// Whether that call found the server's check disputed, and its results different.
     pub is_disputed: bool,
-    /// Whether that call found another version of the check than the previous one.
-    pub(super) is_replaced: bool,
-    /// Whether no other primary server can take this one's requests.
-    pub(crate) is_needed: bool,
-    pub(super) standing: Standing,
-    pub(super) memory: Memory,
+    /// The state from which that call derived the ruling.
+    pub(super) state: State,
 }
 
 impl Candidate {
-    /// Describes the server `name`, which includes its pool and has matched `found`. Returns `None` if
-    /// the origin was not converted.
-    #[must_use]
-    pub fn new(link: &Link, name: &[u8], found: &ServerMatch) -> Option<Self> {
-        // The caller of this function applies the address and the overrides itself.
-        let mut found = Found::new(found, Some(link));
-        found.address = AddressMatch::Same;
-        let mut candidate = Self::classify(name, Some(&found), true);
-        candidate.pinned = None;
-        found.check.and(Some(candidate))
-    }
-
     /// Describes any server. `found` is `None` if it matches no origin.
     #[doc(hidden)]
     #[must_use]
@@ -179,7 +149,7 @@ impl Candidate {
     #[doc(hidden)]
     #[must_use]
     pub fn has_fresh_start(&self) -> bool {
-        self.memory.state == State::FreshStart
+        self.state == State::FreshStart
     }
 
     /// Returns the server's converted check.
@@ -195,20 +165,6 @@ impl Candidate {
     /// Returns the value that records an agreement on this server and this version of its check.
     pub(super) fn token(&self) -> u64 {
         hash_name(self.id, &self.check.fingerprint.to_le_bytes())
-    }
-
-    /// Returns whether a Down verdict outlasts a maintenance, because the proxy's check may never fail.
-    pub(super) const fn stays_down(&self) -> bool {
-        self.may_differ && self.has_wrong_answer
-    }
-
-    /// Returns whether the verdict is a Down from failed connections, which may have ended before the
-    /// proxy's last load.
-    pub(super) fn has_old_down(&self) -> bool {
-        self.verdict == Some(false)
-            && !self.memory.has_evidence_since_load
-            && !self.has_wrong_answer
-            && !self.may_differ
     }
 
     /// Returns the verdict, if it is known to come from the loaded check.

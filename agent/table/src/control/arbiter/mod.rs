@@ -1,10 +1,13 @@
 //! Decides whether a verdict or the proxy's own check controls a server. This module does no IO.
 //!
 //! An integration describes the servers of a pool as [`Candidate`]s, and applies the [`Ruling`] of each.
-//! A decision compares the results of both sides (`trust.rs`), and then moves each server to its next
-//! state (`state.rs`). If Down verdicts empty a pool, the proxy verifies them, with a growing gap.
+//! A decision adds its memory of each server (`server.rs`), compares the results of both sides
+//! (`trust.rs`), and then moves each server to its next state (`state.rs`). If Down verdicts empty a
+//! pool, the proxy verifies them, with a growing gap.
 
 mod candidate;
+mod deprecated;
+mod server;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -16,11 +19,11 @@ use std::fmt::Write as _;
 pub use self::candidate::Candidate;
 #[doc(hidden)]
 pub use self::candidate::Found;
-use self::candidate::Memory;
+use self::server::{Memory, Server};
 use self::state::{State, Supply};
-use self::trust::{Comparison, Standing, Trust};
+use self::trust::Trust;
 use crate::connection::link::Link;
-use crate::limits::{MAINTENANCE_GRACE_MS, VERIFICATION_GAPS_MS};
+use crate::limits::VERIFICATION_GAPS_MS;
 use crate::storage::layout::hash_name;
 
 /// The side that controls a server.
@@ -162,26 +165,28 @@ impl Arbiter {
         if pool.calm_in_ms == 0 {
             pool.verifications = 0;
         }
-        for server in &mut *servers {
-            pool.recall(server, elapsed_ms);
-        }
-        pool.update_trust(servers, &mut self.agreed, elapsed_ms);
+        let inherited = servers.iter().filter(|server| server.check.is_agreed);
+        self.agreed.extend(inherited.map(Candidate::token));
+        let permits_differences = trust::permits_differences(servers, &self.agreed);
+        let mut servers = Vec::from_iter(servers.iter_mut().map(|facts| {
+            let memory = pool.find_memory(facts.id);
+            Server::recall(facts, memory, permits_differences, elapsed_ms)
+        }));
+        pool.update_trust(&mut servers, &mut self.agreed, elapsed_ms);
 
-        let next = |server: &Candidate, supply| server.memory.state.next(server, supply);
-        let serves =
-            |server: &Candidate| server.is_primary && next(server, Supply::Serving).serves(server);
-        let is_verifiable = |server: &Candidate| {
-            let is_down = matches!(next(server, Supply::Empty), State::Down | State::Verifying);
-            is_down && !server.may_differ
+        let next = |server: &Server, supply| server.memory.state.next(server, supply);
+        let serves = |server: &Server| {
+            server.facts.is_primary && next(server, Supply::Serving).serves(server)
         };
-        if !is_serving
-            && !servers
-                .iter()
-                .any(|server| server.verdict != Some(false) && serves(server))
-        {
-            servers
-                .iter_mut()
-                .for_each(|server| server.is_needed = true);
+        let serves_safely = |server: &Server| server.facts.verdict != Some(false) && serves(server);
+        let is_verifiable = |server: &Server| {
+            let is_down = matches!(next(server, Supply::Empty), State::Down | State::Verifying);
+            is_down && !server.may_differ()
+        };
+        if !is_serving && !servers.iter().any(serves_safely) {
+            for server in &mut servers {
+                server.facts.is_needed = true;
+            }
         }
         let mut supply = Supply::Serving;
         let mut due_ms = None;
@@ -195,14 +200,12 @@ impl Arbiter {
             }
         }
         pool.servers.clear();
-        for server in servers {
-            server.memory.state = next(server, supply);
-            server.ruling = server.memory.state.ruling();
-            server.memory.has_evidence_since_load |= server.ruling != Ruling::Proxy;
+        for server in &mut servers {
+            server.conclude(next(server, supply));
             if server.memory.state.is_waiting(server) {
                 due_ms = Some(now_ms);
             }
-            pool.servers.push((server.id, server.memory));
+            pool.servers.push((server.facts.id, server.memory));
         }
         pool.servers.sort_unstable_by_key(|(id, _)| *id);
         due_ms
@@ -212,46 +215,28 @@ impl Arbiter {
 const LONGEST_GAP_MS: u64 = VERIFICATION_GAPS_MS[VERIFICATION_GAPS_MS.len() - 1];
 
 impl Pool {
-    /// Gives `server` the memory of the previous decision, which was `elapsed_ms` ago.
-    fn recall(&self, server: &mut Candidate, elapsed_ms: u64) {
-        let index = self.servers.binary_search_by_key(&server.id, |(id, _)| *id);
-        let mut memory = index.map(|index| self.servers[index].1).unwrap_or_default();
-        server.standing = Standing::Rejected;
-        server.is_replaced = server.is_converted && memory.token != server.token();
-        if server.is_replaced {
-            memory.token = server.token();
-            memory.comparison = Comparison::NoObjection;
-        }
-        memory.has_evidence_since_load |= server.is_unreachable
-            || !server.is_up
-            || server.own_result == Some(false)
-            || server.verdict == Some(true);
-        memory.grace.advance(elapsed_ms);
-        memory.grace = match memory.state {
-            State::Maintenance if server.is_in_maintenance => Countdown::default(),
-            State::Maintenance if server.is_converted => {
-                memory.grace.or_start(server.check.rise_ms)
-            }
-            State::Maintenance => memory.grace.or_start(MAINTENANCE_GRACE_MS),
-            _ => Countdown::default(),
-        };
-        server.memory = memory;
+    /// Returns the memory of the server `id` from the previous decision.
+    fn find_memory(&self, id: u64) -> Memory {
+        let index = self.servers.binary_search_by_key(&id, |(id, _)| *id);
+        index.map(|index| self.servers[index].1).unwrap_or_default()
     }
 
     fn update_trust(
         &mut self,
-        servers: &mut [Candidate],
+        servers: &mut [Server],
         agreed: &mut BTreeSet<u64>,
         elapsed_ms: u64,
     ) {
-        let inherited = servers.iter().filter(|server| server.check.is_agreed);
-        agreed.extend(inherited.map(Candidate::token));
-        trust::permit_differences(servers, agreed);
-        let mut converted = Vec::from_iter(servers.iter_mut().filter(|server| server.is_converted));
-        converted.sort_by_key(|server| server.check.fingerprint);
+        let fingerprint = |server: &Server| server.facts.check.fingerprint;
+        let mut converted = Vec::from_iter(
+            servers
+                .iter_mut()
+                .filter(|server| server.facts.is_converted),
+        );
+        converted.sort_by_key(|server| fingerprint(server));
         let known = std::mem::take(&mut self.checks);
-        for group in converted.chunk_by_mut(|a, b| a.check.fingerprint == b.check.fingerprint) {
-            let fingerprint = group[0].check.fingerprint;
+        for group in converted.chunk_by_mut(|a, b| fingerprint(a) == fingerprint(b)) {
+            let fingerprint = fingerprint(group[0]);
             let mut trust = known.get(&fingerprint).copied().unwrap_or_default();
             trust.update(group, agreed, elapsed_ms);
             self.checks.insert(fingerprint, trust);

@@ -4,7 +4,8 @@
 //! proxy's own thresholds would. `watchfire-sim switches` verifies that in every reachable state, and
 //! `docs/proxies/proxies.md` has the same states as a table.
 
-use super::{Candidate, Ruling};
+use super::Ruling;
+use super::server::Server;
 
 /// Who checks a server, and why.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -47,19 +48,20 @@ pub(super) enum Supply {
 
 impl State {
     /// Returns the state that follows for `server`.
-    pub(super) fn next(self, server: &Candidate, supply: Supply) -> Self {
-        if server.is_in_maintenance {
+    pub(super) fn next(self, server: &Server, supply: Supply) -> Self {
+        if server.facts.is_in_maintenance {
             return Self::Maintenance;
         }
-        if server.pinned.is_some() {
+        if server.facts.pinned.is_some() {
             return Self::Pinned;
         }
-        let has_evidence =
-            server.verdict == Some(true) || server.own_result == Some(false) || server.stays_down();
+        let has_evidence = server.facts.verdict == Some(true)
+            || server.facts.own_result == Some(false)
+            || server.stays_down();
         if self == Self::Maintenance && !has_evidence && !server.memory.grace.has_expired() {
             return Self::Maintenance;
         }
-        if server.has_old_down() && (server.is_needed || self == Self::FreshStart) {
+        if server.has_old_down() && (server.facts.is_needed || self == Self::FreshStart) {
             return Self::FreshStart;
         }
         match server.accepted_verdict(supply) {
@@ -72,33 +74,33 @@ impl State {
 
     /// Returns whether an Up verdict may apply. If the proxy's own check has taken the server out, the
     /// verdict may never have seen that failure, so its `rise` has not been counted.
-    fn accepts_up(self, server: &Candidate) -> bool {
+    fn accepts_up(self, server: &Server) -> bool {
         let has_counted = matches!(
             self,
             Self::Pinned | Self::Up | Self::Down | Self::Verifying | Self::Recovering
         );
-        server.is_up || has_counted || server.may_differ
+        server.facts.is_up || has_counted || server.may_differ()
     }
 
     /// Returns whether the proxy's check must run although a Down verdict applies.
-    fn needs_check(self, server: &Candidate, supply: Supply) -> bool {
-        if server.may_differ {
+    fn needs_check(self, server: &Server, supply: Supply) -> bool {
+        if server.may_differ() {
             // A passing check would contradict the verdict on purpose, so it pauses after one pass.
-            return server.check.runs_while_down
+            return server.facts.check.runs_while_down
                 && self != Self::Down
-                && server.own_result != Some(true);
+                && server.facts.own_result != Some(true);
         }
         let is_asked = self == Self::Verifying || supply == Supply::Doubted;
-        server.check.runs_while_down || is_asked && server.own_result.is_none()
+        server.facts.check.runs_while_down || is_asked && server.facts.own_result.is_none()
     }
 
     /// Returns the next state of a server to which no verdict applies.
-    fn next_in_proxy(self, server: &Candidate, supply: Supply) -> Self {
+    fn next_in_proxy(self, server: &Server, supply: Supply) -> Self {
         let follows_verdict = matches!(self, Self::Down | Self::Verifying | Self::Recovering);
-        let is_held_down = !server.is_up && (follows_verdict || self == Self::Released);
-        let is_outdated = server.is_replaced || server.check.is_unconfirmed;
-        let is_counting = follows_verdict && server.measured().is_some() && !is_outdated;
-        match server.own_result {
+        let is_held_down = !server.facts.is_up && (follows_verdict || self == Self::Released);
+        let is_outdated = server.is_replaced || server.facts.check.is_unconfirmed;
+        let is_counting = follows_verdict && server.facts.measured().is_some() && !is_outdated;
+        match server.facts.own_result {
             None if self == Self::Probation => Self::Probation,
             Some(false) if self == Self::Probation => Self::Relapsed,
             _ if !is_held_down => Self::Proxy,
@@ -124,23 +126,23 @@ impl State {
     }
 
     /// Returns whether `server` can receive requests in this state.
-    pub(super) fn serves(self, server: &Candidate) -> bool {
+    pub(super) fn serves(self, server: &Server) -> bool {
         match self {
             Self::Up => true,
-            Self::Pinned => server.pinned == Some(true),
+            Self::Pinned => server.facts.pinned == Some(true),
             Self::Down | Self::Verifying | Self::Relapsed => false,
-            Self::FreshStart => server.own_result == Some(true),
-            _ => server.is_up && !server.fails_on_both(),
+            Self::FreshStart => server.facts.own_result == Some(true),
+            _ => server.facts.is_up && !server.fails_on_both(),
         }
     }
 
     /// Returns whether a result of the proxy's check or a timer can end this state.
-    pub(super) fn is_waiting(self, server: &Candidate) -> bool {
+    pub(super) fn is_waiting(self, server: &Server) -> bool {
         match self {
             Self::Pinned | Self::Up | Self::Down => false,
-            Self::Verifying => server.own_result.is_none(),
-            Self::Proxy => server.measured().is_some(),
-            Self::Maintenance => !server.is_in_maintenance || server.stays_down(),
+            Self::Verifying => server.facts.own_result.is_none(),
+            Self::Proxy => server.facts.measured().is_some(),
+            Self::Maintenance => !server.facts.is_in_maintenance || server.stays_down(),
             Self::Recovering
             | Self::Released
             | Self::Probation

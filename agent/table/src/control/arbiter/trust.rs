@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::state::Supply;
+use super::server::{Server, Standing};
 use super::{Candidate, Countdown};
 
 /// The outcome of the last comparison of a server's results. It outlasts a pause of the proxy's check.
@@ -22,27 +22,7 @@ pub(super) enum Comparison {
     Differs(Countdown),
 }
 
-/// The right of a server's verdict to replace the proxy's check.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Standing {
-    #[default]
-    Rejected,
-    /// The check has never passed, but both sides fail it, which is enough for an empty pool.
-    Provisional,
-    Accepted,
-}
-
-impl Candidate {
-    /// Returns the verdict, if it may replace the proxy's check.
-    pub(super) fn accepted_verdict(&self, supply: Supply) -> Option<bool> {
-        match self.standing {
-            _ if !self.is_converted => self.verdict,
-            Standing::Accepted => self.verdict,
-            Standing::Provisional if supply != Supply::Serving => self.verdict,
-            _ => None,
-        }
-    }
-
+impl Server<'_> {
     pub(super) fn fails_on_both(&self) -> bool {
         self.memory.comparison == Comparison::BothFail
     }
@@ -53,10 +33,10 @@ impl Candidate {
 
     /// Returns Watchfire's result and the proxy's, if they can be compared.
     fn results(&self) -> Option<(bool, bool)> {
-        if self.may_differ {
+        if self.may_differ() {
             return None;
         }
-        self.measured().zip(self.own_result)
+        self.facts.measured().zip(self.facts.own_result)
     }
 
     fn agrees(&self) -> bool {
@@ -65,25 +45,26 @@ impl Candidate {
 
     /// Returns whether the server is out of service, so that no result can be expected.
     const fn is_idle(&self) -> bool {
-        self.is_in_maintenance
-            || self.pinned.is_some()
-            || !self.is_primary && self.verdict.is_none()
+        self.facts.is_in_maintenance
+            || self.facts.pinned.is_some()
+            || !self.facts.is_primary && self.facts.verdict.is_none()
     }
 
     /// Updates the comparison. Returns `true` if the results have differed for long enough for a dispute.
     fn compare(&mut self, elapsed_ms: u64) -> bool {
         let mut delay = match self.memory.comparison {
-            Comparison::Differs(delay) if self.verdict.is_some() => delay,
+            Comparison::Differs(delay) if self.facts.verdict.is_some() => delay,
             _ => Countdown::default(),
         };
         delay.advance(elapsed_ms);
-        let is_still_down = self.verdict == Some(false) && !self.check.is_unconfirmed;
+        let check = self.facts.check;
+        let is_still_down = self.facts.verdict == Some(false) && !check.is_unconfirmed;
         self.memory.comparison = match (self.results(), self.memory.comparison) {
             (Some((true, true)), _) => Comparison::NoObjection,
             (Some((false, false)), _) => Comparison::BothFail,
-            (Some((true, false)), _) => Comparison::Differs(delay.or_start(self.check.fall_ms)),
-            (Some((false, true)), _) => Comparison::Differs(delay.or_start(self.check.rise_ms)),
-            (None, _) if self.may_differ => Comparison::NoObjection,
+            (Some((true, false)), _) => Comparison::Differs(delay.or_start(check.fall_ms)),
+            (Some((false, true)), _) => Comparison::Differs(delay.or_start(check.rise_ms)),
+            (None, _) if self.may_differ() => Comparison::NoObjection,
             (None, Comparison::Differs(_)) if !self.is_idle() => Comparison::Differs(delay),
             (None, Comparison::BothFail) if is_still_down => Comparison::BothFail,
             (None, _) => Comparison::NoObjection,
@@ -92,19 +73,16 @@ impl Candidate {
     }
 }
 
-/// Determines which `servers` of one pool have a check that may differ from the proxy's.
+/// Returns whether the adjusted checks of a pool's `servers` may differ from the proxy's.
 ///
 /// A replica never passes a role check, so the proof covers the whole pool, although the checks of its
 /// servers can differ in details such as the TLS name.
-pub(super) fn permit_differences(servers: &mut [Candidate], agreed: &BTreeSet<u64>) {
-    let is_proven = servers.iter().any(|server| {
+pub(super) fn permits_differences(servers: &[Candidate], agreed: &BTreeSet<u64>) -> bool {
+    servers.iter().any(|server| {
         server.is_converted
             && server.check.is_adjusted
             && (server.measured() == Some(true) || agreed.contains(&server.token()))
-    });
-    for server in servers {
-        server.may_differ = !server.is_converted || server.check.is_adjusted && is_proven;
-    }
+    })
 }
 
 /// The agreements and disputes about one check within a pool.
@@ -126,7 +104,7 @@ impl Trust {
     /// which it is proven.
     pub(super) fn update(
         &mut self,
-        group: &mut [&mut Candidate],
+        group: &mut [&mut Server],
         agreed: &mut BTreeSet<u64>,
         elapsed_ms: u64,
     ) {
@@ -143,7 +121,7 @@ impl Trust {
                 ..Self::default()
             };
             for server in &*group {
-                agreed.remove(&server.token());
+                agreed.remove(&server.facts.token());
             }
         }
         if !self.is_disputed {
@@ -153,28 +131,37 @@ impl Trust {
         } else if group.iter().any(|server| server.differs()) {
             self.settlement = Countdown::default();
         } else {
-            self.settlement = self.settlement.or_start(group[0].check.fall_ms);
+            self.settlement = self.settlement.or_start(group[0].facts.check.fall_ms);
             self.is_disputed = !self.settlement.has_expired();
         }
         let is_proven = !self.is_disputed && self.is_proven(group, agreed);
         for server in group {
-            let is_exempt = server.may_differ && server.measured().is_some();
-            if is_exempt || is_proven && server.agrees() && !server.check.is_adjusted {
-                agreed.insert(server.token());
+            let check = server.facts.check;
+            let is_exempt = server.may_differ() && server.facts.measured().is_some();
+            if is_exempt || is_proven && server.agrees() && !check.is_adjusted {
+                agreed.insert(server.facts.token());
             }
-            let is_usable = !server.differs() && !server.check.is_unconfirmed;
-            if is_usable && agreed.contains(&server.token()) {
-                server.standing = Standing::Accepted;
-            } else if server.fails_on_both() && !self.was_disputed && !server.check.is_adjusted {
-                server.standing = Standing::Provisional;
-            }
-            server.is_disputed = self.is_disputed && server.differs();
+            let is_agreed = !check.is_unconfirmed && agreed.contains(&server.facts.token());
+            server.standing = match (server.standing, server.memory.comparison) {
+                (Standing::Permitted, _) if is_agreed => Standing::Exempt,
+                (Standing::Permitted, _) => Standing::Permitted,
+                (_, Comparison::Differs(_)) if self.is_disputed => Standing::Disputed,
+                (_, Comparison::Differs(_)) => Standing::Rejected,
+                _ if is_agreed => Standing::Accepted,
+                (_, Comparison::BothFail) if !self.was_disputed && !check.is_adjusted => {
+                    Standing::Provisional
+                }
+                _ => Standing::Rejected,
+            };
         }
     }
 
     /// Returns whether the check has passed on both sides, and no server can still contradict it.
-    fn is_proven(&mut self, group: &[&mut Candidate], agreed: &BTreeSet<u64>) -> bool {
-        if group.iter().any(|server| agreed.contains(&server.token())) {
+    fn is_proven(&mut self, group: &[&mut Server], agreed: &BTreeSet<u64>) -> bool {
+        if group
+            .iter()
+            .any(|server| agreed.contains(&server.facts.token()))
+        {
             return true;
         }
         if !group
@@ -183,7 +170,7 @@ impl Trust {
         {
             return false;
         }
-        let check = group[0].check;
+        let check = group[0].facts.check;
         self.proof = self
             .proof
             .or_start(check.interval_ms.saturating_add(check.fall_ms));
