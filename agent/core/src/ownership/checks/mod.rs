@@ -1,6 +1,7 @@
 //! The table of configured checks, and the state that this node keeps for each of them.
 
 mod probed;
+mod probing;
 mod state;
 mod streak;
 mod stretch;
@@ -12,10 +13,11 @@ use core::time::Duration;
 use watchfire_wire::{Actor, CheckId, Time, Verdict};
 
 use self::probed::Probed;
-pub use self::state::CheckIx;
-pub(crate) use self::state::{
-    Backoff, Basis, Check, Measured, Presence, Probing, Review, Role, Standby, UnmeasuredStreak,
+pub(crate) use self::probing::{
+    Basis, Delay, LastResult, Measured, Probing, Request, Review, UnmeasuredStreak,
 };
+pub use self::state::CheckIx;
+pub(crate) use self::state::{Backoff, Check, Presence, Role, Standby};
 use self::state::{Meta, SharedMeta};
 pub(crate) use self::streak::Streak;
 pub(crate) use self::stretch::ProbeLoad;

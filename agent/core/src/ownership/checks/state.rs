@@ -5,13 +5,11 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use watchfire_wire::message::replica::Hold;
-use watchfire_wire::{Actor, Cause, CheckId, NodeId, Reason, Time, Verdict, timing};
+use watchfire_wire::{Actor, CheckId, NodeId, Reason, Time, Verdict, timing};
 
-use super::Streak;
+use super::{Measured, Probing, Streak};
 use crate::compact::Interner;
 use crate::io::{Carried, CheckMeta, Published};
-use crate::limits::LATE_HOLD;
-use crate::ownership::config::OwnershipConfig;
 use crate::replica::AuthoredSlot;
 
 /// The local index of a configured check. Indices are small and dense.
@@ -163,93 +161,6 @@ pub(crate) enum Standby {
     FirstSince(Time),
 }
 
-/// The schedule of the votes on a lasting Down verdict.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Review {
-    pub(crate) due: Time,
-    /// The number of the last request, and the index of its recipient among the voters.
-    pub(crate) ask: u64,
-    pub(crate) voter: usize,
-    /// The reason of the last probe.
-    pub(crate) reason: Cause,
-    /// Whether the last request preceded its time, in which case the next one must not.
-    pub(crate) was_early: bool,
-}
-
-/// The state of a check that this node probes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Probing {
-    pub(crate) basis: Basis,
-    /// The basis on which probing started, until this node ranks first. It is the probes' cause.
-    pub(crate) started_as: Basis,
-    /// The time up to which probes have been charged to the rate limit for backup or shadow probes.
-    pub(crate) paid_until: Time,
-    /// The deadline for the probe thread to report a result.
-    pub(crate) outcome_due: Time,
-    /// Whether `outcome_due` has had its one extension, because this node was stalled when it
-    /// passed.
-    pub(crate) deadline_extended: bool,
-    /// The current streak of unmeasured probes, if the last probe was not measured.
-    pub(crate) unmeasured: Option<UnmeasuredStreak>,
-    /// The last measured result since probing started.
-    pub(crate) measured: Option<Measured>,
-    /// Whether `measured` has not been written to the replication log yet. Each result allows one
-    /// write, so two nodes that both own a check overwrite each other only once per probe.
-    pub(crate) fresh: bool,
-    /// Whether the probe thread was requested to report the next result.
-    pub(crate) report_requested: bool,
-    /// The numbers of agreeing and dissenting votes, if peers have confirmed the pending Down
-    /// verdict.
-    pub(crate) confirmed: Option<(u8, u8)>,
-    /// The time at which this node became overloaded, if that overload delays a Down verdict.
-    pub(crate) held_since: Option<Time>,
-    /// The time at which to re-evaluate a write that waits for a test of the path, for the owner or
-    /// for `repeat_at`.
-    pub(crate) waits_until: Option<Time>,
-    /// The earliest time to write a slot that only repeats the verdict of a crashed owner.
-    pub(crate) repeat_at: Time,
-    /// The review of the verdict, while that is Down.
-    pub(crate) review: Option<Review>,
-    pub(crate) streak: Option<Streak>,
-    /// The deadline for the result of a probe that a failure report has triggered.
-    pub(crate) expedited_until: Option<Time>,
-    /// The time at which to start the vote beside the probe that can complete `fall`.
-    pub(crate) early_vote_at: Option<Time>,
-    /// Whether the POP should avoid the origin while it is Up.
-    pub(crate) is_avoided: bool,
-}
-
-/// The reason why this node probes a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Basis {
-    /// This node owns the check: it ranks first, or did so and probes until another member takes
-    /// over.
-    Owner,
-    /// This node ranks second or third for the check, and no other member is known to probe it.
-    Backup,
-    /// The check's owner is suspected of having failed.
-    Shadow,
-}
-
-/// A streak of consecutive probes that were not measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct UnmeasuredStreak {
-    pub(crate) since: Time,
-    pub(crate) in_a_row: u32,
-    pub(crate) reason: Cause,
-    /// Whether the streak has lasted for `unknown_after`, and that expiry has been handled.
-    pub(crate) is_expired: bool,
-}
-
-/// A measured probe result, as the probe thread reported it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Measured {
-    pub(crate) verdict: Verdict,
-    pub(crate) reason: Cause,
-    pub(crate) contrary: u8,
-    pub(crate) latency_us: u32,
-}
-
 /// The exponential backoff before this node retries a check that it gave up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Backoff {
@@ -265,11 +176,16 @@ impl Check {
     /// Returns whether this node probes the check at its regular interval and knows of no failure.
     pub(crate) fn is_passing(&self) -> bool {
         let passes = |it: Measured| it.verdict == Verdict::Up && it.contrary == 0;
-        (self.probing()).is_some_and(|it| it.measured.is_none_or(passes)) && !self.is_down()
+        self.is_probed() && self.measured().is_none_or(passes) && !self.is_down()
     }
 
     pub(crate) fn is_announced(&self) -> bool {
         self.presence != Presence::Listed
+    }
+
+    /// Returns the last measured result, if this node probes the check.
+    pub(crate) fn measured(&self) -> Option<Measured> {
+        self.probing()?.last.measured()
     }
 
     pub(crate) fn streak(&self) -> Option<Streak> {
@@ -283,22 +199,20 @@ impl Check {
 
     /// Returns whether the last probe passed without a response, and so did not test the path.
     pub(crate) fn is_silent_pass(&self) -> bool {
-        let measured = self.probing().and_then(|probing| probing.measured);
-        measured.is_some_and(|it| it.reason == Reason::Silent.cause())
+        self.measured()
+            .is_some_and(|it| it.reason == Reason::Silent.cause())
     }
 
     /// Returns whether the last probe got a response or a connection refusal. Unlike a timeout,
     /// neither can result from a delay on this node.
     pub(crate) fn has_definite_failure(&self) -> bool {
-        let measured = self.probing().and_then(|probing| probing.measured);
-        let reason = measured.and_then(|it| it.reason.reason());
+        let reason = self.measured().and_then(|it| it.reason.reason());
         reason.is_some_and(|it| it.is_answer() || it == Reason::ConnectRefused)
     }
 
     /// Returns whether the last probe got an error response, which proves that the path works.
     pub(crate) fn has_error_response(&self) -> bool {
-        let measured = self.probing().and_then(|probing| probing.measured);
-        let reason = measured.and_then(|it| it.reason.reason());
+        let reason = self.measured().and_then(|it| it.reason.reason());
         reason.is_some_and(|it| it.is_answer() && !it.depends_on_verifier())
     }
 
@@ -388,62 +302,6 @@ impl Check {
             return None;
         }
         Some(self.update_rare_state(|rare| *rare.abandoned_at.get_or_insert(now)) + after)
-    }
-}
-
-impl Probing {
-    pub(crate) fn new(basis: Basis, paid_until: Time, outcome_due: Time) -> Self {
-        Self {
-            basis,
-            started_as: basis,
-            paid_until,
-            outcome_due,
-            deadline_extended: false,
-            unmeasured: None,
-            measured: None,
-            fresh: false,
-            report_requested: true,
-            confirmed: None,
-            held_since: None,
-            waits_until: None,
-            repeat_at: Time::ZERO,
-            review: None,
-            streak: None,
-            expedited_until: None,
-            early_vote_at: None,
-            is_avoided: false,
-        }
-    }
-
-    /// Returns the earliest deadline of this check, or `until` if that is earlier.
-    pub(crate) fn next_deadline(&self, now: Time, until: Time, config: &OwnershipConfig) -> Time {
-        let mut at = until.min(self.outcome_due);
-        let held_until = self.held_since.map(|since| since + LATE_HOLD);
-        let review_at = self.review.map(|review| review.due);
-        for until in [held_until, self.waits_until, review_at, self.early_vote_at]
-            .into_iter()
-            .flatten()
-        {
-            if until > now {
-                at = at.min(until);
-            }
-        }
-        if let Some(unmeasured) = self.unmeasured
-            && !unmeasured.is_expired
-        {
-            at = at.min(unmeasured.since + config.unknown_after);
-        }
-        at
-    }
-
-    pub(crate) const fn record_result(&mut self, measured: Measured) {
-        self.measured = Some(measured);
-        self.fresh = true;
-        self.report_requested = false;
-        self.outcome_due = Time::NEVER;
-        self.unmeasured = None;
-        self.expedited_until = None;
-        self.early_vote_at = None;
     }
 }
 

@@ -68,11 +68,7 @@ impl Checks {
     /// Returns whether at least a few probes have run after `since`, and most got a response. Passes
     /// are not reported, so each check is assumed to have been probed once per interval.
     pub(crate) fn can_reach_origins(&self, now: Time, since: Time) -> bool {
-        let is_measured = |check: &&Check| {
-            check
-                .probing()
-                .is_some_and(|probing| probing.measured.is_some())
-        };
+        let is_measured = |check: &&Check| check.measured().is_some();
         let (mut probed, mut failed) = (0, 0);
         for check in self.sample_probed_checks().filter(is_measured) {
             if !check.is_down() && !check.is_silent_pass() {

@@ -23,7 +23,7 @@ impl Ownership {
         }
         let roster = &self.roster;
         let awaits_handover = |check: &&Check| {
-            let measured = check.probing().and_then(|probing| probing.measured);
+            let measured = check.measured();
             let is_slow = measured
                 .is_some_and(|last| u128::from(last.latency_us) > AWAITED_PROBE_MAX.as_micros());
             // Only a takeover shows that another member has an announced check.

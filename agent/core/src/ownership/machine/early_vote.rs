@@ -13,9 +13,12 @@ impl Ownership {
     pub(crate) fn schedule_early_vote(&mut self, ctx: &Ctx<'_>, check: CheckId, at: Time) {
         if let Some(ix) = self.checks.index_of(check)
             && let Some(probing) = self.checks[ix].probing_mut()
-            && probing.measured.is_some_and(|last| last.contrary > 0)
+            && probing
+                .last
+                .measured()
+                .is_some_and(|last| last.contrary > 0)
         {
-            probing.early_vote_at = Some(at);
+            probing.next.early_vote_at = Some(at);
             self.timers.advance_deadline(ctx.now, ix, at);
         }
     }
@@ -29,7 +32,7 @@ impl Reconciler<'_, '_> {
         let check = &mut self.checks[ix];
         let Some(at) = check
             .probing_mut()
-            .and_then(|probing| probing.early_vote_at.take_if(|at| *at <= now))
+            .and_then(|probing| probing.next.early_vote_at.take_if(|at| *at <= now))
         else {
             return;
         };
@@ -51,7 +54,7 @@ impl Reconciler<'_, '_> {
                 self.opinions.start_early_round(self.ctx, pool, ix);
             }
             // The end of the test reconciles the check.
-            (Some(Obstacle::Untested), Some(probing)) => probing.early_vote_at = Some(at),
+            (Some(Obstacle::Untested), Some(probing)) => probing.next.early_vote_at = Some(at),
             _ => {}
         }
     }

@@ -25,7 +25,7 @@ impl Ownership {
         };
         let wait = self.checks[ix].meta.timeout + ctx.config.outcome_slack;
         if let Some(probing) = self.checks[ix].probing_mut() {
-            probing.expedited_until = Some(ctx.now + wait);
+            probing.next.expedited_until = Some(ctx.now + wait);
             ctx.out.push_back(Output::Expedite { check });
         }
     }
@@ -35,7 +35,7 @@ impl Ownership {
     #[must_use]
     pub fn is_expedited(&self, now: Time, check: CheckId) -> bool {
         let probing = self.find_check(check).and_then(Check::probing);
-        probing.is_some_and(|probing| probing.expedited_until >= Some(now))
+        probing.is_some_and(|probing| probing.next.expedited_until >= Some(now))
     }
 
     pub(crate) const fn unscheduled_probe_counts(&self) -> [u64; 5] {

@@ -505,9 +505,7 @@ impl Ownership {
     fn finish_rounds(&mut self, ctx: &mut Ctx<'_>, rounds: impl IntoIterator<Item = RoundResult>) {
         for round in rounds {
             let ix = round.ix;
-            let measured = self.checks[ix]
-                .probing()
-                .and_then(|probing| probing.measured);
+            let measured = self.checks[ix].measured();
             if measured.is_some_and(|last| last.verdict != Verdict::Down) {
                 self.opinions.rounds.early.insert(ix, round);
                 continue;

@@ -11,7 +11,7 @@ use super::reconcile::Reconciler;
 use crate::io::{BrakeReleaseReason, Event};
 use crate::limits::{BRIEF_HOLD, PATH_LOCAL_WAIT, UNCONFIRMED_WAIT};
 use crate::mutations::Mutation;
-use crate::ownership::checks::{Backoff, Check, CheckIx, Streak};
+use crate::ownership::checks::{Backoff, Check, CheckIx, Delay, Streak};
 use crate::ownership::context::Ctx;
 use crate::ownership::failure::{Failures, Symptom};
 use crate::ownership::path::{Obstacle, PathState, family_of};
@@ -313,7 +313,10 @@ impl Reconciler<'_, '_> {
                         deferred_at: Some(deferred_at),
                         ..streak
                     });
-                    probing.waits_until = limits.into_iter().find(|&limit| limit > now);
+                    if let Some(until) = limits.into_iter().find(|&limit| limit > now) {
+                        let late_since = probing.delay.late_since();
+                        probing.delay = Delay::PathTest { until, late_since };
+                    }
                 }
                 if now >= limits[1] {
                     return Clearance::Granted;

@@ -9,11 +9,13 @@ use watchfire_wire::{Cause, CheckId, Time, Unmeasured, Verdict};
 use super::Clearance;
 use super::timers::Timers;
 use crate::io::{Event, Output, Report, ReportKind};
-use crate::limits::{LATE, LATE_HOLD};
+use crate::limits::LATE_HOLD;
 use crate::mutations::Mutation;
 use crate::ownership::avoided::AvoidedChecks;
 use crate::ownership::brake::Brake;
-use crate::ownership::checks::{Backoff, Basis, CheckIx, Checks, Measured, UnmeasuredStreak};
+use crate::ownership::checks::{
+    Backoff, Basis, CheckIx, Checks, Delay, LastResult, Measured, Request, UnmeasuredStreak,
+};
 use crate::ownership::context::Ctx;
 use crate::ownership::path::{Paths, family_of};
 use crate::ownership::placement::assignments::{Assignments, Release};
@@ -88,7 +90,9 @@ impl Reconciler<'_, '_> {
             self.assignments.count_stale_probe(report);
             return;
         };
-        probing.deadline_extended = false;
+        if let Request::Extended(due) = probing.next.request {
+            probing.next.request = Request::Due(due);
+        }
         // A backup's start pays for its first probe, however long that takes, and for one more.
         probing.paid_until = probing.paid_until.min(now + interval);
         match report.kind {
@@ -126,8 +130,8 @@ impl Reconciler<'_, '_> {
                 );
             }
             ReportKind::Unmeasured { reason, in_a_row } => {
-                if probing.outcome_due != Time::NEVER {
-                    probing.outcome_due = now + interval + timeout + self.ctx.config.outcome_slack;
+                if let Request::Due(due) = &mut probing.next.request {
+                    *due = now + interval + timeout + self.ctx.config.outcome_slack;
                 }
                 let lacks_route = matches!(
                     reason.unmeasured(),
@@ -304,9 +308,8 @@ impl Reconciler<'_, '_> {
         let Some(probing) = check.probing_mut() else {
             return;
         };
-        let held_since = probing.held_since.take();
-        let waited_until = probing.waits_until.take();
-        let Some(measured) = probing.measured else {
+        let delay = core::mem::take(&mut probing.delay);
+        let Some(measured) = probing.last.measured() else {
             return;
         };
         if slots.lone_down.is_some() && measured.contrary > 0 {
@@ -323,7 +326,8 @@ impl Reconciler<'_, '_> {
                 .winning_slot(id)
                 .is_some_and(|authored| authored.actor == me),
             own: own.map(|slot| AuthoredSlot { actor: me, slot }),
-            fresh: probing.fresh || self.ctx.config.mutations.is_enabled(Mutation::WriteOnPull),
+            fresh: matches!(probing.last, LastResult::Fresh(_))
+                || self.ctx.config.mutations.is_enabled(Mutation::WriteOnPull),
             is_retry,
         };
         let is_repetition = !probing.is_avoided && slot_writes::repeats_winner(&measured, slots);
@@ -332,25 +336,27 @@ impl Reconciler<'_, '_> {
                 // Votes that arrive after the Down was written must not confirm a later one.
                 probing.confirmed = None;
                 // After a reunion, only a new probe may assert a Down against the other side.
-                probing.fresh &= measured.verdict != Verdict::Down;
+                if measured.verdict == Verdict::Down {
+                    probing.last.spend();
+                }
                 return;
             }
             WriteDecision::Decline => {
                 // If the origin has failed for all members, the owner's Down is about to arrive.
-                let until = waited_until.unwrap_or(self.ctx.now + owner_needs);
+                let until = delay.until().unwrap_or(self.ctx.now + owner_needs);
                 if until <= self.ctx.now {
                     return self.on_overruled(ix, 1);
                 }
-                probing.waits_until = Some(until);
+                probing.delay = Delay::Until(until);
                 return;
             }
             WriteDecision::Restart => return self.restart_probing(ix),
             WriteDecision::Later => return Assignments::request_next_result(self.ctx, check),
             WriteDecision::Verdict if self.ctx.now < probing.repeat_at && is_repetition => {
-                return probing.waits_until = Some(probing.repeat_at);
+                return probing.delay = Delay::Until(probing.repeat_at);
             }
             WriteDecision::Verdict => (0, 0),
-            WriteDecision::Down => match self.try_confirm_down(ix, slots, held_since) {
+            WriteDecision::Down => match self.try_confirm_down(ix, slots, delay.late_since()) {
                 Some(votes) => votes,
                 None => return,
             },
@@ -364,7 +370,7 @@ impl Reconciler<'_, '_> {
         }
         self.write_slot(ix, value);
         if let Some(probing) = self.checks[ix].probing_mut() {
-            probing.fresh = false;
+            probing.last.spend();
             // A later Down needs its own second opinion.
             probing.confirmed = None;
         }
@@ -425,7 +431,7 @@ impl Reconciler<'_, '_> {
             return false;
         }
         let late_since = since.unwrap_or(self.ctx.load.late_since);
-        probing.held_since = Some(late_since);
+        probing.delay = Delay::Overload(late_since);
         let holds = self.ctx.now.since(late_since) < LATE_HOLD;
         self.ctx.counters.downs_held += u64::from(holds && since.is_none());
         holds
@@ -448,7 +454,7 @@ impl Reconciler<'_, '_> {
         let check = &mut self.checks[ix];
         // The next measured result must be written, whatever its verdict.
         if let Some(probing) = check.probing_mut() {
-            probing.measured = None;
+            probing.last = LastResult::None;
         }
         Assignments::request_next_result(self.ctx, check);
         let id = check.id;
@@ -480,26 +486,18 @@ impl Reconciler<'_, '_> {
             }
             return;
         };
-        if let Some(delayed_at) = delayed_at {
-            // Overload delays results but loses none. A result is overdue only after one whole
-            // period without overload.
-            probing.outcome_due = probing.outcome_due.max(delayed_at + period);
-        }
-        if now.since(probing.outcome_due) >= LATE && !probing.deadline_extended {
-            // This node was stalled at the deadline, so the result may be waiting unread.
-            probing.outcome_due = now + config.outcome_slack;
-            probing.deadline_extended = true;
-        } else if probing.outcome_due <= now {
-            probing.outcome_due = now + period;
+        let request = &mut probing.next.request;
+        if request.poll_overdue(now, delayed_at, period, config.outcome_slack) {
             // Only some probes of an unmeasured streak are reported. The rest have the same reason.
             let (reason, in_a_row) = probing
+                .next
                 .unmeasured
                 .map_or((Unmeasured::Late.cause(), 0), |it| (it.reason, it.in_a_row));
             self.ctx.counters.outcomes_overdue += 1;
             self.on_unmeasured_probe(ix, reason, in_a_row + 1);
         }
         if let Some(probing) = self.checks[ix].probing_mut()
-            && let Some(unmeasured) = &mut probing.unmeasured
+            && let Some(unmeasured) = &mut probing.next.unmeasured
             && !unmeasured.is_expired
             && now.since(unmeasured.since) >= config.unknown_after
         {
@@ -522,8 +520,8 @@ impl Reconciler<'_, '_> {
         let Some(probing) = check.probing_mut() else {
             return;
         };
-        let before = probing.unmeasured;
-        probing.unmeasured = Some(UnmeasuredStreak {
+        let before = probing.next.unmeasured;
+        probing.next.unmeasured = Some(UnmeasuredStreak {
             since: before.map_or(now, |before| before.since),
             in_a_row,
             reason,

@@ -18,7 +18,8 @@ impl Reconciler<'_, '_> {
             return;
         };
         let Some(last) = probing
-            .measured
+            .last
+            .measured()
             .filter(|last| last.verdict == Verdict::Down)
         else {
             probing.review = None;

@@ -6,7 +6,7 @@ use watchfire_wire::{CheckId, First, NodeId, Time, Verdict};
 
 use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output, Report, ReportKind};
-use crate::ownership::checks::{Basis, Check, Probing, Role, Standby};
+use crate::ownership::checks::{Basis, Check, LastResult, Probing, Request, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::slot_view::SlotView;
 use crate::ownership::slot_flags::is_marked_not_current;
@@ -163,7 +163,10 @@ impl Assignments {
         check.role = Role::Standby(Standby::Idle);
         self.send_stop(ctx, check, probing.basis);
         ctx.counters.stops += 1;
-        let contrary = probing.measured.map_or(0, |measured| measured.contrary);
+        let contrary = probing
+            .last
+            .measured()
+            .map_or(0, |measured| measured.contrary);
         let successor = match release {
             Release::To(successor) => Some(successor),
             Release::ToNext | Release::Declined => None,
@@ -186,8 +189,10 @@ impl Assignments {
         let cause = match (probing.started_as, probing.basis) {
             (Basis::Shadow, _) => 3,
             (Basis::Backup, _) | (_, Basis::Backup | Basis::Shadow) => 2,
-            _ if probing.measured.is_none() => usize::from(ctx.store.winning_slot(check).is_some()),
-            _ if probing.expedited_until >= Some(ctx.now) => 4,
+            _ if probing.last == LastResult::None => {
+                usize::from(ctx.store.winning_slot(check).is_some())
+            }
+            _ if probing.next.expedited_until >= Some(ctx.now) => 4,
             _ => return,
         };
         self.unscheduled_probes[cause] += 1;
@@ -203,10 +208,9 @@ impl Assignments {
         let wait = check.meta.interval + check.meta.timeout;
         let (id, due) = (check.id, ctx.now + wait + ctx.config.outcome_slack);
         if let Some(probing) = check.probing_mut()
-            && !probing.report_requested
+            && probing.next.request == Request::None
         {
-            probing.report_requested = true;
-            probing.outcome_due = due;
+            probing.next.request = Request::Due(due);
             ctx.out.push_back(Output::Attend { check: id });
         }
     }

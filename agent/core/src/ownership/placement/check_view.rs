@@ -226,7 +226,7 @@ impl<'a> CheckView<'a> {
     /// Returns whether this node measures Up, while the winning slot is a Down without a second
     /// opinion. After a reunion, stopping would put that Down into this side's tables.
     fn contradicts_lone_down(&self) -> bool {
-        let measured = self.check.probing().and_then(|probing| probing.measured);
+        let measured = self.check.measured();
         let winner = self.slots.winner.map(|authored| authored.slot.value);
         measured.is_some_and(|last| last.verdict == Verdict::Up && last.contrary == 0)
             && winner.is_some_and(|value| value.verdict == Verdict::Down && value.agreed == 0)
