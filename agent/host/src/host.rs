@@ -91,6 +91,7 @@ impl<H: Storage> Host<H> {
         if self.probes.next_timeout() <= now {
             for report in self.probes.expire_sweeps(now, &mut self.out) {
                 self.route_report(now, report);
+                self.prepare_early_vote(now, &report);
             }
         }
         if self.publisher.view.next_timeout() <= now {
@@ -147,9 +148,7 @@ impl<H: Storage> Host<H> {
             self.cancel_local_check(now, *check);
         }
         self.publisher.apply_origin_change(change, wall_ms);
-        for check in &remove {
-            self.set_verified(*check, true, wall_ms);
-        }
+        self.publisher.view.forget_verification(&remove);
         self.update_name_tracking(now, change);
         let added = change.checks_added.iter().map(|(id, _)| id);
         let add: Vec<_> = added
@@ -488,7 +487,9 @@ impl<H: Storage> Host<H> {
                 effect
             }
             Output::Current { check, is_current } => {
-                self.set_verified(check, is_current, wall_ms);
+                self.publisher.update_findings(check, wall_ms, |findings| {
+                    findings.is_unverified = !is_current
+                });
                 return None;
             }
             Output::Override { name, what } => {
@@ -514,12 +515,6 @@ impl<H: Storage> Host<H> {
                 Effect::Event(event)
             }
         })
-    }
-
-    fn set_verified(&mut self, check: CheckId, is_verified: bool, wall_ms: u64) {
-        self.publisher.update_findings(check, wall_ms, |findings| {
-            findings.is_unverified = !is_verified
-        });
     }
 
     /// Writes the POP's verdict on `check` to the table, and returns the `Published` effect. If the

@@ -40,8 +40,11 @@ impl<H: Storage> Host<H> {
 
     /// Routes `report`, if there is one, and runs the timers if the POP core has received it.
     pub(super) fn finish_probe(&mut self, now: Time, report: Option<engine::Report>) {
-        if report.is_some_and(|report| self.route_report(now, report)) {
+        if let Some(report) = report
+            && self.route_report(now, report)
+        {
             self.run_timers(now);
+            self.prepare_early_vote(now, &report);
         }
     }
 
@@ -69,13 +72,12 @@ impl<H: Storage> Host<H> {
             return false;
         };
         self.feed_core(now, Input::Report(input));
-        self.prepare_early_vote(now, &report);
         true
     }
 
     /// Schedules the vote beside the next probe, if `report` is a slow failure and one more completes
     /// `fall`.
-    fn prepare_early_vote(&mut self, now: Time, report: &engine::Report) {
+    pub(super) fn prepare_early_vote(&mut self, now: Time, report: &engine::Report) {
         let engine::ReportKind::Measured {
             verdict: Verdict::Up,
             contrary: failures @ 1..,

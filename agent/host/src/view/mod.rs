@@ -152,6 +152,17 @@ impl LocalView {
         adjust_count(&mut self.counts.doubtful, was_doubtful, is_doubtful);
     }
 
+    /// Forgets which of `checks` are unverified, because they leave the POP core. Their entries stay as
+    /// they are until the next verdict.
+    pub(crate) fn forget_verification(&mut self, checks: &[CheckId]) {
+        for &check in checks {
+            let mut findings = self.findings(check);
+            if std::mem::take(&mut findings.is_unverified) {
+                self.set_findings(check, findings);
+            }
+        }
+    }
+
     pub(crate) fn local_check(&self, check: CheckId) -> Option<LocalCheck> {
         self.records.get(&check)?.local_check.as_deref().copied()
     }
@@ -243,8 +254,7 @@ impl LocalView {
         self.counters.check_probes += 1;
         let ask = ProbePurpose::Local { is_single_address }.request_id(self.counters.check_probes);
         self.probes.insert(ask, probe);
-        self.timers
-            .reschedule(Timer::Probe(ask), Time::NEVER, probe.deadline);
+        self.timers.insert(Timer::Probe(ask), probe.deadline);
         ask
     }
 
@@ -266,7 +276,7 @@ impl LocalView {
 
     pub(crate) fn schedule_review(&mut self, now: Time) {
         let at = *self.review_at.get_or_insert(now + REVIEW_INTERVAL);
-        self.timers.reschedule(Timer::Review, Time::NEVER, at);
+        self.timers.insert(Timer::Review, at);
     }
 
     /// Returns whether a review is due, and clears its timer if so. A review may be early, so that
