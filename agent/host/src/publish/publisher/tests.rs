@@ -118,6 +118,21 @@ impl Fixture {
         self.publisher.publish_verdict(id, Some(what), 4);
     }
 
+    /// Starts or ends the local Down of the check with `index` in the origin `name`.
+    fn set_local_down(&mut self, name: &str, index: usize, is_down: bool) {
+        let id = self.publisher.catalogue().checks_of(name).unwrap().ids()[index];
+        let down = Published {
+            verdict: Verdict::Down,
+            reason: Reason::ConnectTimeout.cause(),
+            since_ms: 7,
+            latency_us: 0,
+            owner: self.publisher.me,
+            frozen: false,
+        };
+        self.publisher
+            .update_findings(id, 7, |findings| findings.down = is_down.then_some(down));
+    }
+
     fn read_entry(&self, name: &str) -> Option<Entry> {
         let mut reader = HeapReader::open(&self.home).unwrap();
         reader.get(name.as_bytes(), 1).entry()
@@ -240,6 +255,36 @@ fn an_entry_is_current_while_the_checks_that_decide_it_are() {
         .publisher
         .update_findings(first, 9, |findings| findings.is_unverified = false);
     assert!(!fixture.is_unverified("a"));
+}
+
+#[test]
+fn a_reload_reports_no_transition_from_a_local_down() {
+    let mut fixture = Fixture::new();
+    fixture.configure_multi_check_origin("a", Combine::All, &[80, 81]);
+    fixture.publish_check("a", 0, Verdict::Up, 5);
+    fixture.publish_check("a", 1, Verdict::Up, 5);
+    fixture.set_local_down("a", 1, true);
+    fixture.assert_current("a", TableVerdict::Down);
+    fixture.publisher.take_transitions().count();
+    fixture.configure_tcp_origins(&[("a", 80)]);
+    fixture.assert_current("a", TableVerdict::Up);
+    assert_eq!(fixture.publisher.take_transitions().count(), 0);
+}
+
+#[test]
+fn a_local_down_applies_while_the_combined_verdict_waits_for_a_check() {
+    let mut fixture = Fixture::new();
+    fixture.configure_multi_check_origin("a", Combine::AtLeast(2), &[80, 81, 82]);
+    for index in 0..3 {
+        fixture.publish_check("a", index, Verdict::Up, 5);
+    }
+    fixture.publish_check("a", 2, Verdict::Unknown, 6);
+    fixture.set_local_down("a", 0, true);
+    fixture.assert_current("a", TableVerdict::Up);
+    fixture.publish_check("a", 1, Verdict::Down, 8);
+    fixture.assert_current("a", TableVerdict::Down);
+    fixture.set_local_down("a", 0, false);
+    fixture.assert_current("a", TableVerdict::Up);
 }
 
 #[test]
