@@ -1,10 +1,12 @@
 //! Records a readable trace of a run and a fingerprint of its events. Two runs of the same seed
 //! must produce the same fingerprint.
 
+pub(crate) mod hashes;
+
 use std::fmt;
 use std::io::{self, Write};
 
-use crate::hashes::Recorder;
+use self::hashes::Recorder;
 
 /// A running hash (the fingerprint) of a simulation's events, and an optional writer that logs them
 /// as text.

@@ -13,10 +13,10 @@ use crate::agent::Agent;
 use crate::cpu::threads::Charged;
 use crate::driver::{bulk, effects, forgery};
 use crate::endpoint::Endpoint;
+use crate::limits;
 use crate::oracle::writes;
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
-use crate::{hashes, limits};
 
 /// Passes `input` to the agent on `host`, and executes the resulting effects.
 pub(crate) fn deliver_input(world: &mut World, host: usize, input: Input<'_>) {
@@ -31,7 +31,9 @@ pub(crate) fn with_agent(world: &mut World, host: usize, call: impl FnOnce(&mut 
     let now = it.clock.monotonic_time(world.now_us);
     let mut effects = std::mem::take(&mut world.effects);
     run_agent(agent, now, call, &mut effects);
-    hashes::record_input(world, host, &effects);
+    world
+        .trace
+        .record_input((world.now_us, host), now, &effects, &it.table_storage);
     if effects.len() > limits::OUTPUTS_PER_INPUT {
         world.record_violation(Some(host), "bounds", || {
             format!(
