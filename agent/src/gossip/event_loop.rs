@@ -58,11 +58,13 @@ pub(super) fn run_event_loop(
         }
     }
     let mut events = Events::with_capacity(EVENTS);
-    let mut executor = Executor::new();
     let mut state = LoopState {
         commands,
         buffer: FrameBuf::zeroed(DATAGRAM_READ_BYTES.max(BULK_FRAME_BYTES)),
         arrivals: VecDeque::new(),
+        executor: Executor::new(),
+        registry,
+        driver,
         udp_unread: true,
         reports_unread: true,
         commands_unread: true,
@@ -72,7 +74,7 @@ pub(super) fn run_event_loop(
     };
     loop {
         let now = clock::now();
-        let sleep = state.poll_timeout(now, &driver);
+        let sleep = state.poll_timeout(now);
         let due = now + sleep;
         if let Err(error) = poll.poll(&mut events, Some(sleep)) {
             if error.kind() != ErrorKind::Interrupted {
@@ -86,23 +88,23 @@ pub(super) fn run_event_loop(
             match event.token() {
                 WAKER => (state.reports_unread, state.commands_unread) = (true, true),
                 UDP => state.udp_unread = true,
-                LISTENER => driver.accept_bulk_streams(&registry),
-                token => driver.streams.mark_ready(token),
+                LISTENER => state.driver.accept_bulk_streams(&state.registry),
+                token => state.driver.streams.mark_ready(token),
             }
         }
         // `late` is the wake-up delay, caused by CPU starvation or a long previous iteration.
         let began = clock::now();
         let late = began.since(due).max(began.since(now).saturating_sub(sleep));
         if late >= LATE {
-            driver.host.handle(began, Input::Late(late));
+            state.driver.host.handle(began, Input::Late(late));
         }
-        if let Err(ending) = state.run_iteration(&mut driver, &mut executor, &registry) {
+        if let Err(ending) = state.run_iteration() {
             return ending;
         }
         let took = clock::now().since(began);
-        driver.observer.record_iteration_time(took);
+        state.driver.observer.record_iteration_time(took);
         if took >= LATE {
-            driver.host.handle(clock::now(), Input::Late(took));
+            state.driver.host.handle(clock::now(), Input::Late(took));
         }
     }
 }
@@ -113,6 +115,9 @@ struct LoopState {
     buffer: FrameBuf,
     /// The events that were read from bulk streams but have not been passed to the core yet.
     arrivals: VecDeque<StreamEvent>,
+    executor: Executor,
+    registry: Registry,
+    driver: GossipDriver,
     /// Whether the UDP socket may have unread datagrams. Readiness is edge-triggered, so this flag
     /// stays set until the socket is drained. `reports_unread` and `commands_unread` work the same
     /// way.
@@ -127,19 +132,20 @@ struct LoopState {
 }
 
 impl LoopState {
-    fn poll_timeout(&self, now: Time, driver: &GossipDriver) -> Duration {
+    fn poll_timeout(&self, now: Time) -> Duration {
         let unread = self.udp_unread
             || self.reports_unread
             || self.commands_unread
-            || driver.streams.has_pending_accepts();
+            || self.driver.streams.has_pending_accepts();
         if unread {
             return Duration::ZERO;
         }
-        let sleep = driver
+        let sleep = self
+            .driver
             .host
             .next_timeout()
             .min(self.last_heartbeat + TABLE_HEARTBEAT_LATEST)
-            .min(self.next_bulk_work_at(driver))
+            .min(self.next_bulk_work_at())
             .since(now);
         if self.unflushed {
             return sleep.min(FLUSH_RETRY_DELAY);
@@ -148,13 +154,13 @@ impl LoopState {
     }
 
     /// Returns the earliest time at which the bulk streams have work and the CPU budget allows it.
-    fn next_bulk_work_at(&self, driver: &GossipDriver) -> Time {
-        let due = if self.arrivals.is_empty() && !driver.streams.has_unserviced_streams() {
-            driver.streams.next_deadline()
+    fn next_bulk_work_at(&self) -> Time {
+        let due = if self.arrivals.is_empty() && !self.driver.streams.has_unserviced_streams() {
+            self.driver.streams.next_deadline()
         } else {
             Time::ZERO
         };
-        due.max(driver.cpu.next_bulk_time())
+        due.max(self.driver.cpu.next_bulk_time())
     }
 
     /// Runs one iteration of the gossip loop.
@@ -162,60 +168,54 @@ impl LoopState {
     /// Datagrams and timers come first, because failure detection depends on them. Probe reports,
     /// bulk transfers and commands follow. A source that signalled no readiness is skipped, because
     /// polling it with cold CPU caches is expensive.
-    fn run_iteration(
-        &mut self,
-        driver: &mut GossipDriver,
-        executor: &mut Executor,
-        registry: &Registry,
-    ) -> LoopResult {
-        self.read_datagrams(driver, executor, registry)?;
-        self.fire_due_timers(driver, executor, registry)?;
-        self.read_probe_reports(driver, executor, registry)?;
-        self.read_streams(driver, executor, registry)?;
-        self.read_commands(driver, executor, registry)?;
+    fn run_iteration(&mut self) -> LoopResult {
+        self.read_datagrams()?;
+        self.fire_due_timers()?;
+        self.read_probe_reports()?;
+        self.read_streams()?;
+        self.read_commands()?;
         let now = clock::now();
-        if driver.recorder.flush_deadline() <= now {
-            driver.recorder.flush();
+        if self.driver.recorder.flush_deadline() <= now {
+            self.driver.recorder.flush();
         }
         if now.since(self.last_heartbeat) >= TABLE_HEARTBEAT {
             self.last_heartbeat = now;
-            driver.host.write_heartbeat(clock::now_ns());
-            driver.cpu.charge_cpu_time(now, clock::thread_cpu_time());
-            if driver.streams.needs_accept_retry() {
-                driver.accept_bulk_streams(registry);
+            self.driver.host.write_heartbeat(clock::now_ns());
+            self.driver
+                .cpu
+                .charge_cpu_time(now, clock::thread_cpu_time());
+            if self.driver.streams.needs_accept_retry() {
+                self.driver.accept_bulk_streams(&self.registry);
             }
-            executor.periodic_tasks.run_periodic_tasks(now, driver)?;
-            executor.execute_effects(driver, registry)?;
+            self.executor
+                .periodic_tasks
+                .run_periodic_tasks(now, &mut self.driver)?;
+            self.execute_effects()?;
         }
-        driver.send_name_demand(now);
-        self.unflushed = !driver.prober.flush();
+        self.driver.send_name_demand(now);
+        self.unflushed = !self.driver.prober.flush();
         Ok(())
     }
 
-    fn fire_due_timers(
-        &mut self,
-        driver: &mut GossipDriver,
-        executor: &mut Executor,
-        registry: &Registry,
-    ) -> LoopResult {
+    fn execute_effects(&mut self) -> LoopResult {
+        self.executor
+            .execute_effects(&mut self.driver, &self.registry)
+    }
+
+    fn fire_due_timers(&mut self) -> LoopResult {
         let now = clock::now();
         if self.udp_unread && now.since(self.ticked) < TICK_WHILE_UNREAD {
             return Ok(());
         }
-        if driver.host.next_timeout() <= now {
+        if self.driver.host.next_timeout() <= now {
             self.ticked = now;
-            driver.host.handle(now, Input::Tick);
-            executor.execute_effects(driver, registry)?;
+            self.driver.host.handle(now, Input::Tick);
+            self.execute_effects()?;
         }
         Ok(())
     }
 
-    fn read_datagrams(
-        &mut self,
-        driver: &mut GossipDriver,
-        executor: &mut Executor,
-        registry: &Registry,
-    ) -> LoopResult {
+    fn read_datagrams(&mut self) -> LoopResult {
         if !self.udp_unread {
             return Ok(());
         }
@@ -225,13 +225,13 @@ impl LoopState {
                 return Ok(());
             }
             let buffer = &mut self.buffer.as_mut_slice()[..DATAGRAM_READ_BYTES];
-            match driver.udp.receive(buffer) {
+            match self.driver.udp.receive(buffer) {
                 Ok(Some(Received { bytes, from, age })) => {
                     let bytes = &mut buffer[..bytes];
-                    driver
+                    self.driver
                         .host
                         .handle(clock::now(), Input::Datagram { from, bytes, age });
-                    executor.execute_effects(driver, registry)?;
+                    self.execute_effects()?;
                 }
                 Ok(None) => {
                     self.udp_unread = false;
@@ -245,28 +245,27 @@ impl LoopState {
         Ok(())
     }
 
-    fn read_streams(
-        &mut self,
-        driver: &mut GossipDriver,
-        executor: &mut Executor,
-        registry: &Registry,
-    ) -> LoopResult {
-        if driver.streams.has_pending_accepts() {
-            driver.accept_bulk_streams(registry);
+    fn read_streams(&mut self) -> LoopResult {
+        if self.driver.streams.has_pending_accepts() {
+            self.driver.accept_bulk_streams(&self.registry);
         }
-        if self.arrivals.is_empty() && driver.streams.is_empty() {
+        if self.arrivals.is_empty() && self.driver.streams.is_empty() {
             return Ok(());
         }
         let began = clock::now();
-        if began < self.next_bulk_work_at(driver) {
+        if began < self.next_bulk_work_at() {
             return Ok(());
         }
-        driver.cpu.record_bulk_service(began);
+        self.driver.cpu.record_bulk_service(began);
         // New data stays in the kernel until the backlog is processed, which applies backpressure.
         if self.arrivals.is_empty() {
             let mut read = Vec::new();
-            driver.streams.service_ready_streams(registry, &mut read);
-            driver.streams.handle_timeouts(began, registry, &mut read);
+            self.driver
+                .streams
+                .service_ready_streams(&self.registry, &mut read);
+            self.driver
+                .streams
+                .handle_timeouts(began, &self.registry, &mut read);
             self.arrivals = read.into();
         }
         while let Some(arrival) = self.arrivals.pop_front() {
@@ -278,18 +277,18 @@ impl LoopState {
                     let bytes = &mut self.buffer.as_mut_slice()[..frame.len()];
                     bytes.copy_from_slice(&frame);
                     let event = BulkEvent::Frame(bytes);
-                    driver.host.handle(now, Input::Bulk { conn, event });
-                    executor.execute_effects(driver, registry)?;
-                    if !driver.host.node().is_serving_stream(conn) {
-                        driver.streams.close_unanswered(conn, registry);
+                    self.driver.host.handle(now, Input::Bulk { conn, event });
+                    self.execute_effects()?;
+                    if !self.driver.host.node().is_serving_stream(conn) {
+                        self.driver.streams.close_unanswered(conn, &self.registry);
                     }
                 }
                 StreamEvent::Closed(conn) => {
                     let event = BulkEvent::Closed;
-                    driver.host.handle(now, Input::Bulk { conn, event });
+                    self.driver.host.handle(now, Input::Bulk { conn, event });
                 }
             }
-            executor.execute_effects(driver, registry)?;
+            self.execute_effects()?;
             if clock::now().since(began) >= TIME_PER_TURN {
                 break;
             }
@@ -297,12 +296,7 @@ impl LoopState {
         Ok(())
     }
 
-    fn read_probe_reports(
-        &mut self,
-        driver: &mut GossipDriver,
-        executor: &mut Executor,
-        registry: &Registry,
-    ) -> LoopResult {
+    fn read_probe_reports(&mut self) -> LoopResult {
         if !self.reports_unread {
             return Ok(());
         }
@@ -311,34 +305,29 @@ impl LoopState {
             if budget.is_exhausted(count) {
                 break;
             }
-            let Some(notification) = driver.prober.poll_notification() else {
+            let Some(notification) = self.driver.prober.poll_notification() else {
                 self.reports_unread = false;
                 return Ok(());
             };
-            executor
+            self.executor
                 .periodic_tasks
-                .record_skipped_probe(&notification, &driver.host);
-            driver
+                .record_skipped_probe(&notification, &self.driver.host);
+            self.driver
                 .host
                 .handle_probe_notification(clock::now(), notification);
-            executor.execute_effects(driver, registry)?;
+            self.execute_effects()?;
         }
         Ok(())
     }
 
-    fn read_commands(
-        &mut self,
-        driver: &mut GossipDriver,
-        executor: &mut Executor,
-        registry: &Registry,
-    ) -> LoopResult {
+    fn read_commands(&mut self) -> LoopResult {
         if !self.commands_unread {
             return Ok(());
         }
         let began = clock::now();
         while let Ok(command) = self.commands.queue.try_recv() {
-            executor.handle_command(command, driver);
-            executor.execute_effects(driver, registry)?;
+            self.executor.handle_command(command, &mut self.driver);
+            self.execute_effects()?;
             if clock::now().since(began) >= TIME_PER_TURN {
                 return Ok(());
             }
