@@ -196,18 +196,12 @@ impl Gate {
     /// # Errors
     /// Fails if the frame would be larger than `max_bytes`. No nonce is consumed in that case.
     pub fn seal(&mut self, packet: &Packet, max_bytes: usize) -> Result<Vec<u8>, EncodeError> {
-        let body = message::encode(packet, max_bytes, &mut self.frame)?;
-        let frame = body.seal(
-            self.protocol,
-            self.keys.primary_seal(),
-            &self.nonces.next_nonce(),
-        );
-        self.counters.sealed += 1;
-        Ok(frame.to_vec())
+        self.seal_as(self.protocol, |frame| {
+            message::encode(packet, max_bytes, frame)
+        })
     }
 
-    /// Seals the packet that `encode` writes, in a frame of the version `protocol`. This is for the
-    /// packet types other than [`Packet`].
+    /// Seals the packet that `encode` writes, in a frame of the version `protocol`.
     pub(crate) fn seal_as(
         &mut self,
         protocol: u8,
