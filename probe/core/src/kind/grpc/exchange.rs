@@ -55,10 +55,6 @@ impl Exchange for GrpcExchange {
         client.next_step(progress, || response.evaluate_health())
     }
 
-    fn on_eof(&mut self, _spec: &Spec) -> Next {
-        Next::Fail(Reason::ClosedEarly)
-    }
-
     fn on_sent(&mut self) {
         self.0.client.on_sent();
     }

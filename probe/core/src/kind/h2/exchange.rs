@@ -78,10 +78,6 @@ impl Exchange for H2Exchange {
         client.next_step(progress, || spec.verify_body(&body.kept))
     }
 
-    fn on_eof(&mut self, _spec: &Spec) -> Next {
-        Next::Fail(Reason::ClosedEarly)
-    }
-
     fn on_sent(&mut self) {
         self.0.client.on_sent();
     }
