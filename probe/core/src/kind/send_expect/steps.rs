@@ -63,19 +63,16 @@ impl Step {
                 "each step must have exactly one key with a string value".to_owned(),
             ));
         };
+        let invalid_hex = || {
+            error(format!(
+                "\"{text}\" is not an even number of hexadecimal digits"
+            ))
+        };
         let step = match step_type.as_str() {
             "send" => Self::Send(text.into_bytes()),
             "expect" => Self::Expect(text.into_bytes()),
-            "send_hex" => Self::Send(decode_hex(&text).ok_or_else(|| {
-                error(format!(
-                    "\"{text}\" is not an even number of hexadecimal digits"
-                ))
-            })?),
-            "expect_hex" => Self::Expect(decode_hex(&text).ok_or_else(|| {
-                error(format!(
-                    "\"{text}\" is not an even number of hexadecimal digits"
-                ))
-            })?),
+            "send_hex" => Self::Send(decode_hex(&text).ok_or_else(invalid_hex)?),
+            "expect_hex" => Self::Expect(decode_hex(&text).ok_or_else(invalid_hex)?),
             "expect_regex" => Self::Matches(Pattern::new("steps", &text)?),
             other => return Err(error(format!("\"{other}\" is not a valid step type"))),
         };
