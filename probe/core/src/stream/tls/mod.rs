@@ -161,7 +161,7 @@ impl Session {
             out: Vec::new(),
             is_handshake_done: false,
         });
-        session.drive_handshake(&[])?;
+        session.receive(&[], |_| true)?;
         Ok(session)
     }
 
@@ -291,30 +291,13 @@ impl Session {
             Connection::Rustls(connection) => connection.receive(bytes, &mut self.out, &mut plain),
             Connection::Openssl(connection) => connection.receive(bytes, &mut self.out, &mut plain),
         }?;
-        self.update_handshake_state();
-        Ok(state_after)
-    }
-
-    fn drive_handshake(&mut self, bytes: &[u8]) -> Result<(), Outcome> {
-        let state_after = match &mut self.library {
-            Connection::Rustls(connection) => {
-                connection.receive(bytes, &mut self.out, &mut |_| true)
-            }
-            Connection::Openssl(connection) => {
-                connection.receive(bytes, &mut self.out, &mut |_| true)
-            }
-        };
-        self.update_handshake_state();
-        state_after.map(|_| ())
-    }
-
-    fn update_handshake_state(&mut self) {
         if !self.is_handshake_done {
             self.is_handshake_done = match &self.library {
                 Connection::Rustls(connection) => !connection.is_handshaking(),
                 Connection::Openssl(connection) => !connection.is_handshaking(),
             };
         }
+        Ok(state_after)
     }
 }
 
