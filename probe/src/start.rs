@@ -278,15 +278,12 @@ fn start_thread(
         .name(format!("probe-{index}"))
         .spawn(move || {
             let ended = ExitGuard(Arc::clone(&thread_mailbox), Arc::clone(&waker));
-            let result = match pin_to_core(core) {
-                Err(error) => Err(error),
-                Ok(()) => match backend {
-                    Backend::Epoll => run_epoll(config, &plans, &thread_mailbox, waker, &ready),
-                    Backend::IoUring | Backend::Auto => {
-                        run_uring(config, &plans, &thread_mailbox, waker, &ready)
-                    }
-                },
-            };
+            let result = pin_to_core(core).and_then(|()| match backend {
+                Backend::Epoll => run_epoll(config, &plans, &thread_mailbox, waker, &ready),
+                Backend::IoUring | Backend::Auto => {
+                    run_uring(config, &plans, &thread_mailbox, waker, &ready)
+                }
+            });
             drop(ended);
             if let Err(error) = result {
                 let _ = ready.try_send(Err(error));
