@@ -124,9 +124,7 @@ impl FileStorage {
     /// Sets the configured group and mode on `file`. Write permission for the group and for others
     /// is always removed.
     fn set_group_and_mode(&self, file: &File, path: &Path) -> Result<(), TableError> {
-        let found = file
-            .metadata()
-            .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))?;
+        let found = read_metadata(file, path)?;
         if let Some(group) = self.group.filter(|&group| group != found.gid()) {
             fchown(file, None, Some(group))
                 .map_err(|e| TableError::from_errno(path, "set the group of", errno_of(&e)))?;
@@ -305,11 +303,7 @@ pub(crate) fn open_table_file(path: &Path, writable: bool) -> Result<File, Table
             },
             errno => TableError::from_errno(path, doing, errno),
         })?;
-    let is_file = file
-        .metadata()
-        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))?
-        .is_file();
-    if !is_file {
+    if !read_metadata(&file, path)?.is_file() {
         return Err(TableError::NotAFile {
             path: path.to_owned(),
         });
@@ -324,9 +318,7 @@ pub(crate) fn check_file_owner(
     path: &Path,
     policy: TrustPolicy,
 ) -> Result<(), TableError> {
-    let found = file
-        .metadata()
-        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))?;
+    let found = read_metadata(file, path)?;
     check_owner_and_mode(&found, path, policy)
 }
 
@@ -380,9 +372,7 @@ pub(crate) fn validated_length_words(file: &File, path: &Path) -> Result<usize, 
         path: path.to_owned(),
         what: what.to_owned(),
     };
-    let found = file
-        .metadata()
-        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))?;
+    let found = read_metadata(file, path)?;
     let bytes = usize::try_from(found.len()).unwrap_or(usize::MAX);
     // Check the magic number first, so that only a real table is reported as damaged.
     check_magic_and_version(file, path)?;
@@ -457,11 +447,14 @@ fn free_bytes(stat: Statfs) -> u64 {
     stat.blocks_available().saturating_mul(block)
 }
 
+fn read_metadata(file: &File, path: &Path) -> Result<fs::Metadata, TableError> {
+    file.metadata()
+        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))
+}
+
 /// Returns the device and inode numbers of the open `file`.
 fn file_id(file: &File, path: &Path) -> Result<FileId, TableError> {
-    file.metadata()
-        .map(|found| (found.dev(), found.ino()))
-        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))
+    read_metadata(file, path).map(|found| (found.dev(), found.ino()))
 }
 
 /// Returns the device and inode numbers of the file at `path`, or `None` if it does not exist.
