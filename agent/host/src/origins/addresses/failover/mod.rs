@@ -82,8 +82,8 @@ impl Failovers {
 
     /// Updates the failover state for a probe `command` from the core, and queues the resulting
     /// commands for the probe threads.
-    pub(crate) fn handle_command(&mut self, now: Time, command: ProbeEffect) {
-        match &command {
+    pub(crate) fn handle_command(&mut self, now: Time, mut command: ProbeEffect) {
+        match &mut command {
             ProbeEffect::Start {
                 check,
                 spec,
@@ -112,23 +112,13 @@ impl Failovers {
                 return self.apply_new_addresses(*check, spec);
             }
             ProbeEffect::Ask {
-                check,
-                spec,
-                tenant,
-                ask,
+                check, spec, ask, ..
             } if ProbePurpose::of(*ask).is_single_address() => {
                 let active = self.substitute_spec(*check).unwrap_or(spec);
-                let spec = match target_addresses(active) {
+                *spec = match target_addresses(active) {
                     [first, _, ..] => spec_at_addresses(active, &[*first]),
                     _ => Arc::clone(active),
                 };
-                let (check, tenant, ask) = (*check, *tenant, *ask);
-                return self.out.push_back(ProbeEffect::Ask {
-                    check,
-                    spec,
-                    tenant,
-                    ask,
-                });
             }
             ProbeEffect::Ask {
                 check,
@@ -136,11 +126,9 @@ impl Failovers {
                 tenant,
                 ask,
             } if self.alternates.contains_key(check) => {
-                let (all, purpose) = (
-                    self.candidate_addresses(*check, spec),
-                    Purpose::Opinion(*ask),
-                );
-                let subject = (*check, spec, *tenant);
+                let all = self.candidate_addresses(*check, spec);
+                let purpose = Purpose::Opinion(*ask);
+                let subject = (*check, &*spec, *tenant);
                 self.sweeps.start(now, subject, all, purpose, &mut self.out);
                 return;
             }
