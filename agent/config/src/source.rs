@@ -40,6 +40,12 @@ impl ConfigError {
             hint: hint.into(),
         }
     }
+
+    /// Returns this error with the line number `line`.
+    pub(crate) const fn at_line(mut self, line: usize) -> Self {
+        self.line = Some(line);
+        self
+    }
 }
 
 impl fmt::Display for ConfigError {
@@ -156,13 +162,11 @@ impl Source {
         }
         String::from_utf8(bytes).map_err(|e| {
             let line = line_number_at(e.as_bytes(), e.utf8_error().valid_up_to());
-            ConfigError {
-                line: Some(line),
-                ..error(
-                    "the file is not valid UTF-8".into(),
-                    "save the file as UTF-8",
-                )
-            }
+            error(
+                "the file is not valid UTF-8".into(),
+                "save the file as UTF-8",
+            )
+            .at_line(line)
         })
     }
 
@@ -257,10 +261,7 @@ impl Source {
         what: impl Into<String>,
         hint: impl Into<String>,
     ) -> ConfigError {
-        ConfigError {
-            line: Some(self.line(span)),
-            ..ConfigError::for_file(&self.path, what, hint)
-        }
+        ConfigError::for_file(&self.path, what, hint).at_line(self.line(span))
     }
 
     /// Returns the number of the line that contains the start of the byte range `span`, counted

@@ -422,17 +422,15 @@ pub(super) fn conflicting_definition_error(
     other: &Path,
     first: usize,
 ) -> ConfigError {
-    ConfigError {
-        line: Some(line),
-        ..ConfigError::for_file(
-            file,
-            format!(
-                "origin \"{name}\" is defined differently in {}:{first}",
-                other.display()
-            ),
-            "rename one of the two origins, or make their definitions identical",
-        )
-    }
+    ConfigError::for_file(
+        file,
+        format!(
+            "origin \"{name}\" is defined differently in {}:{first}",
+            other.display()
+        ),
+        "rename one of the two origins, or make their definitions identical",
+    )
+    .at_line(line)
 }
 
 /// Validates an origin that has `addresses = "each"`.

@@ -366,16 +366,12 @@ pub fn merge(
 
 /// Returns the error for `entry` of `file`, which exceeds [`ORIGINS`].
 fn too_many_origins_error(file: &FileOrigins, entry: &FileOrigin) -> ConfigError {
-    ConfigError {
-        line: Some(entry.line),
-        ..ConfigError::for_file(
-            &file.path,
-            format!(
-                "the configuration defines more than {ORIGINS} origins, the limit for one agent"
-            ),
-            "remove origins, or divide them between separate POPs",
-        )
-    }
+    ConfigError::for_file(
+        &file.path,
+        format!("the configuration defines more than {ORIGINS} origins, the limit for one agent"),
+        "remove origins, or divide them between separate POPs",
+    )
+    .at_line(entry.line)
 }
 
 /// Returns a conflict for the first origin whose name is reserved by another origin with `addresses
@@ -399,9 +395,8 @@ fn find_reserved_name_conflict(
         };
         let mut both = [places[&*entry.name], expanding];
         both.sort_by_key(|(file, it)| std::cmp::Reverse((*file, it.line)));
-        let error = |here: (usize, &FileOrigin), there: (usize, &FileOrigin)| ConfigError {
-            line: Some(here.1.line),
-            ..ConfigError::for_file(
+        let error = |here: (usize, &FileOrigin), there: (usize, &FileOrigin)| {
+            ConfigError::for_file(
                 &files[here.0].path,
                 format!(
                     "origin \"{}\" conflicts with origin \"{}\" in {}:{}, because {cause} \
@@ -413,6 +408,7 @@ fn find_reserved_name_conflict(
                 ),
                 "rename one of the two origins",
             )
+            .at_line(here.1.line)
         };
         let [later, earlier] = both;
         Some(Conflict {
