@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use clap::Args;
+use serde::de::DeserializeOwned;
+use watchfire_api::{AdminCall, call_agent};
 use watchfire_config::AgentConfig;
 
 use self::runtime_dir::SOCKET_FILE;
@@ -29,14 +31,13 @@ pub(super) struct ClientOptions {
 
 impl ClientOptions {
     /// Sends `call` to the selected agent's admin socket, and returns the JSON response.
-    pub(super) fn send_request(
-        &self,
-        call: &watchfire_api::AdminCall,
-    ) -> Result<serde_json::Value, Failure> {
-        Ok(watchfire_api::call_agent(
-            &self.agent.resolve_socket_path()?,
-            call,
-        )?)
+    pub(super) fn send_request(&self, call: &AdminCall) -> Result<serde_json::Value, Failure> {
+        Ok(call_agent(&self.agent.resolve_socket_path()?, call)?)
+    }
+
+    /// Sends `call` like [`send_request`](Self::send_request), and deserializes the response.
+    pub(super) fn fetch<T: DeserializeOwned>(&self, call: &AdminCall) -> Result<T, Failure> {
+        Ok(serde_json::from_value(self.send_request(call)?)?)
     }
 }
 

@@ -41,11 +41,7 @@ pub(super) fn run_drain_command(options: &Options) -> Result<(), Failure> {
     let Some(timeout) = options.wait else {
         return request::send_and_print_result(client, &AdminCall::Drain);
     };
-    let status = || -> Result<Status, Failure> {
-        Ok(serde_json::from_value(
-            client.send_request(&AdminCall::Status)?,
-        )?)
-    };
+    let status = || client.fetch::<Status>(&AdminCall::Status);
     let began = Instant::now();
     let first = status()?.checks_probed;
     client.send_request(&AdminCall::Drain)?;

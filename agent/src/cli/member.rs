@@ -80,7 +80,7 @@ pub(super) fn run_member_command(subcommand: &MemberCommand) -> Result<(), Failu
 }
 
 fn list_members(options: &ListMembers) -> Result<(), Failure> {
-    let status: Status = serde_json::from_value(options.client.send_request(&AdminCall::Status)?)?;
+    let status: Status = options.client.fetch(&AdminCall::Status)?;
     let evictions = options.client.send_request(&AdminCall::Evictions)?;
     if options.client.format.json {
         let members = serde_json::to_value(&status.members)?;
@@ -124,7 +124,7 @@ fn list_members(options: &ListMembers) -> Result<(), Failure> {
 fn evict_member(options: &Evict) -> Result<(), Failure> {
     let names = [options.name.clone()];
     let client = &options.attribution.client;
-    let status: Status = serde_json::from_value(client.send_request(&AdminCall::Status)?)?;
+    let status: Status = client.fetch(&AdminCall::Status)?;
     let known: BTreeSet<String> = status.members.into_iter().map(|it| it.name).collect();
     let done = send_override(&options.attribution, "evict", &names, options.lasts)?;
     if options.attribution.client.format.json {
@@ -144,9 +144,8 @@ fn evict_member(options: &Evict) -> Result<(), Failure> {
 fn forget_member(options: &Forget) -> Result<(), Failure> {
     let names = [options.name.clone()];
     let client = &options.attribution.client;
-    let status: Status = serde_json::from_value(client.send_request(&AdminCall::Status)?)?;
-    let evictions: Vec<OverrideStatus> =
-        serde_json::from_value(client.send_request(&AdminCall::Evictions)?)?;
+    let status: Status = client.fetch(&AdminCall::Status)?;
+    let evictions: Vec<OverrideStatus> = client.fetch(&AdminCall::Evictions)?;
     let members = status.members.into_iter().map(|it| it.name);
     let known: BTreeSet<String> = members
         .chain(evictions.into_iter().map(|it| it.name))

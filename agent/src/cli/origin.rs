@@ -316,11 +316,10 @@ fn expand_name_patterns(
     if patterns.iter().any(|name| is_pattern(&name)) {
         let mut names = Vec::new();
         if op != "auto" {
-            names = serde_json::from_value(client.send_request(&AdminCall::Origins)?)?;
+            names = client.fetch(&AdminCall::Origins)?;
         }
-        let overrides =
-            client.send_request(&AdminCall::Overrides(OverridesQuery { ended: false }))?;
-        let overrides: Vec<OverrideStatus> = serde_json::from_value(overrides)?;
+        let overrides: Vec<OverrideStatus> =
+            client.fetch(&AdminCall::Overrides(OverridesQuery { ended: false }))?;
         names.extend(overrides.into_iter().map(|it| it.name));
         known = names;
         known.retain(|name| !name.is_empty());
@@ -379,9 +378,7 @@ pub(super) fn send_override(
         for_ms,
         why: attribution.why.clone(),
     });
-    Ok(serde_json::from_value(
-        attribution.client.send_request(&call)?,
-    )?)
+    attribution.client.fetch(&call)
 }
 
 fn prompt_for_confirmation(what: &str, names: &[String]) -> Result<(), Failure> {

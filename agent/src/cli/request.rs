@@ -74,8 +74,7 @@ pub(super) fn send_and_print_result(
     client: &ClientOptions,
     call: &AdminCall,
 ) -> Result<(), Failure> {
-    let answer = client.send_request(call)?;
-    let ConfirmationResponse { done } = serde_json::from_value(answer)?;
+    let ConfirmationResponse { done } = client.fetch(call)?;
     print_result(client, &done)
 }
 

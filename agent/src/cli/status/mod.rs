@@ -33,8 +33,7 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
         return print_json(&answer);
     }
     let status: Status = serde_json::from_value(answer)?;
-    let screen: Screen =
-        serde_json::from_value(client.send_request(&AdminCall::Screen(ScreenQuery::default()))?)?;
+    let screen: Screen = client.fetch(&AdminCall::Screen(ScreenQuery::default()))?;
     let mut overview = summarize(
         &status,
         &screen.origins,
