@@ -108,10 +108,7 @@ impl FamilyWriter<'_, '_> {
         help: &str,
         value: f64,
     ) -> EncodeResult {
-        let unit = Some(&Unit::Seconds);
-        self.write_family(name, help, unit, MetricType::Gauge, |encoder| {
-            ConstGauge::new(value).encode(encoder)
-        })
+        self.write_seconds_metric(name, help, &ConstGauge::new(value))
     }
 
     pub(super) fn write_ratio_gauge(&mut self, name: &str, help: &str, value: f64) -> EncodeResult {
@@ -132,10 +129,7 @@ impl FamilyWriter<'_, '_> {
         help: &str,
         count: f64,
     ) -> EncodeResult {
-        let unit = Some(&Unit::Seconds);
-        self.write_family(name, help, unit, MetricType::Counter, |encoder| {
-            ConstCounter::new(count).encode(encoder)
-        })
+        self.write_seconds_metric(name, help, &ConstCounter::new(count))
     }
 
     pub(super) fn write_labelled_counter<const N: usize>(
