@@ -164,10 +164,7 @@ fn log_member_override(decision: &Decision, members: &[&str], node: &Node) {
 
 /// Logs a new override, freeze or eviction, together with the operator who made it.
 fn log_override(decision: &Decision, names: &[Arc<str>], node: &Node) {
-    let members: Vec<&str> = names
-        .iter()
-        .filter_map(|name| member_name_from_key(name))
-        .collect();
+    let members = list_member_names(names);
     if !members.is_empty() {
         return log_member_override(decision, &members, node);
     }
@@ -212,10 +209,7 @@ fn log_override(decision: &Decision, names: &[Arc<str>], node: &Node) {
 /// Logs that an override, a freeze or an eviction has expired.
 fn log_override_expiry(decision: &Decision, names: &[Arc<str>]) {
     let (who, why, op) = (&*decision.who, &*decision.why, decision.op.as_str());
-    let members: Vec<&str> = names
-        .iter()
-        .filter_map(|name| member_name_from_key(name))
-        .collect();
+    let members = list_member_names(names);
     if !members.is_empty() {
         let members = members.join(", ");
         tracing::warn!(
@@ -242,6 +236,11 @@ fn log_override_expiry(decision: &Decision, names: &[Arc<str>]) {
         why,
         "an override expired; probe results determine the verdict again"
     );
+}
+
+/// Returns the members that an override's `names` refer to.
+fn list_member_names(names: &[Arc<str>]) -> Vec<&str> {
+    Vec::from_iter(names.iter().filter_map(|name| member_name_from_key(name)))
 }
 
 fn format_expiry(until_ms: Option<u64>) -> String {
