@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use watchfire_wire::message::Body;
 use watchfire_wire::message::batch::PROTOCOL_BATCHES;
-use watchfire_wire::{NodeId, Time};
+use watchfire_wire::{Actor, NodeId, Time};
 
 use super::evict::BlockChange;
 use super::outbound::MessageSender;
@@ -340,22 +340,10 @@ impl Node {
                     self.out.push_back(Output::Event(event));
                 }
             }
-            swim::Output::Suspected(actor) => {
-                self.on_member_changed(now, actor.node);
-                self.out.push_back(Output::Event(Event::Suspected(actor)));
-            }
-            swim::Output::Refuted(actor) => {
-                self.on_member_changed(now, actor.node);
-                self.out.push_back(Output::Event(Event::Refuted(actor)));
-            }
-            swim::Output::Died(actor) => {
-                self.on_member_changed(now, actor.node);
-                self.out.push_back(Output::Event(Event::Died(actor)));
-            }
-            swim::Output::Left(actor) => {
-                self.on_member_changed(now, actor.node);
-                self.out.push_back(Output::Event(Event::Left(actor)));
-            }
+            swim::Output::Suspected(actor) => self.on_member_event(now, actor, Event::Suspected),
+            swim::Output::Refuted(actor) => self.on_member_event(now, actor, Event::Refuted),
+            swim::Output::Died(actor) => self.on_member_event(now, actor, Event::Died),
+            swim::Output::Left(actor) => self.on_member_event(now, actor, Event::Left),
             swim::Output::ProfileChanged(actor) => self.on_member_changed(now, actor.node),
             swim::Output::PeerDigest {
                 actor,
@@ -389,6 +377,12 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Applies the new membership state of `actor`, and then emits `event` for it.
+    fn on_member_event(&mut self, now: Time, actor: Actor, event: fn(Actor) -> Event) {
+        self.on_member_changed(now, actor.node);
+        self.out.push_back(Output::Event(event(actor)));
     }
 
     fn handle_replica_output(&mut self, now: Time, out: ReplicaOutput) {
