@@ -58,6 +58,12 @@ impl EntryBuilder {
         encode_user_data(op, self.generation, self.slot)
     }
 
+    /// Completes an `entry` that operates on the descriptor, and labels its completion as `op`.
+    fn finish_entry(self, entry: Entry, op: RingOp, flags: Flags) -> Entry {
+        let entry = entry.flags(self.fd_flags() | flags);
+        entry.user_data(self.user_data_for(op))
+    }
+
     pub(super) fn create_socket(self, socket_mode: SocketMode, v6: bool, flags: Flags) -> Entry {
         let (kind, protocol) = socket_type_and_protocol(socket_mode, v6);
         let family = if v6 { libc::AF_INET6 } else { libc::AF_INET };
@@ -74,29 +80,20 @@ impl EntryBuilder {
     pub(super) fn set_option(self, option: &SocketOption, op: RingOp, flags: Flags) -> Entry {
         let (level, name) = (option.level as u32, option.name as u32);
         let (value, length) = option.raw_value();
-        opcode::SetSockOpt::new(self.fd(), level, name, value, length)
-            .build()
-            .flags(self.fd_flags())
-            .flags(flags)
-            .user_data(self.user_data_for(op))
+        let call = opcode::SetSockOpt::new(self.fd(), level, name, value, length);
+        self.finish_entry(call.build(), op, flags)
     }
 
     pub(super) fn bind(self, source: &Sockaddr, v6: bool, flags: Flags) -> Entry {
         let (addr, length) = source.as_raw(v6);
-        opcode::Bind::new(self.fd(), addr, length)
-            .build()
-            .flags(self.fd_flags())
-            .flags(flags)
-            .user_data(self.user_data_for(RingOp::Option))
+        let call = opcode::Bind::new(self.fd(), addr, length);
+        self.finish_entry(call.build(), RingOp::Option, flags)
     }
 
     pub(super) fn connect(self, addr: &Sockaddr, v6: bool, flags: Flags) -> Entry {
         let (addr, length) = addr.as_raw(v6);
-        opcode::Connect::new(self.fd(), addr, length)
-            .build()
-            .flags(self.fd_flags())
-            .flags(flags)
-            .user_data(self.user_data_for(RingOp::Connect))
+        let call = opcode::Connect::new(self.fd(), addr, length);
+        self.finish_entry(call.build(), RingOp::Connect, flags)
     }
 
     /// Builds a zero-length send that verifies that the connection is established.
@@ -105,49 +102,39 @@ impl EntryBuilder {
     /// completes the connect without an error although it was rejected. A zero-length send succeeds
     /// only on an established connection.
     pub(super) fn confirm_connect(self, flags: Flags) -> Entry {
-        opcode::Send::new(self.fd(), core::ptr::null(), 0)
-            .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
-            .build()
-            .flags(self.fd_flags())
-            .flags(flags)
-            .user_data(self.user_data_for(RingOp::ConfirmConnect))
+        let call = opcode::Send::new(self.fd(), core::ptr::null(), 0)
+            .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL);
+        self.finish_entry(call.build(), RingOp::ConfirmConnect, flags)
     }
 
     pub(super) fn send(self, bytes: &[u8], flags: Flags) -> Entry {
-        opcode::Send::new(self.fd(), bytes.as_ptr(), bytes.len() as u32)
-            .flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL)
-            .build()
-            .flags(self.fd_flags())
-            .flags(flags)
-            .user_data(self.user_data_for(RingOp::Send))
+        let call = opcode::Send::new(self.fd(), bytes.as_ptr(), bytes.len() as u32)
+            .flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL);
+        self.finish_entry(call.build(), RingOp::Send, flags)
     }
 
     pub(super) fn receive(self, buffer: &mut [u8]) -> Entry {
-        opcode::Recv::new(self.fd(), buffer.as_mut_ptr(), buffer.len() as u32)
-            .ioprio(POLL_FIRST)
-            .build()
-            .flags(self.fd_flags())
-            .user_data(self.user_data_for(RingOp::Receive))
+        let call = opcode::Recv::new(self.fd(), buffer.as_mut_ptr(), buffer.len() as u32)
+            .ioprio(POLL_FIRST);
+        self.finish_entry(call.build(), RingOp::Receive, Flags::empty())
     }
 
     /// Builds an entry that receives a datagram and its sender's address through `header`.
     pub(super) fn receive_from(self, header: *mut libc::msghdr) -> Entry {
-        opcode::RecvMsg::new(self.fd(), header)
-            .ioprio(POLL_FIRST)
-            .build()
-            .flags(self.fd_flags())
-            .user_data(self.user_data_for(RingOp::Receive))
+        let call = opcode::RecvMsg::new(self.fd(), header).ioprio(POLL_FIRST);
+        self.finish_entry(call.build(), RingOp::Receive, Flags::empty())
     }
 
     /// Builds an entry that discards the oldest message in the socket's error queue. A socket with
     /// a message in that queue always polls as ready, so a receive on it would spin.
     pub(super) fn discard_error(self) -> Entry {
-        opcode::Recv::new(self.fd(), core::ptr::null_mut(), 0)
-            .flags(libc::MSG_ERRQUEUE | libc::MSG_DONTWAIT)
-            .build()
-            .flags(self.fd_flags())
-            .flags(Flags::IO_HARDLINK | Flags::SKIP_SUCCESS)
-            .user_data(self.user_data_for(RingOp::Reset))
+        let call = opcode::Recv::new(self.fd(), core::ptr::null_mut(), 0)
+            .flags(libc::MSG_ERRQUEUE | libc::MSG_DONTWAIT);
+        self.finish_entry(
+            call.build(),
+            RingOp::Reset,
+            Flags::IO_HARDLINK | Flags::SKIP_SUCCESS,
+        )
     }
 
     /// Builds an entry that cancels the operation in progress on the descriptor. The entry does not
@@ -197,10 +184,8 @@ impl EntryBuilder {
     /// connection and leaves the socket ready for reuse.
     pub(super) fn disconnect(self, af_unspec: &Sockaddr) -> Entry {
         let (af_unspec, length) = af_unspec.as_raw(false);
-        opcode::Connect::new(self.fd(), af_unspec, length)
-            .build()
-            .flags(self.fd_flags())
-            .user_data(self.user_data_for(RingOp::Disconnect))
+        let call = opcode::Connect::new(self.fd(), af_unspec, length);
+        self.finish_entry(call.build(), RingOp::Disconnect, Flags::empty())
     }
 }
 
