@@ -1,7 +1,6 @@
 //! Uses inotify to detect files that have been modified but not yet closed.
 
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -100,7 +99,7 @@ impl Writers {
         let (Some(folder), Some(name)) = (self.folders.get(&event.wd), event.name) else {
             return;
         };
-        let path = join_path(folder, name);
+        let path = folder.join(name);
         if event.mask.contains(AddWatchFlags::IN_MODIFY) {
             self.open.insert(path, Instant::now());
         } else if event.mask.contains(AddWatchFlags::IN_MOVED_FROM) {
@@ -122,10 +121,6 @@ impl Writers {
     pub(crate) fn is_writing(&self, path: &Path) -> bool {
         !self.open.is_empty() && self.open.contains_key(&resolve_symlinks(path))
     }
-}
-
-fn join_path(folder: &Path, name: OsString) -> PathBuf {
-    folder.join(name)
 }
 
 /// Returns the canonical form of `path`. If the file is missing, only its directory is resolved,
