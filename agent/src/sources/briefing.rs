@@ -169,7 +169,7 @@ impl Briefing {
 
     /// Records the outcome of reading the origins files.
     pub(super) fn record_read(&mut self, held: &[HeldFile], origins: &OriginSet) {
-        let rejected = held.iter().filter(|file| !file.only_delays_removals());
+        let rejected = held.iter().filter(|file| !file.only_delays_removals);
         self.rejected = rejected.map(|file| file.file.clone()).collect();
         self.shadowed = origins
             .shadowed

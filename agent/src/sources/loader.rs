@@ -306,6 +306,7 @@ impl Sources {
                 errors: vec![error],
                 since_ms: crate::clock::wall_ms(),
                 has_last_good: true,
+                only_delays_removals: false,
             }));
             return Ok(Reading {
                 agent,
@@ -415,6 +416,7 @@ impl WatchedFile {
                         file: path.map(Path::to_owned).unwrap_or_default(),
                         since_ms: crate::clock::wall_ms(),
                         has_last_good: true,
+                        only_delays_removals: false,
                         errors,
                     });
                 }

@@ -273,6 +273,7 @@ impl<F: Fetcher> Poller<F> {
                     errors,
                     since_ms: before.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
                     has_last_good,
+                    only_delays_removals: false,
                 });
             }
         }

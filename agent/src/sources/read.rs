@@ -34,17 +34,8 @@ pub(crate) struct HeldFile {
     pub(crate) since_ms: u64,
     /// Whether the file's last valid content is active instead.
     pub(crate) has_last_good: bool,
-}
-
-impl HeldFile {
-    /// The end of the error of a file whose other changes are active.
-    pub(super) const ONLY_REMOVALS: &str = "; only the removals are delayed";
-
-    pub(super) fn only_delays_removals(&self) -> bool {
-        self.errors
-            .iter()
-            .all(|error| error.what.ends_with(Self::ONLY_REMOVALS))
-    }
+    /// Whether the file's other changes are active, and only its removals are delayed.
+    pub(crate) only_delays_removals: bool,
 }
 
 impl From<&HeldFile> for HeldStatus {

@@ -146,6 +146,7 @@ impl Candidate {
             file: self.path.clone(),
             since_ms: same.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
             has_last_good: self.old.is_some() && !self.is_excluded,
+            only_delays_removals: false,
             errors,
         });
         self.new = None;
@@ -197,9 +198,12 @@ impl Candidate {
             .filter(|it| self.is_whole && it.stored.origin_count() > 0);
         let merged = self.old.as_ref().zip(new).and_then(merge);
         if merged.is_some() {
-            error.what += HeldFile::ONLY_REMOVALS;
+            error.what += "; only the removals are delayed";
         }
         self.reject(vec![error]);
+        if let Some(held) = &mut self.held {
+            held.only_delays_removals = merged.is_some();
+        }
         self.new = merged;
     }
 

@@ -378,6 +378,7 @@ impl Follower {
             errors,
             since_ms,
             has_last_good: self.origins_file.exists(),
+            only_delays_removals: false,
         })
     }
 
