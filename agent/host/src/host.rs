@@ -88,7 +88,7 @@ impl<H: Storage> Host<H> {
     }
 
     fn run_timers(&mut self, now: Time) {
-        if self.probes.next_timeout() <= now {
+        if self.probes.failovers.next_timeout() <= now {
             for report in self.probes.expire_sweeps(now, &mut self.out) {
                 self.route_report(now, report);
                 self.prepare_early_vote(now, &report);
@@ -211,11 +211,13 @@ impl<H: Storage> Host<H> {
             }
         }
         for (check, alternates) in &change.alternates {
-            self.probes.set_alternates(*check, Arc::clone(alternates));
+            self.probes
+                .failovers
+                .set_alternates(*check, Arc::clone(alternates));
         }
         for check in &change.checks_removed {
             self.demands.untrack_check(*check);
-            self.probes.set_alternates(*check, Arc::default());
+            self.probes.failovers.set_alternates(*check, Arc::default());
         }
     }
 
@@ -259,7 +261,7 @@ impl<H: Storage> Host<H> {
     /// Requests that the host names of the origin `name` be resolved, so that their addresses can
     /// be shown to an operator.
     pub fn request_name_resolution(&mut self, now: Time, name: &str) {
-        let checks = self.publisher.catalogue().checks_of(name);
+        let checks = self.publisher.catalogue.checks_of(name);
         for check in checks.into_iter().flat_map(|checks| checks.ids()) {
             self.demands.request_name(now, *check);
         }
@@ -332,13 +334,13 @@ impl<H: Storage> Host<H> {
     /// Returns the active override of the origin `name`, if any.
     #[must_use]
     pub fn active_override(&self, name: &str) -> Option<&Arc<Decision>> {
-        self.publisher.writer.overrides().override_for(name)
+        self.publisher.writer.overrides.override_for(name)
     }
 
     /// Returns the operator's freeze of the POP, if one is active.
     #[must_use]
     pub const fn active_freeze(&self) -> Option<&Arc<Decision>> {
-        self.publisher.writer.overrides().active_freeze()
+        self.publisher.writer.overrides.active_freeze()
     }
 
     /// Writes the table's heartbeat, and the pending verdict updates of large origin groups. Call
@@ -361,6 +363,7 @@ impl<H: Storage> Host<H> {
     pub fn next_timeout(&self) -> Time {
         let own = self
             .probes
+            .failovers
             .next_timeout()
             .min(self.publisher.view.next_timeout());
         self.node.next_timeout().min(own)
@@ -387,7 +390,7 @@ impl<H: Storage> Host<H> {
     /// Returns the configured origins and checks.
     #[must_use]
     pub const fn catalogue(&self) -> &Catalogue {
-        self.publisher.catalogue()
+        &self.publisher.catalogue
     }
 
     /// Drains the core's outputs, applies them to the table and queues the resulting effects.
@@ -577,7 +580,7 @@ impl<H: Storage> Host<H> {
     }
 
     fn emit_publisher_effects(&mut self) {
-        for mut transition in self.publisher.take_transitions() {
+        for mut transition in self.publisher.transitions.drain(..) {
             // The owner delivers the transition's event. If the origin became Unknown and its last
             // owner is gone, this agent delivers the event instead.
             let owner = self.node.member(transition.what.owner);
@@ -587,7 +590,12 @@ impl<H: Storage> Host<H> {
             }
             self.out.push_back(Effect::Turned(transition));
         }
-        let problems = self.publisher.writer.take_problems().map(Effect::Trouble);
+        let problems = self
+            .publisher
+            .writer
+            .problems
+            .drain(..)
+            .map(Effect::Trouble);
         self.out.extend(problems);
     }
 

@@ -68,6 +68,7 @@ impl<H: Storage> Host<H> {
         self.node
             .set_announced_template(now, template, unroutable.is_some());
         self.publisher
+            .catalogue
             .expansion_mut()
             .set_announced(template, unroutable);
     }
@@ -75,9 +76,9 @@ impl<H: Storage> Host<H> {
     /// Applies `change` like [`configure_origins`](Self::configure_origins). Returns the checks
     /// that were removed, including the per-address checks of origins with `addresses = "each"`.
     pub fn apply_origin_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
-        let expanded = self.publisher.expand_templates(change);
+        let expanded = self.publisher.catalogue.expand_templates(change);
         let change = expanded.as_ref().unwrap_or(change);
-        let updates = self.publisher.expansion_mut().take_updates();
+        let updates = self.publisher.catalogue.expansion_mut().take_updates();
         for (&check, &state) in &updates {
             if state != AnnouncedCheck::No {
                 self.node.set_announced(now, check, true);
@@ -124,7 +125,10 @@ impl<H: Storage> Host<H> {
     /// Removes and returns the origins that have begun to lack address entries, because all origins
     /// together have reached [`ENTRIES_PER_AGENT`](crate::per_address::ENTRIES_PER_AGENT).
     pub fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
-        self.publisher.expansion_mut().take_newly_truncated()
+        self.publisher
+            .catalogue
+            .expansion_mut()
+            .take_newly_truncated()
     }
 
     /// Returns the state from which the probing of `check` starts, and the time of its first probe,

@@ -63,8 +63,7 @@ impl<H: Storage> Host<H> {
             engine::ReportKind::Certificate { not_after_s }
                 if self.node.is_probing(report.check) =>
             {
-                self.probes
-                    .record_certificate_expiry(report.check, not_after_s);
+                self.probes.certificates.insert(report.check, not_after_s);
             }
             _ => {}
         }

@@ -1,6 +1,5 @@
 //! The adapters between the POP core and the probe threads.
 
-mod certificates;
 mod deprecated;
 pub(crate) mod overload;
 pub(crate) mod probes;

@@ -1,7 +1,6 @@
 //! Translates commands and reports between the POP core and the probe threads.
 
-use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use watchfire_probe_core::engine::Report;
 use watchfire_probe_core::{CheckSpec, Tenant};
 use watchfire_wire::{CheckId, Time};
 
-use super::certificates::CertificateExpiries;
 use super::overload::OverloadMeter;
 use crate::effect::{Effect, ProbeEffect};
 use crate::origins::addresses::Failovers;
@@ -23,9 +21,10 @@ use crate::origins::destination_load::rate_limited_interval;
 /// interval.
 #[derive(Debug, Default)]
 pub struct Probes {
-    failovers: Failovers,
+    pub(crate) failovers: Failovers,
     multi_address: MultiAddressChecks,
-    certificates: CertificateExpiries,
+    /// The expiry time from the last full TLS handshake of each probed check, in seconds since 1970.
+    pub(crate) certificates: HashMap<CheckId, u64>,
     throttled_destinations: Arc<ThrottledDestinations>,
     pub(crate) overload: OverloadMeter,
 }
@@ -43,7 +42,7 @@ impl Probes {
     /// certificate.
     #[must_use]
     pub fn certificate_expiry(&self, check: CheckId) -> Option<u64> {
-        self.certificates.get(check)
+        self.certificates.get(&check).copied()
     }
 
     /// Returns the `limit` earliest certificate expiry times (in seconds since 1970) among the
@@ -51,10 +50,14 @@ impl Probes {
     /// certificates.
     #[must_use]
     pub fn earliest_certificate_expiries(&self, limit: usize) -> (Vec<(u64, CheckId)>, usize) {
-        (
-            self.certificates.earliest_expiries(limit),
-            self.certificates.count(),
-        )
+        let expiries = self.certificates.iter();
+        let mut expiries = Vec::from_iter(expiries.map(|(check, end_s)| (*end_s, *check)));
+        if expiries.len() > limit {
+            expiries.select_nth_unstable(limit);
+            expiries.truncate(limit);
+        }
+        expiries.sort_unstable();
+        (expiries, self.certificates.len())
     }
 
     /// Returns the definition of `check` with the addresses that are actually probed, if the check
@@ -74,11 +77,6 @@ impl Probes {
         self.throttled_destinations.limits()
     }
 
-    /// Sets the addresses to try if the preferred addresses of `check` fail.
-    pub(crate) fn set_alternates(&mut self, check: CheckId, alternates: Arc<[SocketAddr]>) {
-        self.failovers.set_alternates(check, alternates);
-    }
-
     /// Handles a report from the probe threads, and returns the report to pass to the core, if any.
     /// Appends any resulting probe commands to `out`.
     pub(crate) fn handle_report(
@@ -90,10 +88,6 @@ impl Probes {
         let report = self.multi_address.handle_report(now, report)?;
         let report = self.failovers.handle_report(now, report);
         self.flush_commands(now, out).or(report)
-    }
-
-    pub(crate) fn next_timeout(&self) -> Time {
-        self.failovers.next_timeout()
     }
 
     /// Ends the address failover attempts that have timed out, and returns the resulting reports
@@ -117,11 +111,6 @@ impl Probes {
         last
     }
 
-    /// Records that the certificate of `check` expires at `not_after_s`, in seconds since 1970.
-    pub(crate) fn record_certificate_expiry(&mut self, check: CheckId, not_after_s: u64) {
-        self.certificates.insert(check, not_after_s);
-    }
-
     /// Translates the core's `command` into commands for the probe threads, and appends them to
     /// `out`. Returns a report for the core if the command itself changes the verdict of a
     /// multi-address check.
@@ -132,7 +121,7 @@ impl Probes {
         out: &mut VecDeque<Effect>,
     ) -> Option<Report> {
         if let ProbeEffect::Stop(check) = command {
-            self.certificates.remove(check);
+            self.certificates.remove(&check);
         }
         self.failovers.handle_command(now, command);
         self.flush_commands(now, out)
@@ -160,5 +149,23 @@ impl Probes {
             return spec.interval;
         }
         rate_limited_interval(spec, tenant(), &self.throttled_destinations)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_earliest_certificates_come_first() {
+        let id = |end_s: u64| CheckId([end_s as u8; 16]);
+        let mut probes = Probes::default();
+        probes
+            .certificates
+            .extend([30, 10, 40, 20].map(|end_s| (id(end_s), end_s)));
+        for (limit, ends_s) in [(0, &[][..]), (2, &[10, 20]), (9, &[10, 20, 30, 40])] {
+            let expected = Vec::from_iter(ends_s.iter().map(|&end_s| (end_s, id(end_s))));
+            assert_eq!(probes.earliest_certificate_expiries(limit), (expected, 4));
+        }
     }
 }

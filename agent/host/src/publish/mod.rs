@@ -3,7 +3,6 @@
 pub(crate) mod deprecated;
 mod entries;
 mod overrides;
-mod pop_state;
 pub(crate) mod preview;
 pub(crate) mod publisher;
 mod retry_queue;

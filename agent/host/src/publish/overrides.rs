@@ -31,15 +31,6 @@ pub(crate) struct ActiveOverrides {
     at_freeze_start: HashMap<Arc<str>, Entry>,
 }
 
-/// The update to apply to an origin's table entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EntryUpdate {
-    /// Write this entry.
-    Entry(Entry),
-    /// Leave the current entry unchanged.
-    Keep,
-}
-
 impl ActiveOverrides {
     /// Returns `true` if the probe-based entry of the origin `name` can be written as it is,
     /// without reading the table. That requires that no override or freeze applies to the origin,
@@ -52,13 +43,13 @@ impl ActiveOverrides {
     }
 
     /// Applies the overrides and the freeze to `measured`, the probe-based entry of the origin
-    /// `name`, and returns the table update. `current` is the origin's entry in the table.
+    /// `name`, and returns the entry to write. `None` keeps `current`, the origin's entry in the table.
     pub(crate) fn apply_to_entry(
         &mut self,
         name: &Arc<str>,
         measured: Entry,
         current: Option<Entry>,
-    ) -> EntryUpdate {
+    ) -> Option<Entry> {
         let current = current.filter(|entry| entry.verdict != TableVerdict::Unknown);
         let has = |flag| current.is_some_and(|entry| entry.flags.contains(flag));
         let was_forced = has(Flags::FORCED);
@@ -71,15 +62,15 @@ impl ActiveOverrides {
             if entry.verdict == TableVerdict::Draining {
                 entry.reason = self.drain_reason(name, measured, current);
             }
-            return EntryUpdate::Entry(entry);
+            return Some(entry);
         }
         if !self.is_loaded && (was_forced || has(Flags::FROZEN)) {
             self.masked.insert(Arc::clone(name), measured);
-            return EntryUpdate::Keep;
+            return None;
         }
         let Some(freeze) = &self.frozen else {
             self.masked.remove(name);
-            return EntryUpdate::Entry(measured);
+            return Some(measured);
         };
         self.masked.insert(Arc::clone(name), measured);
         let before = self.at_freeze_start.remove(name);
@@ -89,7 +80,7 @@ impl ActiveOverrides {
             current => current.map(|entry| entry_at_freeze_start(freeze, entry)),
         };
         let kept = current.filter(|_| !was_forced).or(before);
-        EntryUpdate::Entry(with_frozen_flag(
+        Some(with_frozen_flag(
             kept.unwrap_or_else(|| entry_at_freeze_start(freeze, measured)),
         ))
     }
@@ -347,10 +338,7 @@ pub(super) mod tests {
             overrides.set_override(&name, over.map(override_with_op));
             let current = current.map(|(verdict, flags)| entry_with(verdict, flags));
             let got = overrides.apply_to_entry(&name, entry_with(measured, none), current);
-            let got = match got {
-                EntryUpdate::Entry(entry) => Some((entry.verdict, entry.flags)),
-                EntryUpdate::Keep => None,
-            };
+            let got = got.map(|entry| (entry.verdict, entry.flags));
             assert_eq!(
                 got, shown,
                 "{over:?} {is_frozen} {is_loaded} {measured} {current:?}"
@@ -372,9 +360,7 @@ pub(super) mod tests {
             overrides.mark_loaded();
             let mut current = None;
             let mut write = |overrides: &mut ActiveOverrides, measured| {
-                if let EntryUpdate::Entry(entry) =
-                    overrides.apply_to_entry(&name, measured, current)
-                {
+                if let Some(entry) = overrides.apply_to_entry(&name, measured, current) {
                     current = Some(entry);
                 }
                 current.unwrap()
@@ -417,16 +403,14 @@ pub(super) mod tests {
                 let mut overrides = ActiveOverrides::default();
                 let mut current = None;
                 if !known_before {
-                    let EntryUpdate::Entry(entry) = overrides.apply_to_entry(&name, measured, None)
-                    else {
+                    let Some(entry) = overrides.apply_to_entry(&name, measured, None) else {
                         panic!("without a freeze, the entry must be written");
                     };
                     current = Some(entry);
                 }
                 overrides.set_freeze(Some(override_with_op(Op::Freeze)));
                 overrides.mark_loaded();
-                let EntryUpdate::Entry(entry) = overrides.apply_to_entry(&name, measured, current)
-                else {
+                let Some(entry) = overrides.apply_to_entry(&name, measured, current) else {
                     panic!("with the overrides loaded, the entry must be written");
                 };
                 assert_eq!((entry.verdict, entry.flags), (shown, Flags::FROZEN));
@@ -449,8 +433,7 @@ pub(super) mod tests {
         overrides.set_override(&name, Some(override_with_op(Op::Drain)));
         let mut current = None;
         let mut is_down = |overrides: &mut ActiveOverrides, measured| {
-            let EntryUpdate::Entry(shown) = overrides.apply_to_entry(&name, measured, current)
-            else {
+            let Some(shown) = overrides.apply_to_entry(&name, measured, current) else {
                 panic!("an overridden entry must be written");
             };
             assert_eq!(shown.verdict, TableVerdict::Draining);
@@ -472,16 +455,13 @@ pub(super) mod tests {
         overrides.set_override(&name, Some(override_with_op(Op::Down)));
         let up = entry_with(TableVerdict::Up, Flags::CARRIED);
         let shown = overrides.apply_to_entry(&name, up, None);
-        let EntryUpdate::Entry(shown) = shown else {
+        let Some(shown) = shown else {
             panic!("an overridden entry must be written");
         };
         assert_eq!(shown.owner, Some(NodeId(7)));
         assert_eq!(overrides.measured_entry("shop", Some(shown)), Some(up));
         overrides.set_override(&name, None);
-        assert_eq!(
-            overrides.apply_to_entry(&name, up, Some(shown)),
-            EntryUpdate::Entry(up)
-        );
+        assert_eq!(overrides.apply_to_entry(&name, up, Some(shown)), Some(up));
         assert_eq!(overrides.measured_entry("shop", None), None);
     }
 }

@@ -18,7 +18,10 @@ pub fn preview_table(origins: &Origins) -> Result<HeapReader, TableError> {
     let options = WriterOptions::new(Actor { node, epoch, boot }, NAME);
     let mut publisher = Publisher::new(Writer::open_in(home.clone(), &options, 0)?, NAME);
     let change = OriginChange::between(None, origins);
-    let change = publisher.expand_templates(&change).unwrap_or(change);
+    let change = publisher
+        .catalogue
+        .expand_templates(&change)
+        .unwrap_or(change);
     publisher.apply_origin_change(&change, 0);
     publisher.write_heartbeat(0);
     HeapReader::open(&home)

@@ -26,7 +26,6 @@ use super::entries::{
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
 use crate::effect::OriginTransition;
-use crate::origins::addresses::Expansion;
 use crate::origins::catalogue::{Catalogue, Viewpoint};
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::check_record::CheckRecord;
@@ -41,9 +40,10 @@ use crate::view::entry::published_to_entry;
 pub struct Publisher<H: Storage> {
     pub(crate) writer: TableWriter<H>,
     pub(crate) view: LocalView,
-    catalogue: Catalogue,
+    pub(crate) catalogue: Catalogue,
     me: NodeId,
-    transitions: Vec<OriginTransition>,
+    /// The changes of origin verdicts that no `Effect::Published` reports.
+    pub(crate) transitions: Vec<OriginTransition>,
     /// The names that currently inherit an override: per-address entries from their origin, and
     /// origins from their group.
     inheriting: BTreeSet<Arc<str>>,
@@ -70,16 +70,6 @@ impl<H: Storage> Publisher<H> {
         };
         publisher.writer.register_node_name(me, name);
         publisher
-    }
-
-    /// Expands each check with `addresses = "each"` in `change` into one check per address; see
-    /// [`Catalogue::expand_templates`].
-    pub(crate) fn expand_templates(&mut self, change: &OriginChange) -> Option<OriginChange> {
-        self.catalogue.expand_templates(change)
-    }
-
-    pub(crate) const fn expansion_mut(&mut self) -> &mut Expansion {
-        self.catalogue.expansion_mut()
     }
 
     /// Applies `change` to the catalogue and the table. The caller must notify the core afterwards.
@@ -111,7 +101,7 @@ impl<H: Storage> Publisher<H> {
             self.catalogue.remove_origin(name);
             self.writer.remove_origin(name);
             if self.inheriting.remove(name) {
-                self.writer.set_override(name, None);
+                self.writer.overrides.set_override(name, None);
             }
             self.rewrite_unprobed(name, wall_ms);
         }
@@ -152,7 +142,9 @@ impl<H: Storage> Publisher<H> {
         });
         let names: SmallVec<[_; BATCH]> = names.collect();
         prefetch(&names, |name| name.bytes().next());
-        prefetch(&names, |name| self.writer.table_entry(name).is_some());
+        prefetch(&names, |name| {
+            self.writer.table.get(name.as_bytes()).is_some()
+        });
     }
 
     /// Records `what` as the POP's verdict on the check `id`, and updates the entries of the
@@ -189,7 +181,9 @@ impl<H: Storage> Publisher<H> {
                     .extend(detect_transition(&self.writer, &name, id, entry));
             }
             if is_degraded {
-                self.writer.set_lacks_health_path(&name, lacks_path);
+                self.writer
+                    .table
+                    .set_lacks_health_path(name.as_bytes(), lacks_path);
             }
             self.write_entry(&name, entry);
         }
@@ -268,7 +262,7 @@ impl<H: Storage> Publisher<H> {
     ) {
         if &**name != POP {
             self.inheriting.remove(name);
-            self.writer.set_override(name, what);
+            self.writer.overrides.set_override(name, what);
             let mut children = self.catalogue.group_members_and_entries(name);
             children.extend(self.catalogue.address_entries_of(name).cloned());
             self.inherit_override(name);
@@ -288,7 +282,7 @@ impl<H: Storage> Publisher<H> {
     /// Applies the override of the group or origin that contains `name`, unless `name` has an
     /// override of its own. Returns `true` if `name` inherits an override, or did before.
     fn inherit_override(&mut self, name: &Arc<str>) -> bool {
-        let overrides = self.writer.overrides();
+        let overrides = &self.writer.overrides;
         let inherited_before = self.inheriting.remove(name);
         let origin = self.catalogue.override_parent_of(name);
         let inherited = origin
@@ -300,7 +294,7 @@ impl<H: Storage> Publisher<H> {
         if inherited.is_some() {
             self.inheriting.insert(Arc::clone(name));
         }
-        self.writer.set_override(name, inherited);
+        self.writer.overrides.set_override(name, inherited);
         true
     }
 
@@ -314,16 +308,11 @@ impl<H: Storage> Publisher<H> {
     /// Records that the core has delivered all active overrides, and rewrites the entries that were
     /// held back until then.
     pub(crate) fn mark_overrides_loaded(&mut self, wall_ms: u64) {
-        self.writer.mark_overrides_loaded();
-        let masked = self.writer.overrides().masked_origins();
+        self.writer.overrides.mark_loaded();
+        let masked = self.writer.overrides.masked_origins();
         for name in masked.into_iter().chain(self.unprobed.clone()) {
             self.rewrite_entry(&name, wall_ms);
         }
-    }
-
-    /// Returns the configured origins and checks.
-    pub(crate) const fn catalogue(&self) -> &Catalogue {
-        &self.catalogue
     }
 
     /// Counts the configured origins by verdict.
@@ -343,12 +332,6 @@ impl<H: Storage> Publisher<H> {
     #[must_use]
     pub const fn failed_write_count(&self) -> u64 {
         self.writer.failed
-    }
-
-    /// Removes and returns the queued changes of origin verdicts. Only changes that no
-    /// `Effect::Published` reports are queued.
-    pub(crate) fn take_transitions(&mut self) -> impl Iterator<Item = OriginTransition> + '_ {
-        self.transitions.drain(..)
     }
 
     /// Returns the combined verdict of the checks of the origin `name`, or `None` unless the origin
@@ -412,7 +395,7 @@ impl<H: Storage> Publisher<H> {
         let has_moved = carried.is_some() && self.has_moved(name, before.as_ref(), address);
         if has_moved {
             // The old verdict must not apply to the new address before it is replaced.
-            self.writer.set_current(name, false);
+            self.writer.table.set_current(name.as_bytes(), false);
         }
         let carried = carried.filter(|_| !has_moved);
         self.writer.set_probed_address(name, address);
@@ -443,7 +426,9 @@ impl<H: Storage> Publisher<H> {
         let lacks_path =
             entry.flags.contains(Flags::DEGRADED) && record.is_some_and(has_guessed_path);
         self.write_entry(name, entry);
-        self.writer.set_lacks_health_path(name, lacks_path);
+        self.writer
+            .table
+            .set_lacks_health_path(name.as_bytes(), lacks_path);
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so
         // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);
@@ -496,7 +481,10 @@ impl<H: Storage> Publisher<H> {
                     .iter()
                     .any(|new| before.iter().any(|old| old.authority() == new.authority()))
             }
-            _ => self.writer.has_other_address(name, address),
+            _ => self
+                .writer
+                .table
+                .has_other_address(name.as_bytes(), address),
         }
     }
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use watchfire_core::overrides::Decision;
 use watchfire_table::{
-    Entry, Flags, Notice, ProbedAddress, Storage, TableError, TableVerdict, Writer,
+    Condition, Entry, Flags, Notice, PopState, ProbedAddress, Storage, TableError, TableVerdict,
+    Writer,
 };
 use watchfire_wire::{NodeId, Unmeasured};
 
-use super::overrides::{ActiveOverrides, EntryUpdate};
-use super::pop_state::PopConditions;
+use super::overrides::ActiveOverrides;
 use super::retry_queue::WriteRetryQueue;
 use crate::effect::TableProblem;
 use crate::view::entry::Shown;
@@ -19,9 +19,10 @@ use crate::view::entry::Shown;
 /// Wraps the table's [`Writer`]. It applies overrides and the freeze to each entry, and queues the
 /// entries for which the table has no room.
 pub(crate) struct TableWriter<H: Storage> {
-    table: Writer<H>,
-    overrides: ActiveOverrides,
-    conditions: PopConditions,
+    pub(super) table: Writer<H>,
+    pub(crate) overrides: ActiveOverrides,
+    /// The time since which the brake has been engaged, in milliseconds since 1970.
+    braked_ms: Option<u64>,
     retry_queue: WriteRetryQueue,
     /// The probed addresses of the origins that are not in the table yet.
     pending_addresses: BTreeMap<Box<[u8]>, ProbedAddress>,
@@ -31,7 +32,7 @@ pub(crate) struct TableWriter<H: Storage> {
     pub(crate) unreachable: [bool; 2],
     /// The number of table writes that have failed.
     pub(crate) failed: u64,
-    problems: Vec<TableProblem>,
+    pub(crate) problems: Vec<TableProblem>,
 }
 
 impl<H: Storage> fmt::Debug for TableWriter<H> {
@@ -47,7 +48,7 @@ impl<H: Storage> TableWriter<H> {
         Self {
             table,
             overrides: ActiveOverrides::default(),
-            conditions: PopConditions::default(),
+            braked_ms: None,
             retry_queue: WriteRetryQueue::default(),
             pending_addresses: BTreeMap::new(),
             local: BTreeMap::new(),
@@ -71,7 +72,7 @@ impl<H: Storage> TableWriter<H> {
     /// Stores whether the origin `name` is current and avoided.
     pub(crate) fn write_marks(&mut self, name: &str, shown: &Shown) {
         if let Some(is_current) = shown.is_current {
-            self.set_current(name, is_current);
+            self.table.set_current(name.as_bytes(), is_current);
         }
         self.table.set_avoided(name.as_bytes(), shown.is_avoided);
     }
@@ -80,7 +81,7 @@ impl<H: Storage> TableWriter<H> {
     pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, measured: Entry) {
         if self.overrides.is_unaffected(name) {
             self.write_entry(name, &measured);
-        } else if let EntryUpdate::Entry(entry) =
+        } else if let Some(entry) =
             self.overrides
                 .apply_to_entry(name, measured, self.table.get(name.as_bytes()))
         {
@@ -103,34 +104,10 @@ impl<H: Storage> TableWriter<H> {
         }
     }
 
-    /// Stores whether the entry of the origin `name` is current.
-    pub(crate) fn set_current(&mut self, name: &str, is_current: bool) {
-        self.table.set_current(name.as_bytes(), is_current);
-    }
-
-    pub(crate) fn set_lacks_health_path(&mut self, name: &str, lacks_path: bool) {
-        self.table
-            .set_lacks_health_path(name.as_bytes(), lacks_path);
-    }
-
-    pub(crate) const fn are_all_current(&self) -> bool {
-        self.table.are_all_current()
-    }
-
-    /// Returns whether the table has the origin `name` at another IP address or port than `address`.
-    pub(crate) fn has_other_address(&self, name: &str, address: ProbedAddress) -> bool {
-        self.table.has_other_address(name.as_bytes(), address)
-    }
-
     /// Returns the name, the local entry and the POP's entry of each origin with a local Down.
     pub(crate) fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
         let entries = self.local.iter();
         entries.map(|(name, (local, shared))| (name, *local, *shared))
-    }
-
-    /// Returns the entry that the table currently has for the origin `name`.
-    pub(crate) fn table_entry(&self, name: &str) -> Option<Entry> {
-        self.table.get(name.as_bytes())
     }
 
     /// Returns whether the origin `name` has a measured Up or Down verdict, possibly from a
@@ -201,33 +178,26 @@ impl<H: Storage> TableWriter<H> {
         }
     }
 
-    /// Returns the active overrides and freeze.
-    pub(crate) const fn overrides(&self) -> &ActiveOverrides {
-        &self.overrides
-    }
-
-    /// Sets or clears the override of the origin `name`, without rewriting its entry.
-    pub(crate) fn set_override(&mut self, name: &Arc<str>, what: Option<Arc<Decision>>) {
-        self.overrides.set_override(name, what);
-    }
-
-    /// Records that the core has delivered all active overrides.
-    pub(crate) const fn mark_overrides_loaded(&mut self) {
-        self.overrides.mark_loaded();
-    }
-
     /// Publishes in the table that the brake has been engaged since `since_ms`, or is released if
     /// that is `None`.
     pub(crate) fn set_braked_since(&mut self, since_ms: Option<u64>) {
-        self.conditions.braked_ms = since_ms;
-        self.table.set_pop_state(self.conditions.to_pop_state());
+        self.braked_ms = since_ms;
+        // A freeze takes precedence over the brake, and the two may start and end in any order.
+        let (condition, since_ms) = match (self.overrides.active_freeze(), since_ms) {
+            (Some(freeze), _) => (Condition::Frozen, freeze.at_ms),
+            (None, Some(since_ms)) => (Condition::Braked, since_ms),
+            (None, None) => (Condition::Normal, 0),
+        };
+        self.table.set_pop_state(PopState {
+            condition,
+            since_ms,
+        });
     }
 
     /// Starts the freeze, or ends it if `what` is `None`, and updates the POP state in the table.
     pub(crate) fn set_freeze(&mut self, what: Option<Arc<Decision>>) {
-        self.conditions.frozen_ms = what.as_ref().map(|decision| decision.at_ms);
-        self.table.set_pop_state(self.conditions.to_pop_state());
         self.overrides.set_freeze(what);
+        self.set_braked_since(self.braked_ms);
         self.set_unreachable(self.unreachable);
     }
 
@@ -253,11 +223,6 @@ impl<H: Storage> TableWriter<H> {
             let node = name.to_owned();
             self.problems.push(TableProblem::Name { node, error });
         }
-    }
-
-    /// Removes and returns the table problems that have occurred since the last call.
-    pub(crate) fn take_problems(&mut self) -> impl Iterator<Item = TableProblem> + '_ {
-        self.problems.drain(..)
     }
 
     fn write_entry(&mut self, name: &Arc<str>, entry: &Entry) {

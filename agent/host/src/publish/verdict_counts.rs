@@ -37,11 +37,11 @@ impl VerdictCounts {
     ) -> Self {
         let counted = |name: &str| verdict_without_override(catalogue, writer, me, name);
         let mut counts = Self::default();
-        let is_frozen = writer.overrides().active_freeze().is_some();
+        let is_frozen = writer.overrides.active_freeze().is_some();
         if is_frozen {
             // The table's entries ignore new measurements, and already include the overrides.
             for name in catalogue.origin_names() {
-                let current = writer.table_entry(name);
+                let current = writer.table.get(name.as_bytes());
                 let shown = current.map_or(TableVerdict::Unknown, |entry| entry.verdict);
                 *counts.counter_mut(shown) += 1;
             }
@@ -60,7 +60,7 @@ impl VerdictCounts {
                 *counts.counter_mut(counted(name)) += 1;
             }
         }
-        for (name, decision) in writer.overrides().iter_overrides() {
+        for (name, decision) in writer.overrides.iter_overrides() {
             if !catalogue.contains_origin(name) {
                 continue;
             }

@@ -76,7 +76,7 @@ impl<H: Storage> Publisher<H> {
     fn derive_entry(&self, name: &str, shared: Entry) -> Shown {
         let mut shown = derive_entry(name, shared, &self.catalogue, &self.view, self.me);
         // While nothing is in doubt, every entry stays current.
-        if !self.view.has_doubts() && self.writer.are_all_current() {
+        if !self.view.has_doubts() && self.writer.table.are_all_current() {
             shown.is_current = None;
         }
         shown

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use watchfire_core::overrides::Op;
 use watchfire_probe_core::CheckDraft;
 use watchfire_probe_core::check::{CheckSpec, HealthRule};
-use watchfire_table::{Flags, HeapReader, HeapStorage, Server, WriterOptions};
+use watchfire_table::{Condition, Flags, HeapReader, HeapStorage, Server, WriterOptions};
 use watchfire_wire::{Actor, Reason};
 
 use super::*;
@@ -106,7 +106,7 @@ impl Fixture {
         since_ms: u64,
         reason: Reason,
     ) {
-        let id = self.publisher.catalogue().checks_of(name).unwrap().ids()[index];
+        let id = self.publisher.catalogue.checks_of(name).unwrap().ids()[index];
         let what = Published {
             verdict,
             reason: reason.cause(),
@@ -120,7 +120,7 @@ impl Fixture {
 
     /// Starts or ends the local Down of the check with `index` in the origin `name`.
     fn set_local_down(&mut self, name: &str, index: usize, is_down: bool) {
-        let id = self.publisher.catalogue().checks_of(name).unwrap().ids()[index];
+        let id = self.publisher.catalogue.checks_of(name).unwrap().ids()[index];
         let down = Published {
             verdict: Verdict::Down,
             reason: Reason::ConnectTimeout.cause(),
@@ -242,7 +242,7 @@ fn an_entry_is_current_while_the_checks_that_decide_it_are() {
     fixture.configure_multi_check_origin("a", Combine::All, &[80, 81]);
     fixture.publish_check("a", 0, Verdict::Up, 5);
     fixture.publish_check("a", 1, Verdict::Up, 5);
-    let first = fixture.publisher.catalogue().checks_of("a").unwrap().ids()[0];
+    let first = fixture.publisher.catalogue.checks_of("a").unwrap().ids()[0];
     fixture
         .publisher
         .update_findings(first, 6, |findings| findings.is_unverified = true);
@@ -265,10 +265,10 @@ fn a_reload_reports_no_transition_from_a_local_down() {
     fixture.publish_check("a", 1, Verdict::Up, 5);
     fixture.set_local_down("a", 1, true);
     fixture.assert_current("a", TableVerdict::Down);
-    fixture.publisher.take_transitions().count();
+    fixture.publisher.transitions.drain(..).count();
     fixture.configure_tcp_origins(&[("a", 80)]);
     fixture.assert_current("a", TableVerdict::Up);
-    assert_eq!(fixture.publisher.take_transitions().count(), 0);
+    assert_eq!(fixture.publisher.transitions.drain(..).count(), 0);
 }
 
 #[test]
@@ -285,6 +285,27 @@ fn a_local_down_applies_while_the_combined_verdict_waits_for_a_check() {
     fixture.assert_current("a", TableVerdict::Down);
     fixture.set_local_down("a", 0, false);
     fixture.assert_current("a", TableVerdict::Up);
+}
+
+#[test]
+fn a_freeze_takes_precedence_over_the_brake() {
+    let mut fixture = Fixture::new();
+    let read_state = |fixture: &Fixture| {
+        let state = HeapReader::open(&fixture.home).unwrap().view().pop_state();
+        (state.condition, state.since_ms)
+    };
+    let freeze = override_with_op(Op::Freeze);
+    fixture
+        .publisher
+        .writer
+        .set_freeze(Some(Arc::clone(&freeze)));
+    assert_eq!(read_state(&fixture), (Condition::Frozen, freeze.at_ms));
+    fixture.publisher.writer.set_braked_since(Some(5));
+    assert_eq!(read_state(&fixture), (Condition::Frozen, freeze.at_ms));
+    fixture.publisher.writer.set_freeze(None);
+    assert_eq!(read_state(&fixture), (Condition::Braked, 5));
+    fixture.publisher.writer.set_braked_since(None);
+    assert_eq!(read_state(&fixture), (Condition::Normal, 0));
 }
 
 #[test]
@@ -330,7 +351,7 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     fixture.publish_check("a", 2, Up, 6);
     fixture.assert_current("a", TableVerdict::Up);
     assert_eq!(
-        fixture.publisher.take_transitions().count(),
+        fixture.publisher.transitions.drain(..).count(),
         0,
         "it was already Up"
     );
@@ -339,7 +360,7 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     fixture.publish_check("a", 0, Down, 9);
     fixture.publish_check("a", 1, Down, 8);
     fixture.assert_current("a", TableVerdict::Down);
-    let transitions: Vec<_> = fixture.publisher.take_transitions().collect();
+    let transitions: Vec<_> = fixture.publisher.transitions.drain(..).collect();
     assert_eq!((transitions.len(), transitions[0].from), (1, Up));
     assert_eq!(
         (transitions[0].what.verdict, transitions[0].what.since_ms),
@@ -349,7 +370,7 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     // A new combine rule changes the origin's definition, but none of its checks.
     fixture.configure_multi_check_origin("a", Combine::Any, &[80, 81, 82]);
     fixture.assert_current("a", TableVerdict::Up);
-    assert_eq!(fixture.publisher.take_transitions().count(), 1);
+    assert_eq!(fixture.publisher.transitions.drain(..).count(), 1);
     assert_eq!(fixture.publisher.verdict_counts().up, 1);
     fixture.restart();
     fixture.configure_multi_check_origin("a", Combine::Any, &[80, 81, 82]);
@@ -405,7 +426,7 @@ fn a_denied_check_shows_the_refusal_and_ignores_verdicts() {
     assert_eq!(reason(&fixture), denied);
     fixture.publish_first_check("a", Verdict::Up);
     assert_eq!(reason(&fixture), denied, "a denied check ignores verdicts");
-    assert_eq!(fixture.publisher.catalogue().refused_check_count(), 1);
+    assert_eq!(fixture.publisher.catalogue.refused_check_count(), 1);
     let change = OriginChange::between(Some(&refused), allowed.as_ref().unwrap());
     fixture.publisher.apply_origin_change(&change, 6);
     let not_yet = (TableVerdict::Unknown, Unmeasured::NotYet.cause());
@@ -433,7 +454,7 @@ fn the_table_shows_the_initial_verdict_until_probes_decide() {
     let initially = [("a", TableVerdict::Down), ("b", TableVerdict::Up)];
     for (name, verdict) in initially {
         fixture.assert_current(name, verdict);
-        let id = fixture.publisher.catalogue().checks_of(name).unwrap().ids()[0];
+        let id = fixture.publisher.catalogue.checks_of(name).unwrap().ids()[0];
         assert!(
             fixture.publisher.oldest_carried_verdict(id).is_none(),
             "an initial verdict is not carried"
@@ -520,7 +541,7 @@ fn a_failed_table_write_is_counted_and_reported() {
     let long = "x".repeat(10_000);
     fixture.configure_tcp_origins(&[(long.as_str(), 80)]);
     assert_eq!(fixture.publisher.writer.failed, 1);
-    let problem = fixture.publisher.writer.take_problems().next();
+    let problem = fixture.publisher.writer.problems.drain(..).next();
     assert!(
         matches!(problem, Some(TableProblem::Write { .. })),
         "{problem:?}"

@@ -44,11 +44,11 @@ impl<H: Storage> Publisher<H> {
         // Until the overrides are loaded, only the entry from the agent's previous run shows one.
         if !self.unprobed.contains(name)
             || self.catalogue.contains_origin(name)
-            || !self.writer.overrides().is_loaded()
+            || !self.writer.overrides.is_loaded()
         {
             return;
         }
-        if self.writer.overrides().override_for(name).is_some() {
+        if self.writer.overrides.override_for(name).is_some() {
             let unknown = unknown_entry(self.me, Unmeasured::Nobody, wall_ms);
             self.writer.write_measured_entry(name, unknown);
         } else {

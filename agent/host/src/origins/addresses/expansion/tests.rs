@@ -133,10 +133,12 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
     let mut publisher = Publisher::new(new_node_and_table().1, "me");
     let mut origins = Origins::default();
     add_per_address_origin(&mut origins, "shop", &[80, 81], &[1, 2]);
-    let change = publisher.expand_templates(&OriginChange::between(None, &origins));
+    let change = publisher
+        .catalogue
+        .expand_templates(&OriginChange::between(None, &origins));
     publisher.apply_origin_change(&change.unwrap(), 1);
     assert_eq!(
-        &**publisher.catalogue().tenant(check_id_at(2, 81)).unwrap(),
+        &**publisher.catalogue.tenant(check_id_at(2, 81)).unwrap(),
         "acme"
     );
     let mut publish = |octet, port, verdict| {
@@ -150,7 +152,7 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
         };
         publisher.publish_verdict(check_id_at(octet, port), Some(what), 2);
         let names = ["shop", "shop/192.0.2.1:80", "shop/192.0.2.2:80"];
-        names.map(|name| publisher.writer.table_entry(name).unwrap().verdict)
+        names.map(|name| publisher.writer.table.get(name.as_bytes()).unwrap().verdict)
     };
     use TableVerdict::{Down, Unknown, Up};
     assert_eq!(publish(1, 80, Verdict::Up), [Unknown; 3]);
@@ -209,7 +211,7 @@ fn a_group_follows_the_addresses_and_the_combined_verdicts_of_its_members() {
             for step in
                 OriginChange::between(Some(&active), &origins).split_into_steps(&active, step_size)
             {
-                let expanded = publisher.expand_templates(&step);
+                let expanded = publisher.catalogue.expand_templates(&step);
                 publisher.apply_origin_change(expanded.as_ref().unwrap_or(&step), 1);
             }
             let fixed = origins.names["shop/fixed"].ids()[0];
@@ -220,7 +222,7 @@ fn a_group_follows_the_addresses_and_the_combined_verdicts_of_its_members() {
                 let shown = publisher.writer.table_entry("shop").unwrap();
                 assert_eq!(shown.verdict, verdict.into());
             }
-            assert_eq!(publisher.catalogue().check_count(), 3);
+            assert_eq!(publisher.catalogue.check_count(), 3);
             active = origins;
         }
     }

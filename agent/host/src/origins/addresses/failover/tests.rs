@@ -55,6 +55,7 @@ impl Fixture {
         };
         fixture
             .probes
+            .failovers
             .set_alternates(spec.id(), all[active..].into());
         fixture.send_command(ProbeEffect::Start {
             check: spec.id(),
@@ -247,7 +248,7 @@ fn an_address_that_could_not_be_tried_prevents_down() {
     fixture.loses_asks = false;
     assert_eq!(fixture.run_intervals(4), [Verdict::Down]);
     fixture.send_command(ProbeEffect::Stop(fixture.spec.id()));
-    assert_eq!(fixture.probes.next_timeout(), Time::NEVER);
+    assert_eq!(fixture.probes.failovers.next_timeout(), Time::NEVER);
 }
 
 #[test]
