@@ -1,4 +1,4 @@
-//! Deprecated aliases for the released names of this module.
+//! Adapters and deprecated aliases for the released functions of this module.
 
 use std::sync::Arc;
 
@@ -13,6 +13,11 @@ use super::Host;
 use crate::origins::change::OriginChange;
 
 impl<H: Storage> Host<H> {
+    /// Handles a [notification](Self::handle_probe_notification) in the form of a report.
+    pub fn handle_probe_report(&mut self, now: Time, report: Report) {
+        self.handle_probe_notification(now, report.into());
+    }
+
     #[deprecated(note = "renamed to `handle_probe_report`")]
     #[doc(hidden)]
     pub fn report(&mut self, now: Time, report: Report) {

@@ -20,11 +20,6 @@ use crate::view::local_check::ProbeSettings;
 const EARLY_VOTE_DELAY: Duration = Duration::from_millis(50);
 
 impl<H: Storage> Host<H> {
-    /// Handles a [notification](Self::handle_probe_notification) in the form of a report.
-    pub fn handle_probe_report(&mut self, now: Time, report: engine::Report) {
-        self.handle_probe_notification(now, report.into());
-    }
-
     /// Handles a notification from a probe thread, and queues the resulting effects.
     pub fn handle_probe_notification(&mut self, now: Time, notification: Notification) {
         match notification {

@@ -18,11 +18,11 @@ use watchfire_wire::{Cause, Unmeasured};
 #[derive(Debug, Default)]
 pub(crate) struct ActiveOverrides {
     /// The active override of each origin. The origin need not be configured.
-    forced: BTreeMap<Arc<str>, Arc<Decision>>,
+    pub(super) forced: BTreeMap<Arc<str>, Arc<Decision>>,
     frozen: Option<Arc<Decision>>,
     /// Whether the POP core has delivered all active overrides since startup. Until then, table
     /// entries that a previous run flagged as forced or frozen are left unchanged.
-    is_loaded: bool,
+    pub(super) is_loaded: bool,
     /// The probe-based entry of each origin for which the table shows an override or a frozen
     /// verdict instead.
     masked: HashMap<Arc<str>, Entry>,
@@ -80,9 +80,9 @@ impl ActiveOverrides {
             current => current.map(|entry| entry_at_freeze_start(freeze, entry)),
         };
         let kept = current.filter(|_| !was_forced).or(before);
-        Some(with_frozen_flag(
-            kept.unwrap_or_else(|| entry_at_freeze_start(freeze, measured)),
-        ))
+        let mut entry = kept.unwrap_or_else(|| entry_at_freeze_start(freeze, measured));
+        entry.flags = entry.flags | Flags::FROZEN;
+        Some(entry)
     }
 
     /// Returns the reason code for the table entry of the draining origin `name`. If the origin
@@ -141,15 +141,6 @@ impl ActiveOverrides {
         self.frozen = what;
     }
 
-    /// Records that all active overrides are known.
-    pub(crate) const fn mark_loaded(&mut self) {
-        self.is_loaded = true;
-    }
-
-    pub(crate) const fn is_loaded(&self) -> bool {
-        self.is_loaded
-    }
-
     /// Returns the origins whose probe-based entry is hidden by an override or the freeze.
     pub(crate) fn masked_origins(&self) -> Vec<Arc<str>> {
         self.masked.keys().cloned().collect()
@@ -164,11 +155,6 @@ impl ActiveOverrides {
     /// Returns the active override of the origin `name`, if any.
     pub(crate) fn override_for(&self, name: &str) -> Option<&Arc<Decision>> {
         self.forced.get(name)
-    }
-
-    /// Returns all active overrides, each with the name of its origin.
-    pub(crate) fn iter_overrides(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Decision>)> {
-        self.forced.iter()
     }
 
     /// Returns the active freeze, if any.
@@ -208,13 +194,6 @@ fn entry_at_freeze_start(freeze: &Decision, now: Entry) -> Entry {
         verdict: TableVerdict::Unknown,
         reason: Unmeasured::Operator.cause(),
         ..now
-    }
-}
-
-fn with_frozen_flag(entry: Entry) -> Entry {
-    Entry {
-        flags: entry.flags | Flags::FROZEN,
-        ..entry
     }
 }
 
@@ -357,7 +336,7 @@ pub(super) mod tests {
         };
         for frozen_first in [true, false] {
             let mut overrides = ActiveOverrides::default();
-            overrides.mark_loaded();
+            overrides.is_loaded = true;
             let mut current = None;
             let mut write = |overrides: &mut ActiveOverrides, measured| {
                 if let Some(entry) = overrides.apply_to_entry(&name, measured, current) {
@@ -409,7 +388,7 @@ pub(super) mod tests {
                     current = Some(entry);
                 }
                 overrides.set_freeze(Some(override_with_op(Op::Freeze)));
-                overrides.mark_loaded();
+                overrides.is_loaded = true;
                 let Some(entry) = overrides.apply_to_entry(&name, measured, current) else {
                     panic!("with the overrides loaded, the entry must be written");
                 };
@@ -450,7 +429,7 @@ pub(super) mod tests {
     #[test]
     fn the_measured_entry_returns_when_the_override_ends() {
         let mut overrides = ActiveOverrides::default();
-        overrides.mark_loaded();
+        overrides.is_loaded = true;
         let name: Arc<str> = "shop".into();
         overrides.set_override(&name, Some(override_with_op(Op::Down)));
         let up = entry_with(TableVerdict::Up, Flags::CARRIED);

@@ -308,7 +308,7 @@ impl<H: Storage> Publisher<H> {
     /// Records that the core has delivered all active overrides, and rewrites the entries that were
     /// held back until then.
     pub(crate) fn mark_overrides_loaded(&mut self, wall_ms: u64) {
-        self.writer.overrides.mark_loaded();
+        self.writer.overrides.is_loaded = true;
         let masked = self.writer.overrides.masked_origins();
         for name in masked.into_iter().chain(self.unprobed.clone()) {
             self.rewrite_entry(&name, wall_ms);

@@ -27,7 +27,7 @@ pub(crate) struct TableWriter<H: Storage> {
     /// The probed addresses of the origins that are not in the table yet.
     pending_addresses: BTreeMap<Box<[u8]>, ProbedAddress>,
     /// For each origin that is Down on this server alone, that entry and the POP's.
-    local: BTreeMap<Arc<str>, (Entry, Entry)>,
+    pub(super) local: BTreeMap<Arc<str>, (Entry, Entry)>,
     /// Whether this server reaches no origin, for IPv4 and for IPv6.
     pub(crate) unreachable: [bool; 2],
     /// The number of table writes that have failed.
@@ -77,15 +77,25 @@ impl<H: Storage> TableWriter<H> {
         self.table.set_avoided(name.as_bytes(), shown.is_avoided);
     }
 
-    /// Writes `measured` as the entry of the origin `name`, after applying any override or freeze.
-    pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, measured: Entry) {
-        if self.overrides.is_unaffected(name) {
-            self.write_entry(name, &measured);
-        } else if let Some(entry) =
-            self.overrides
-                .apply_to_entry(name, measured, self.table.get(name.as_bytes()))
-        {
-            self.write_entry(name, &entry);
+    /// Writes the measured `entry` of the origin `name`, after applying any override or freeze.
+    pub(crate) fn write_measured_entry(&mut self, name: &Arc<str>, mut entry: Entry) {
+        if !self.overrides.is_unaffected(name) {
+            let current = self.table.get(name.as_bytes());
+            match self.overrides.apply_to_entry(name, entry, current) {
+                Some(replacement) => entry = replacement,
+                None => return,
+            }
+        }
+        let addresses = &mut self.pending_addresses;
+        match write_with_address(&mut self.table, addresses, name.as_bytes(), &entry) {
+            Ok(()) => self.retry_queue.remove(name),
+            Err(error) => {
+                self.failed += 1;
+                if self.retry_queue.insert(Arc::clone(name), entry) {
+                    let origin = Arc::clone(name);
+                    self.problems.push(TableProblem::Write { origin, error });
+                }
+            }
         }
     }
 
@@ -102,12 +112,6 @@ impl<H: Storage> TableWriter<H> {
         if !self.table.set_address(name.as_bytes(), address) {
             (self.pending_addresses).insert(name.as_bytes().into(), address);
         }
-    }
-
-    /// Returns the name, the local entry and the POP's entry of each origin with a local Down.
-    pub(crate) fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
-        let entries = self.local.iter();
-        entries.map(|(name, (local, shared))| (name, *local, *shared))
     }
 
     /// Returns whether the origin `name` has a measured Up or Down verdict, possibly from a
@@ -222,20 +226,6 @@ impl<H: Storage> TableWriter<H> {
         if let Err(error) = self.table.name_node(id, name) {
             let node = name.to_owned();
             self.problems.push(TableProblem::Name { node, error });
-        }
-    }
-
-    fn write_entry(&mut self, name: &Arc<str>, entry: &Entry) {
-        let addresses = &mut self.pending_addresses;
-        match write_with_address(&mut self.table, addresses, name.as_bytes(), entry) {
-            Ok(()) => self.retry_queue.remove(name),
-            Err(error) => {
-                self.failed += 1;
-                let origin = Arc::clone(name);
-                if self.retry_queue.insert(Arc::clone(name), *entry) {
-                    self.problems.push(TableProblem::Write { origin, error });
-                }
-            }
         }
     }
 }

@@ -60,7 +60,7 @@ impl VerdictCounts {
                 *counts.counter_mut(counted(name)) += 1;
             }
         }
-        for (name, decision) in writer.overrides.iter_overrides() {
+        for (name, decision) in &writer.overrides.forced {
             if !catalogue.contains_origin(name) {
                 continue;
             }

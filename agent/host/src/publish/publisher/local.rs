@@ -63,7 +63,8 @@ impl<H: Storage> Publisher<H> {
     /// Returns the name, the local entry and the POP's entry of each origin that is Down on this
     /// server alone.
     pub fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
-        self.writer.local_entries()
+        let entries = self.writer.local.iter();
+        entries.map(|(name, (local, shared))| (name, *local, *shared))
     }
 
     pub(super) fn write_marks(&mut self, name: &str) {

@@ -44,7 +44,7 @@ impl<H: Storage> Publisher<H> {
         // Until the overrides are loaded, only the entry from the agent's previous run shows one.
         if !self.unprobed.contains(name)
             || self.catalogue.contains_origin(name)
-            || !self.writer.overrides.is_loaded()
+            || !self.writer.overrides.is_loaded
         {
             return;
         }
