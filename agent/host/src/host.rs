@@ -312,7 +312,7 @@ impl<H: Storage> Host<H> {
     ) -> Option<OverloadChange> {
         let meter = &mut self.probes.overload;
         let change = meter.record_sample(now, delay, is_congested);
-        (self.node).set_probe_load(meter.stretch(), meter.delayed_at());
+        self.node.set_probe_load(meter.stretch, meter.delayed_at);
         change
     }
 

@@ -12,6 +12,7 @@ use watchfire_host::limits::{
     DATAGRAMS_PER_TURN, ITEMS_PER_TIME_CHECK, REPORTS_PER_TURN, TABLE_HEARTBEAT,
     TABLE_HEARTBEAT_LATEST, TICK_WHILE_UNREAD, TIME_PER_TURN,
 };
+use watchfire_probe::Notification;
 use watchfire_wire::Time;
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::limits::DATAGRAM_READ_BYTES;
@@ -309,12 +310,13 @@ impl LoopState {
                 self.reports_unread = false;
                 return Ok(());
             };
-            self.executor
-                .periodic_tasks
-                .record_skipped_probe(&notification, &self.driver.host);
-            self.driver
-                .host
-                .handle_probe_notification(clock::now(), notification);
+            let host = &mut self.driver.host;
+            if let Notification::Report(report) = &notification {
+                self.executor
+                    .periodic_tasks
+                    .record_skipped_probe(report, host);
+            }
+            host.handle_probe_notification(clock::now(), notification);
             self.execute_effects()?;
         }
         Ok(())

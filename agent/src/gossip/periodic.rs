@@ -9,7 +9,7 @@ use watchfire_api::Generation;
 use watchfire_core::io::Input;
 use watchfire_core::overrides::{MIN_CLOCKS, Wall};
 use watchfire_host::{Host, OverloadChange};
-use watchfire_probe::{Notification, ReportKind};
+use watchfire_probe::{Report, ReportKind};
 use watchfire_table::FileStorage;
 use watchfire_wire::{Time, Unmeasured};
 
@@ -59,23 +59,15 @@ impl PeriodicTasks {
         }
     }
 
-    /// Records the tenant for the next warning if `notification` shows that a probe got no concurrency
+    /// Records the tenant for the next warning if `report` shows that a probe got no concurrency
     /// slot.
-    pub(super) fn record_skipped_probe(
-        &mut self,
-        notification: &Notification,
-        host: &Host<FileStorage>,
-    ) {
-        let Notification::Report(report) = notification else {
+    pub(super) fn record_skipped_probe(&mut self, report: &Report, host: &Host<FileStorage>) {
+        let ReportKind::Unmeasured { reason, .. } = report.kind else {
             return;
         };
-        let ReportKind::Unmeasured {
-            reason: Unmeasured::InFlightFull,
-            ..
-        } = report.kind
-        else {
+        if reason != Unmeasured::InFlightFull {
             return;
-        };
+        }
         let tenant = host
             .catalogue()
             .tenant(host.probes().check_of_report(report));

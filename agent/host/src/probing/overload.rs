@@ -26,8 +26,9 @@ pub(crate) struct OverloadMeter {
     /// The samples of the schedule's cumulative delay within the last [`STRETCH_WINDOW`], and the
     /// last sample before that window.
     samples: VecDeque<(Time, Duration)>,
-    stretch: Stretch,
-    delayed_at: Option<Time>,
+    pub(crate) stretch: Stretch,
+    /// The time at which overload last delayed probes or their reports.
+    pub(crate) delayed_at: Option<Time>,
     is_overloaded: bool,
     /// The time since which the measured probe delay has disagreed with `is_overloaded`, or `None`
     /// while they agree.
@@ -35,15 +36,6 @@ pub(crate) struct OverloadMeter {
 }
 
 impl OverloadMeter {
-    pub(crate) const fn stretch(&self) -> Stretch {
-        self.stretch
-    }
-
-    /// Returns when overload last delayed probes or their reports.
-    pub(crate) const fn delayed_at(&self) -> Option<Time> {
-        self.delayed_at
-    }
-
     /// Records a sample of the probe schedule's cumulative `delay`, and returns the start or end of
     /// an overload. See [`Host::observe_probe_load`](crate::Host::observe_probe_load).
     pub(crate) fn record_sample(
@@ -109,11 +101,11 @@ mod tests {
         let (meter, changes) = simulate_load_phases(&[(10, 0), (20, 50), (10, 0), (20, 75)]);
         let twice = Stretch::from_delay(Duration::from_secs(1), Duration::from_secs(2));
         assert_eq!(changes, [OverloadChange::Started(twice)]);
-        assert_eq!(meter.stretch().apply(STRETCH_WINDOW), STRETCH_WINDOW * 4);
+        assert_eq!(meter.stretch.apply(STRETCH_WINDOW), STRETCH_WINDOW * 4);
         let (meter, changes) = simulate_load_phases(&[(20, 50), (60, 0)]);
         assert_eq!(changes[1..], [OverloadChange::Ended]);
-        assert_eq!(meter.stretch(), Stretch::NONE);
-        assert_eq!(meter.delayed_at(), Some(Time::from_millis(20_000)));
+        assert_eq!(meter.stretch, Stretch::NONE);
+        assert_eq!(meter.delayed_at, Some(Time::from_millis(20_000)));
     }
 
     #[test]

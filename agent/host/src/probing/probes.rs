@@ -70,7 +70,7 @@ impl Probes {
     /// Returns the factor by which overload currently stretches all probe intervals.
     #[must_use]
     pub const fn stretch(&self) -> Stretch {
-        self.overload.stretch()
+        self.overload.stretch
     }
 
     pub(crate) fn destination_limits(&self) -> &Limits {
