@@ -114,6 +114,12 @@ impl<H: Storage> TableWriter<H> {
         }
     }
 
+    /// Returns the entry that the table currently has for the origin `name`.
+    #[cfg(test)]
+    pub(crate) fn table_entry(&self, name: &str) -> Option<Entry> {
+        self.table.get(name.as_bytes())
+    }
+
     /// Returns whether the origin `name` has a measured Up or Down verdict, possibly from a
     /// previous run.
     pub(crate) fn has_measured_verdict(&self, name: &str) -> bool {

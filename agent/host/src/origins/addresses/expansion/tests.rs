@@ -152,7 +152,7 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
         };
         publisher.publish_verdict(check_id_at(octet, port), Some(what), 2);
         let names = ["shop", "shop/192.0.2.1:80", "shop/192.0.2.2:80"];
-        names.map(|name| publisher.writer.table.get(name.as_bytes()).unwrap().verdict)
+        names.map(|name| publisher.writer.table_entry(name).unwrap().verdict)
     };
     use TableVerdict::{Down, Unknown, Up};
     assert_eq!(publish(1, 80, Verdict::Up), [Unknown; 3]);
