@@ -1,17 +1,31 @@
 //! Reads the verdicts of the Watchfire origin health checker from shared memory.
 //!
-//! ```
-//! use watchfire_table::{LazyReader, Usage, monotonic_ns};
+//! A proxy opens a [`Client`], describes its pools, picks a server for each try, and records the outcome:
 //!
-//! // Create one reader, and share it between threads. The table need not exist yet.
-//! let table = LazyReader::new("/run/watchfire/table");
-//!
-//! let origins = ["shop/192.0.2.10:80", "shop/192.0.2.11:80"];
-//! let now_ns = monotonic_ns();
-//! let first_with = |usage| origins.iter().find(|it| table.usage(it.as_bytes(), now_ns) == usage);
-//! let origin = first_with(Usage::Use).or_else(|| first_with(Usage::TryLast));
-//! println!("send the request to {origin:?}");
 //! ```
+//! use std::net::SocketAddr;
+//!
+//! use watchfire_table::{Client, Tried, Try};
+//!
+//! # fn send_request(_: SocketAddr) -> Option<u16> { Some(200) }
+//! let client = Client::open("edge")?; // The agent need not be running yet.
+//! client.tick_in_background()?;
+//! let servers: [SocketAddr; 2] = ["192.0.2.10:80".parse()?, "192.0.2.11:80".parse()?];
+//! let pool = client.pool("shop", servers);
+//!
+//! let mut tried = Tried::default();
+//! while let Some(server) = pool.pick(&mut tried) {
+//!     let status = send_request(server.address);
+//!     pool.record(&mut tried, status.map_or(Try::ConnectFailed, Try::Status));
+//!     if status.is_some() {
+//!         break;
+//!     }
+//! }
+//! # assert_eq!(tried.count(), 1);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! A proxy's tests set verdicts with a [`TestAgent`]. The rest of this crate is the low level.
 //!
 //! The table maps origin names to verdicts. One agent writes it, and any process on the server with
 //! read permission can read it. A lookup normally takes no lock, makes no system call and reads no
@@ -22,7 +36,7 @@
 //! A reader needs no default feature. With `default-features = false`, the crate does not depend on
 //! rkyv or on any cryptography.
 //!
-//! The agent, and the tests of a proxy, use a [`Writer`]:
+//! The agent uses a [`Writer`]:
 //!
 //! ```
 //! use watchfire_table::{
@@ -49,7 +63,7 @@
 //!
 //! `LAYOUT.md` specifies the file format, and `include/watchfire.h` declares the C API.
 //!
-//! The source has four parts, of which each uses only the earlier ones:
+//! The source has five parts, of which each uses only the earlier ones:
 //!
 //! | folder | purpose | main modules |
 //! | --- | --- | --- |
@@ -57,6 +71,7 @@
 //! | `routing/` | decides which servers of a pool are used | [`reader`], [`server`], [`rule`] |
 //! | `connection/` | talks to the agent | [`link`], [`report`] |
 //! | `control/` | decides between a verdict and the proxy's own check | [`arbiter`], [`controller`] |
+//! | `client/` | combines the rules for a proxy that selects its own servers | [`Client`], [`Pool`] |
 
 // This crate shares memory between processes, which safe Rust cannot express. Each unsafe block
 // states the invariant that makes it sound.
@@ -71,6 +86,8 @@ pub mod sync;
 pub use deprecated::*;
 
 // Under loom, only the seqlock is built, because loom's atomics cannot live in mapped memory.
+#[cfg(not(loom))]
+mod client;
 #[cfg(not(loom))]
 mod connection;
 #[cfg(not(loom))]
@@ -93,10 +110,17 @@ pub use self::{
 
 #[cfg(not(loom))]
 #[doc(hidden)]
-pub use self::routing::{last_resort, missing_path};
+pub use self::{
+    connection::outcome_table,
+    routing::{last_resort, missing_path},
+};
 
 #[cfg(not(loom))]
 pub use self::{
+    client::{
+        Client, ClientOptions, InvalidSetting, Picked, Pool, PoolOptions, PoolServer, Rank,
+        ServerStatus, TestAgent, TestState, Tried, Try,
+    },
     connection::heartbeat::ReaderHeartbeat,
     connection::outcomes::{Outcomes, Tries},
     entry::{Entry, Flags, TableVerdict},
@@ -111,7 +135,7 @@ pub use self::{
     routing::host_index::HostIndex,
     routing::lazy::LazyReader,
     routing::tracker::{Changes, Tracker},
-    rule::{PoolRule, Usage, WhenStale},
+    rule::{PoolRule, StalePolicy, Usage, WhenStale},
     server::{OriginName, Server, ServerMatch},
     storage::address::{AddressMatch, ProbedAddress},
     storage::entry_name::EntryName,

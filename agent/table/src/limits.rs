@@ -112,3 +112,23 @@ pub const AVOIDANCE_SUSPENSION_MAX_S: u32 = 320;
 /// Time in which an origin that is Down must accept a connection after a reload of HAProxy, if a backup
 /// can serve its pool. Otherwise, the origin stays Down.
 pub const CONNECTION_TEST_TIMEOUT: core::time::Duration = core::time::Duration::from_millis(300);
+
+/// Maximum number of servers that a pool picks for one request. At the limit, the request has no further try.
+pub const TRIES_PER_REQUEST: usize = 15;
+
+/// Default number of servers whose recent tries a client remembers. At the limit, some servers lose their
+/// history, which makes their failure reports less precise.
+pub(crate) const CLIENT_SERVERS: usize = 100_000;
+
+/// Maximum number of pools that one tick of a client evaluates. The others wait for a later tick, or for
+/// their next request.
+pub(crate) const POOLS_PER_TICK: usize = 2_000;
+
+/// Interval at which a client sends its heartbeat.
+pub(crate) const TICK_INTERVAL: core::time::Duration = core::time::Duration::from_secs(1);
+
+/// Time after a client's first pick from which its heartbeat says that it never records a try, in nanoseconds.
+pub(crate) const UNRECORDED_TRIES_NS: u64 = 10_000_000_000;
+
+/// Time for which a client's heartbeat repeats the error of its last failure report, in nanoseconds.
+pub(crate) const REPORT_ERROR_MEMORY_NS: u64 = 60_000_000_000;

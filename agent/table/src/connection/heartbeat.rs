@@ -43,12 +43,17 @@ impl LazyReader {
     ///
     /// This method does not block. It ignores a failure, because the agent may not be running.
     pub fn send_heartbeat(&self, name: &str, servers: usize, matched: usize, now_ns: u64) {
-        let problem = match self.table(now_ns) {
-            Some(table) if table.freshness(now_ns).fresh => String::new(),
-            Some(_) => "the table is stale".to_owned(),
-            None => self.error().map(|it| it.to_string()).unwrap_or_default(),
-        };
+        let problem = self.find_problem(now_ns).unwrap_or_default();
         self.send_state(name, servers, matched, &problem);
+    }
+
+    /// Returns the reason why the table has no verdicts, or only old ones.
+    pub(crate) fn find_problem(&self, now_ns: u64) -> Option<String> {
+        match self.table(now_ns) {
+            Some(table) if table.freshness(now_ns).fresh => None,
+            Some(_) => Some("the table is stale".to_owned()),
+            None => Some(self.error()?.to_string()),
+        }
     }
 
     /// Notifies the table's agent that the integration `name` cannot work because of `problem`. Call
@@ -57,7 +62,7 @@ impl LazyReader {
         self.send_state(name, 0, 0, problem);
     }
 
-    fn send_state(&self, name: &str, servers: usize, matched: usize, problem: &str) {
+    pub(crate) fn send_state(&self, name: &str, servers: usize, matched: usize, problem: &str) {
         let name = name.replace('\n', " ");
         let datagram = format!("reader\n{name:.256}\n{servers}\n{matched}\n{problem}");
         let mut path = self.path().as_os_str().to_owned();

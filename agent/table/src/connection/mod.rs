@@ -5,5 +5,7 @@
 
 pub(crate) mod heartbeat;
 pub mod link;
+#[doc(hidden)]
+pub mod outcome_table;
 pub(crate) mod outcomes;
 pub mod report;

@@ -108,11 +108,7 @@ impl Reporter {
         let socket = self.socket.as_raw_fd();
         match sendto(socket, datagram, &self.agent, MsgFlags::MSG_NOSIGNAL) {
             Ok(_) => Ok(()),
-            Err(Errno::ENOENT) => Err(ReportError::NoSocket),
-            Err(Errno::ECONNREFUSED) => Err(ReportError::Refused),
-            Err(Errno::EACCES) => Err(ReportError::NotPermitted),
-            Err(Errno::EAGAIN) => Err(ReportError::QueueFull),
-            Err(errno) => Err(ReportError::Os(errno as i32)),
+            Err(errno) => Err(ReportError::from_send_errno(errno as i32)),
         }
     }
 }
@@ -180,6 +176,16 @@ pub enum ReportError {
 }
 
 impl ReportError {
+    pub(crate) const fn from_send_errno(errno: i32) -> Self {
+        match Errno::from_raw(errno) {
+            Errno::ENOENT => Self::NoSocket,
+            Errno::ECONNREFUSED => Self::Refused,
+            Errno::EACCES => Self::NotPermitted,
+            Errno::EAGAIN => Self::QueueFull,
+            _ => Self::Os(errno),
+        }
+    }
+
     /// Returns the positive errno that represents this error in the C API.
     #[must_use]
     pub fn errno(&self) -> i32 {

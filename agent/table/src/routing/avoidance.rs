@@ -60,7 +60,7 @@ impl Avoidance {
         let mut total_weight = lost_weight;
         let mut kept_weight = 0;
         let mut kept_count = 0;
-        let mut avoided = Vec::new();
+        let mut avoided = 0;
         for (index, usage) in usages.iter().enumerate() {
             let weight = u64::from(weight(index));
             total_weight = total_weight.saturating_add(weight);
@@ -68,7 +68,7 @@ impl Avoidance {
                 continue;
             }
             if is_avoided(index) {
-                avoided.push(index);
+                avoided += 1;
             } else {
                 kept_weight += weight;
                 kept_count += 1;
@@ -77,13 +77,17 @@ impl Avoidance {
         let percent = u64::from(rule.share_percent.clamp(50, 100));
         let can_spare = kept_weight >= total_weight.saturating_mul(percent).div_ceil(100)
             && kept_count >= rule.at_least.max(1);
-        self.update_suspension(!can_spare && avoided.len() > 1, now_ns);
-        if can_spare && now_ns >= self.resumes_at_ns {
-            for &index in &avoided {
-                usages[index] = Usage::TryLast;
-            }
+        self.update_suspension(!can_spare && avoided > 1, now_ns);
+        if can_spare && avoided > 0 && now_ns >= self.resumes_at_ns {
+            // The table may have changed since the count, which must stay an upper bound.
+            let candidates = usages.iter_mut().enumerate().filter(|(index, usage)| {
+                **usage == Usage::Use && weight(*index) > 0 && is_avoided(*index)
+            });
+            candidates
+                .take(avoided)
+                .for_each(|(_, usage)| *usage = Usage::TryLast);
         }
-        !avoided.is_empty()
+        avoided > 0
     }
 
     /// Returns whether too many servers qualified in the last call, so that the suspension has no end yet.

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::limits::OPEN_RETRY_NS;
 use crate::routing::reader::Reader;
-use crate::routing::rule::{self, Usage, WhenStale};
+use crate::routing::rule::{StalePolicy, Usage};
 use crate::storage::error::TableError;
 
 type Observer = Box<dyn Fn(Option<&TableError>) + Send + Sync>;
@@ -68,8 +68,7 @@ impl LazyReader {
     #[must_use]
     pub fn usage(&self, name: &[u8], now_ns: u64) -> Usage {
         let found = self.table(now_ns).map(|table| table.get(name, now_ns));
-        let found = found.map(|it| it.with_stale_down_as_last_resort());
-        rule::usage(found.as_ref(), WhenStale::Static)
+        StalePolicy::LastResort.usage(found)
     }
 
     /// Returns the error of the last attempt to open the table, if that attempt failed.

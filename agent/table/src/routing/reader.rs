@@ -252,6 +252,18 @@ impl Reader {
             .unwrap_or(0)
     }
 
+    /// Returns a value that changes with each write, and when the writer moves to another file or is
+    /// replaced. Unlike the [version](Self::version), it needs no time and ignores the freshness.
+    #[inline]
+    pub(crate) fn change_stamp(&self) -> u64 {
+        let Some((view, _)) = self.current_view() else {
+            return u64::MAX;
+        };
+        // A concurrent switch of files can only cause a needless poll.
+        let writer = view.load_word(layout::H_ADOPTED) ^ view.load_word(layout::H_MOVED) << 48;
+        view.load_word(layout::H_WRITES).wrapping_add(writer)
+    }
+
     /// Returns a non-zero value that changes whenever the result of a lookup may have changed:
     /// after a write, a move to another file, a restart of the agent, or a change of freshness.
     ///

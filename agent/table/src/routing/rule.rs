@@ -56,6 +56,45 @@ pub enum WhenStale {
     Open = 1,
 }
 
+/// How to treat a stale table. It succeeds [`WhenStale`], and has every policy of the C library.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StalePolicy {
+    /// Try the origins that were Down last, because they may have recovered. A [`Pool`](crate::Pool) also
+    /// changes to [`Open`](Self::Open) when a try fails, because the other verdicts may be outdated too.
+    #[default]
+    LastResort,
+    /// Keep using the last verdicts.
+    Static,
+    /// Use every origin, except those that an override marks Down or draining.
+    Open,
+}
+
+impl StalePolicy {
+    /// Returns whether to use an origin, like [`usage`].
+    #[must_use]
+    pub fn usage(self, found: Option<Lookup>) -> Usage {
+        usage(
+            found.map(|found| self.adjust(found)).as_ref(),
+            self.when_stale(),
+        )
+    }
+
+    fn adjust(self, found: Lookup) -> Lookup {
+        match self {
+            Self::LastResort => found.with_stale_down_as_last_resort(),
+            Self::Static | Self::Open => found,
+        }
+    }
+
+    const fn when_stale(self) -> WhenStale {
+        match self {
+            Self::LastResort | Self::Static => WhenStale::Static,
+            Self::Open => WhenStale::Open,
+        }
+    }
+}
+
 /// The thresholds for a pool's panic mode.
 ///
 /// If too few origins are usable, the origins marked [`Usage::TryLast`] are used too. If that is
@@ -155,4 +194,18 @@ pub fn pool(
         }
     }
     panic
+}
+
+/// Decides like [`pool`], with `policy` in place of the rule's `when_stale`.
+pub fn pool_with_policy(
+    rule: &PoolRule,
+    policy: StalePolicy,
+    mut lookup: impl FnMut(usize) -> Option<Lookup>,
+    usages: &mut [Usage],
+) -> bool {
+    let rule = PoolRule {
+        when_stale: policy.when_stale(),
+        ..*rule
+    };
+    pool(&rule, |index| Some(policy.adjust(lookup(index)?)), usages)
 }

@@ -35,7 +35,7 @@ pub struct Tracker {
     /// The hash of each name that a watched server can match, with the server's pool.
     pools_by_name: BTreeSet<(u64, usize)>,
     names_by_pool: HashMap<usize, Box<[u64]>>,
-    /// The pools that the current poll has found.
+    /// The pools that the current poll has found. It has room for each pool twice, so a poll does not allocate.
     affected: Vec<usize>,
 }
 
@@ -69,6 +69,7 @@ impl Tracker {
         if !names.is_empty() {
             (self.pools_by_name).extend(names.iter().map(|name| (*name, pool)));
             self.names_by_pool.insert(pool, names.into());
+            self.affected.reserve(2 * self.names_by_pool.len());
         }
     }
 
@@ -124,7 +125,13 @@ impl Tracker {
             for name in std::iter::once(name).chain(origin.map(|(origin, _)| origin.as_bytes())) {
                 let hash = hash_name(0, name);
                 let pools = self.pools_by_name.range((hash, 0)..=(hash, usize::MAX));
-                self.affected.extend(pools.map(|(_, pool)| pool));
+                for &(_, pool) in pools {
+                    if self.affected.len() == self.affected.capacity() {
+                        self.affected.sort_unstable();
+                        self.affected.dedup();
+                    }
+                    self.affected.push(pool);
+                }
             }
         }
         Some(())

@@ -15,7 +15,7 @@ use nix::sys::mman::{MapFlags, ProtFlags, mmap, mmap_anonymous, munmap};
 use crate::storage::layout::WORD;
 use crate::sync::AtomicU64;
 
-/// The writer's read-write mapping of a table file, which is unmapped on drop.
+/// A read-write mapping, such as the writer's of a table file, which is unmapped on drop.
 #[derive(Debug)]
 pub struct Mapping {
     base: NonNull<AtomicU64>,
@@ -29,6 +29,25 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
+    /// Maps `words` zeroed words without a file, which forked processes share.
+    pub(crate) fn map_inherited(words: usize) -> Result<Self, Errno> {
+        let bytes = words.checked_mul(WORD).and_then(NonZeroUsize::new);
+        let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+        // SAFETY: The kernel selects an unused address range, so no existing mapping is replaced.
+        let base = unsafe {
+            mmap_anonymous(
+                None,
+                bytes.ok_or(Errno::EINVAL)?,
+                protection,
+                MapFlags::MAP_SHARED,
+            )
+        }?;
+        Ok(Self {
+            base: base.cast(),
+            words,
+        })
+    }
+
     /// Maps the first `words` words of `file` for reading and writing. The file must be at least
     /// that long for the lifetime of the mapping.
     pub(crate) fn map_writable(file: &File, words: usize) -> Result<Self, Errno> {

@@ -1,5 +1,6 @@
 //! The integration tests of the table's writer and reader.
 
+mod client;
 mod common;
 mod controller;
 mod entries;

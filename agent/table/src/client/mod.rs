@@ -1,0 +1,208 @@
+//! The interface for a proxy that selects its own servers. A [`Client`] creates [pools](Pool), which
+//! apply every routing rule and report failed tries to the agent.
+
+mod options;
+mod pool;
+mod ranks;
+mod registry;
+mod server;
+mod shared;
+mod test_agent;
+mod tried;
+
+use std::io;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+
+pub use self::options::{ClientOptions, InvalidSetting, PoolOptions};
+pub use self::pool::Pool;
+pub use self::ranks::Rank;
+use self::registry::Registry;
+pub use self::server::{PoolServer, ServerStatus};
+use self::shared::SharedMemory;
+pub use self::test_agent::{TestAgent, TestState};
+pub use self::tried::{Picked, Tried, Try};
+use crate::limits::TICK_INTERVAL;
+use crate::{LazyReader, Reader, Reporter, monotonic_ns};
+
+/// Compiles the manual's example.
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/proxies/own-proxy.md")]
+struct Manual;
+
+/// A proxy's connection to the agent on its server. Clones are cheap, and threads can share one.
+///
+/// It works before the agent runs, and uses every server until then. A proxy with several worker
+/// processes must open it **before it forks them**, so that they count their tries together. No other
+/// thread may be inside a call of the client or its pools during the fork.
+#[derive(Clone, Debug)]
+pub struct Client(Arc<ClientState>);
+
+#[derive(Debug)]
+struct ClientState {
+    name: Box<str>,
+    table: LazyReader,
+    reporter: Option<Reporter>,
+    shared: SharedMemory,
+    /// The table's change stamp at the last poll.
+    polled: AtomicU64,
+    /// Increases whenever every pool must be evaluated again.
+    epoch: AtomicU64,
+    /// A request only ever tries this lock, and uses its pool's last ranks if that fails.
+    registry: Mutex<Registry>,
+}
+
+impl Client {
+    /// Opens a client with the default paths. `watchfire status` and `doctor` show its `name`.
+    ///
+    /// # Errors
+    /// Fails like [`with_options`](Self::with_options).
+    pub fn open(name: &str) -> io::Result<Self> {
+        Self::with_options(name, &ClientOptions::default())
+    }
+
+    /// Opens a client with `options`.
+    ///
+    /// # Errors
+    /// Fails if `name` is empty, if the path of the reports socket is invalid, or if the process cannot
+    /// create a socket or map memory. A missing agent is no error.
+    pub fn with_options(name: &str, options: &ClientOptions) -> io::Result<Self> {
+        if name.is_empty() {
+            let message = "the client's name is empty; specify the name of the proxy";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
+        let reporter = options.reports.as_deref().map(Reporter::open).transpose();
+        let reporter = reporter.map_err(|error| {
+            io::Error::new(io::Error::from_raw_os_error(error.errno()).kind(), error)
+        })?;
+        let state = ClientState {
+            name: name.into(),
+            // A proxy may change its directory when it becomes a daemon.
+            table: LazyReader::new(std::path::absolute(&options.table)?),
+            reporter,
+            shared: SharedMemory::new(options.max_servers)?,
+            polled: AtomicU64::new(0),
+            epoch: AtomicU64::new(1),
+            registry: Mutex::default(),
+        };
+        let now_ns = monotonic_ns();
+        if state.table.table(now_ns).is_some() {
+            state.poll_table(&mut state.lock_registry(), now_ns);
+        }
+        Ok(Self(Arc::new(state)))
+    }
+
+    /// Creates a pool with the default options. A server matches the origin `NAME/ADDRESS`, among
+    /// [other names](crate::server). Dropping the pool removes it.
+    pub fn pool(&self, name: &str, servers: impl IntoIterator<Item: Into<PoolServer>>) -> Pool {
+        self.pool_with_options(name, servers, &PoolOptions::default())
+    }
+
+    /// Creates a pool with `options`.
+    pub fn pool_with_options(
+        &self,
+        name: &str,
+        servers: impl IntoIterator<Item: Into<PoolServer>>,
+        options: &PoolOptions,
+    ) -> Pool {
+        let pool = Pool::register(Arc::clone(&self.0), name, options);
+        pool.set_servers(servers);
+        pool
+    }
+
+    /// Opens the table if necessary, notices that it is stale, and sends a heartbeat to the agent. Call
+    /// it once a second in every process that picks servers. It never waits for the agent or for a lock.
+    pub fn tick(&self) {
+        let client = &*self.0;
+        let Some(mut registry) = client.try_lock_registry() else {
+            return;
+        };
+        let now_ns = monotonic_ns();
+        if client.table.table(now_ns).is_some() {
+            client.poll_table(&mut registry, now_ns);
+        }
+        registry.evaluate_pending(client, now_ns);
+        if client.shared.claim_heartbeat(now_ns) {
+            client.send_heartbeat(&registry, now_ns);
+        }
+    }
+
+    /// Starts a thread that calls [`tick`](Self::tick) until the client and its pools are dropped. A
+    /// thread does not survive `fork`, so call this afterwards.
+    ///
+    /// # Errors
+    /// Fails if the thread cannot be started.
+    pub fn tick_in_background(&self) -> io::Result<()> {
+        let client = Arc::downgrade(&self.0);
+        let run = move || {
+            while let Some(client) = client.upgrade() {
+                Self(client).tick();
+                std::thread::sleep(TICK_INTERVAL);
+            }
+        };
+        let builder = std::thread::Builder::new().name("watchfire".to_owned());
+        builder.spawn(run).map(drop)
+    }
+
+    /// Returns the reason why the proxy does not get the agent's verdicts, or why the agent does not get
+    /// its reports. `watchfire doctor` shows the same text.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        self.0.find_problem(&self.0.lock_registry(), monotonic_ns())
+    }
+}
+
+impl ClientState {
+    fn lock_registry(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn try_lock_registry(&self) -> Option<MutexGuard<'_, Registry>> {
+        match self.registry.try_lock() {
+            Ok(registry) => Some(registry),
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
+    }
+
+    /// Returns whether the table has changed since the last poll. This reads no clock.
+    #[inline]
+    fn has_unread_changes(&self) -> bool {
+        let stamp = self.table.opened().map_or(0, Reader::change_stamp);
+        stamp != self.polled.load(Acquire)
+    }
+
+    /// Marks the pools that the table's changes affect as outdated.
+    fn poll_table(&self, registry: &mut Registry, now_ns: u64) {
+        if let Some(table) = self.table.opened() {
+            let stamp = table.change_stamp();
+            registry.poll(table, &self.epoch, now_ns);
+            self.polled.store(stamp, Release);
+        }
+    }
+
+    fn send_heartbeat(&self, registry: &Registry, now_ns: u64) {
+        let problem = self.find_problem(registry, now_ns).unwrap_or_default();
+        self.table
+            .send_state(&self.name, registry.servers, registry.matched, &problem);
+    }
+
+    fn find_problem(&self, registry: &Registry, now_ns: u64) -> Option<String> {
+        if let Some(problem) = self.table.find_problem(now_ns) {
+            return Some(problem);
+        }
+        if let Some(name) = registry.find_name_if_nothing_matches() {
+            return Some(format!(
+                "none of its servers matches an origin; the agent needs origins with names such as {name}"
+            ));
+        }
+        self.reporter.as_ref()?;
+        if self.shared.lacks_records(now_ns) {
+            let text = "it picks servers but never records a try, so it sends no failure reports; \
+                        record the outcome of each try";
+            return Some(text.to_owned());
+        }
+        Some(self.shared.last_report_error(now_ns)?.to_string())
+    }
+}

@@ -1,0 +1,202 @@
+//! The options of a client and of a pool, and their text form for C, Lua and command lines.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use crate::limits::CLIENT_SERVERS;
+use crate::{PoolRule, StalePolicy};
+
+/// An option or a server that cannot be parsed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid setting {setting:?}: expected {expected}")]
+#[non_exhaustive]
+pub struct InvalidSetting {
+    /// The rejected text.
+    pub setting: String,
+    /// The description of the valid values.
+    pub expected: &'static str,
+}
+
+impl InvalidSetting {
+    pub(super) fn new(setting: &str, expected: &'static str) -> Self {
+        Self {
+            setting: setting.to_owned(),
+            expected,
+        }
+    }
+}
+
+/// Parses `value`, which is a part of `setting`.
+pub(super) fn parse<T: FromStr>(
+    value: &str,
+    setting: &str,
+    expected: &'static str,
+) -> Result<T, InvalidSetting> {
+    value
+        .parse()
+        .map_err(|_| InvalidSetting::new(setting, expected))
+}
+
+/// The options of a [`Client`](super::Client).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientOptions {
+    /// The agent's `table.path`. The default is `/run/watchfire/table`.
+    pub table: PathBuf,
+    /// The agent's `reports.socket`, or `None` to send no failure reports. The default is
+    /// `/run/watchfire/reports.sock`.
+    pub reports: Option<PathBuf>,
+    /// The number of servers, in all pools, whose recent tries are remembered. The default is 100,000.
+    /// Beyond that, some servers lose their history, which makes their reports less precise.
+    pub max_servers: usize,
+}
+
+impl Default for ClientOptions {
+    fn default() -> Self {
+        Self {
+            table: "/run/watchfire/table".into(),
+            reports: Some("/run/watchfire/reports.sock".into()),
+            max_servers: CLIENT_SERVERS,
+        }
+    }
+}
+
+impl ClientOptions {
+    /// Applies one of `table=PATH`, `reports=PATH`, `reports=off` and `max_servers=NUMBER`.
+    ///
+    /// # Errors
+    /// Fails for any other `setting`.
+    pub fn apply(&mut self, setting: &str) -> Result<(), InvalidSetting> {
+        match setting.split_once('=') {
+            Some(("table", path)) if !path.is_empty() => self.table = path.into(),
+            Some(("reports", "off")) => self.reports = None,
+            Some(("reports", path)) if !path.is_empty() => self.reports = Some(path.into()),
+            Some(("max_servers", count)) => self.max_servers = parse(count, setting, "a number")?,
+            _ => {
+                let expected = "table=PATH, reports=PATH, reports=off or max_servers=NUMBER";
+                return Err(InvalidSetting::new(setting, expected));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The options of a [`Pool`](super::Pool). The defaults are those of the nginx module after the quick start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PoolOptions {
+    /// The number of usable servers below which the pool enters [panic mode](PoolRule). The default is 1.
+    pub at_least: u32,
+    /// The percentage of usable servers below which it does so. The default is 0. If both are 0, the pool
+    /// never uses a server that is Down.
+    pub share_percent: u8,
+    /// The treatment of the verdicts while the agent is not running.
+    pub when_stale: StalePolicy,
+    /// Whether the pool avoids a server that is still Up, but whose probes are bad. The default is `true`.
+    /// Disable it if clients must stay with their server.
+    pub avoid: bool,
+    /// The statuses, from 400 to 599, that count as failures. The default is 403, 500, 502, 503 and 504.
+    pub statuses: Vec<u16>,
+}
+
+impl Default for PoolOptions {
+    fn default() -> Self {
+        Self {
+            at_least: 1,
+            share_percent: 0,
+            when_stale: StalePolicy::default(),
+            avoid: true,
+            statuses: vec![403, 500, 502, 503, 504],
+        }
+    }
+}
+
+impl PoolOptions {
+    /// Applies one of `at_least=NUMBER`, `share_percent=NUMBER`, `when_stale=last_resort|static|open`,
+    /// `avoid=true|false` and `statuses=LIST`. The list is `none`, or has the form `429,500-504`.
+    ///
+    /// # Errors
+    /// Fails for any other `setting`.
+    pub fn apply(&mut self, setting: &str) -> Result<(), InvalidSetting> {
+        let invalid = |expected| InvalidSetting::new(setting, expected);
+        let (key, value) = setting.split_once('=').unwrap_or_default();
+        match (key, value) {
+            ("at_least", _) => self.at_least = parse(value, setting, "a number")?,
+            ("share_percent", _) => match value.parse() {
+                Ok(percent @ 0..=100) => self.share_percent = percent,
+                _ => return Err(invalid("a number from 0 to 100")),
+            },
+            ("when_stale", "last_resort") => self.when_stale = StalePolicy::LastResort,
+            ("when_stale", "static") => self.when_stale = StalePolicy::Static,
+            ("when_stale", "open") => self.when_stale = StalePolicy::Open,
+            ("when_stale", _) => return Err(invalid("last_resort, static or open")),
+            ("avoid", _) => self.avoid = parse(value, setting, "true or false")?,
+            ("statuses", _) => {
+                let expected = "none, or statuses and ranges from 400 to 599, such as 429,500-504";
+                self.statuses = parse_statuses(value).ok_or_else(|| invalid(expected))?;
+            }
+            _ => {
+                return Err(invalid(
+                    "a value for at_least, share_percent, when_stale, avoid or statuses",
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse_statuses(list: &str) -> Option<Vec<u16>> {
+    let mut statuses = Vec::new();
+    if list == "none" {
+        return Some(statuses);
+    }
+    for item in list.split(',') {
+        let (first, last) = item.split_once('-').unwrap_or((item, item));
+        match [first, last].map(|status| status.trim().parse().ok()) {
+            [Some(first @ 400..600), Some(last @ 400..600)] if first <= last => {
+                statuses.extend(first..=last);
+            }
+            _ => return None,
+        }
+    }
+    Some(statuses)
+}
+
+/// The [`PoolOptions`] in the form that a pool stores.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules {
+    pub(super) panic: PoolRule,
+    pub(super) when_stale: StalePolicy,
+    pub(super) avoids: bool,
+    /// One bit for each status from 400.
+    failure_statuses: [u8; 25],
+}
+
+impl Rules {
+    pub(super) fn new(options: &PoolOptions) -> Self {
+        let mut failure_statuses = [0; 25];
+        for status in options
+            .statuses
+            .iter()
+            .filter(|status| (400..600).contains(*status))
+        {
+            failure_statuses[usize::from(status - 400) / 8] |= 1 << (status % 8);
+        }
+        Self {
+            panic: PoolRule {
+                at_least: options.at_least,
+                share_percent: options.share_percent,
+                ..PoolRule::default()
+            },
+            when_stale: options.when_stale,
+            avoids: options.avoid,
+            failure_statuses,
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_failure(&self, status: u16) -> bool {
+        (400..600).contains(&status)
+            && self.failure_statuses[usize::from(status - 400) / 8] & 1 << (status % 8) != 0
+    }
+}

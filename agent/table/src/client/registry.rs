@@ -1,0 +1,180 @@
+//! Keeps the ranks of a client's pools in line with the table. A change only marks the pools that it
+//! affects. Each is evaluated by its next pick, or else by a tick.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::ClientState;
+use super::pool::{PoolState, Servers};
+use super::ranks::Scratch;
+use super::server::AddressText;
+use crate::limits::POOLS_PER_TICK;
+use crate::{Avoidance, Changes, Reader, StalePolicy, Tracker};
+
+#[derive(Debug, Default)]
+pub(super) struct Registry {
+    /// The pools by their IDs.
+    entries: Vec<Option<PoolEntry>>,
+    unused_ids: Vec<usize>,
+    tracker: Tracker,
+    /// The IDs of the pools that the next tick evaluates. It has room for all of them.
+    pending: Vec<usize>,
+    /// The number of IDs that no tick has visited since all pools became outdated.
+    unvisited: usize,
+    scratch: Scratch,
+    /// The number of servers in all pools, and of those that match an origin.
+    pub(super) servers: usize,
+    pub(super) matched: usize,
+}
+
+#[derive(Debug)]
+struct PoolEntry {
+    pool: Arc<PoolState>,
+    avoidance: Avoidance,
+    servers: u32,
+    matched: u32,
+    is_pending: bool,
+}
+
+impl Registry {
+    /// Adds the pool that `create` returns for an unused ID.
+    pub(super) fn add(&mut self, create: impl FnOnce(usize) -> PoolState) -> Arc<PoolState> {
+        let id = self.unused_ids.pop().unwrap_or_else(|| {
+            self.entries.push(None);
+            self.entries.len() - 1
+        });
+        self.pending
+            .reserve(self.entries.len() - self.pending.len());
+        let pool = Arc::new(create(id));
+        self.entries[id] = Some(PoolEntry {
+            pool: Arc::clone(&pool),
+            avoidance: Avoidance::default(),
+            servers: 0,
+            matched: 0,
+            is_pending: false,
+        });
+        pool
+    }
+
+    pub(super) fn remove(&mut self, id: usize) {
+        let Some(entry) = self.entries[id].take() else {
+            return;
+        };
+        self.tracker.watch(id, []);
+        if entry.is_pending {
+            self.pending.retain(|pending| *pending != id);
+        }
+        self.servers -= entry.servers as usize;
+        self.matched -= entry.matched as usize;
+        self.unused_ids.push(id);
+    }
+
+    /// Prepares the evaluations of `servers`, which are about to become those of `pool`.
+    pub(super) fn watch(&mut self, pool: &PoolState, servers: &Servers) {
+        let members = servers.members.iter();
+        let addresses = Vec::from_iter(
+            members
+                .clone()
+                .map(|member| AddressText::new(member.server.address)),
+        );
+        let names = members
+            .zip(&addresses)
+            .map(|(member, text)| member.describe(&pool.name, text));
+        self.tracker.watch(pool.id, names);
+        self.scratch.reserve(servers.members.len());
+    }
+
+    /// Marks the pools that have changed in `table`, or increases `epoch` if any may have.
+    pub(super) fn poll(&mut self, table: &Reader, epoch: &AtomicU64, now_ns: u64) {
+        let changes = self.tracker.poll(table, now_ns, |id| {
+            if let Some(entry) = &mut self.entries[id] {
+                entry.pool.mark_outdated();
+                entry.schedule(&mut self.pending);
+            }
+        });
+        if changes == Changes::All {
+            epoch.fetch_add(1, Relaxed);
+            self.unvisited = self.entries.len();
+        }
+    }
+
+    /// Ranks the `servers` of the pool `id`.
+    pub(super) fn evaluate(
+        &mut self,
+        client: &ClientState,
+        id: usize,
+        servers: &Servers,
+        now_ns: u64,
+    ) {
+        let Some(entry) = &mut self.entries[id] else {
+            return;
+        };
+        let pool = &*entry.pool;
+        let table = client.table.opened();
+        let is_stale = table.is_some_and(|table| !table.freshness(now_ns).fresh);
+        let mut rules = pool.rules;
+        if pool.begin_evaluation(client.epoch.load(Relaxed), is_stale) {
+            rules.when_stale = StalePolicy::Open;
+        }
+        let memory = (client.shared.paths(), &mut entry.avoidance);
+        let result =
+            self.scratch
+                .rank_members(&servers.members, &rules, memory, now_ns, |member| {
+                    member.find_origin(&pool.name, table, now_ns)
+                });
+        servers.update_schedule();
+        pool.needs_statuses.store(result.needs_statuses, Relaxed);
+
+        self.servers = self.servers + servers.members.len() - entry.servers as usize;
+        self.matched = self.matched + result.matched - entry.matched as usize;
+        entry.servers = servers.members.len() as u32;
+        entry.matched = result.matched as u32;
+        if result.has_avoided || result.needs_statuses {
+            entry.schedule(&mut self.pending);
+        }
+    }
+
+    /// Evaluates the pools whose ranks depend on the time, and outdated ones that have had no request, so
+    /// that the heartbeat counts their matches.
+    pub(super) fn evaluate_pending(&mut self, client: &ClientState, now_ns: u64) {
+        // A pool that must be evaluated again joins the end of the list.
+        let count = self.pending.len().min(POOLS_PER_TICK);
+        for id in Vec::from_iter(self.pending.drain(..count)) {
+            if let Some(entry) = &mut self.entries[id] {
+                entry.is_pending = false;
+            }
+            self.evaluate_current(client, id, now_ns);
+        }
+        let remaining = self.unvisited.saturating_sub(POOLS_PER_TICK - count);
+        for id in remaining..std::mem::replace(&mut self.unvisited, remaining) {
+            self.evaluate_current(client, id, now_ns);
+        }
+    }
+
+    pub(super) fn evaluate_current(&mut self, client: &ClientState, id: usize, now_ns: u64) {
+        if let Some(entry) = &self.entries[id] {
+            let servers = entry.pool.servers.load();
+            self.evaluate(client, id, &servers, now_ns);
+        }
+    }
+
+    /// Returns the origin name that one server looks for, if the pools have servers and none matches.
+    pub(super) fn find_name_if_nothing_matches(&self) -> Option<String> {
+        if self.matched > 0 || self.unvisited > 0 {
+            return None;
+        }
+        self.entries.iter().flatten().find_map(|entry| {
+            let address = entry.pool.servers.load().members.first()?.server.address;
+            Some(format!("{}/{address}", entry.pool.name))
+        })
+    }
+}
+
+impl PoolEntry {
+    fn schedule(&mut self, pending: &mut Vec<usize>) {
+        if !std::mem::replace(&mut self.is_pending, true) {
+            pending.push(self.pool.id);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The description of a pool's server, and the state that the pool keeps for it.
+
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::str::FromStr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU8, AtomicU64};
+
+use super::options::{InvalidSetting, parse};
+use super::ranks::Rank;
+use crate::storage::layout::hash_name;
+use crate::{AddressMatch, Lookup, Reader, Server, ServerMatch};
+
+/// One server of a [`Pool`](super::Pool). Its address identifies it.
+///
+/// It can be created from an address, or parsed from text like nginx's `server` directive:
+/// `192.0.2.10:80 weight=2 backup name=web1`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PoolServer {
+    /// The address to which the proxy connects.
+    pub address: SocketAddr,
+    /// The server's share of the requests, relative to the others. The default is 1, and 0 disables it.
+    pub weight: u32,
+    /// Whether the server is used only if no primary one is left.
+    pub is_backup: bool,
+    /// The name with which the server also matches the origin `POOL/NAME`, such as its host name and port.
+    pub name: Option<Box<str>>,
+}
+
+impl From<SocketAddr> for PoolServer {
+    fn from(address: SocketAddr) -> Self {
+        Self {
+            address,
+            weight: 1,
+            is_backup: false,
+            name: None,
+        }
+    }
+}
+
+impl FromStr for PoolServer {
+    type Err = InvalidSetting;
+
+    fn from_str(text: &str) -> Result<Self, InvalidSetting> {
+        let mut words = text.split_ascii_whitespace();
+        let expected = "an IP address and a port, such as 192.0.2.10:80 or [2001:db8::10]:80";
+        let address: SocketAddr = parse(words.next().unwrap_or_default(), text, expected)?;
+        let mut server = Self::from(address);
+        for word in words {
+            match word.split_once('=') {
+                Some(("weight", weight)) => server.weight = parse(weight, text, "a whole weight")?,
+                Some(("name", name)) if !name.is_empty() => server.name = Some(name.into()),
+                None if word == "backup" => server.is_backup = true,
+                _ => {
+                    let expected = "only weight=NUMBER, backup and name=NAME after the address";
+                    return Err(InvalidSetting::new(text, expected));
+                }
+            }
+        }
+        Ok(server)
+    }
+}
+
+/// The state of a server, for a proxy's status page or log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServerStatus {
+    /// The server's address.
+    pub address: SocketAddr,
+    /// The pool's preference for the server.
+    pub rank: Rank,
+    /// The name of the origin that the server matches, if there is one.
+    pub origin: Option<String>,
+    /// That origin's entry, which has the verdict and its reason.
+    pub lookup: Option<Lookup>,
+    /// Whether the origin is flagged as avoided. The pool uses it anyway if it cannot spare it.
+    pub is_avoided: bool,
+}
+
+/// An address as text, without an allocation.
+pub(super) struct AddressText {
+    bytes: [u8; 64],
+    length: usize,
+}
+
+impl AddressText {
+    pub(super) fn new(address: SocketAddr) -> Self {
+        let mut bytes = [0; 64];
+        let mut rest = &mut bytes[..];
+        // The longest IPv6 address with a scope and a port has 58 bytes.
+        let _ = write!(rest, "{address}");
+        let length = 64 - rest.len();
+        Self { bytes, length }
+    }
+}
+
+/// A server with the results of its pool's last evaluation.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) server: PoolServer,
+    /// Identifies the pool's name and the address in every process. It is never zero.
+    pub(super) key: u64,
+    rank: AtomicU8,
+    /// The sum of the weights up to this server, among those with the pool's best rank.
+    pub(super) weight_so_far: AtomicU64,
+}
+
+impl Member {
+    pub(super) fn new(pool: &str, server: PoolServer) -> Self {
+        let text = AddressText::new(server.address);
+        let key = hash_name(hash_name(0, pool.as_bytes()), &text.bytes[..text.length]);
+        Self {
+            server,
+            key: key.max(1),
+            rank: AtomicU8::new(Rank::Unused as u8),
+            weight_so_far: AtomicU64::new(0),
+        }
+    }
+
+    #[inline]
+    pub(super) fn rank(&self) -> Rank {
+        Rank::ALL[usize::from(self.rank.load(Relaxed))]
+    }
+
+    pub(super) fn set_rank(&self, rank: Rank) {
+        self.rank.store(rank as u8, Relaxed);
+    }
+
+    /// Returns the names by which the server matches an origin. `address` is the text of its address.
+    pub(super) fn describe<'a>(&'a self, pool: &'a str, address: &'a AddressText) -> Server<'a> {
+        let name = self.server.name.as_deref().unwrap_or_default();
+        Server::new(
+            pool.as_bytes(),
+            name.as_bytes(),
+            &address.bytes[..address.length],
+        )
+    }
+
+    /// Returns the origin whose verdict applies to the server.
+    pub(super) fn find_origin(
+        &self,
+        pool: &str,
+        table: Option<&Reader>,
+        now_ns: u64,
+    ) -> Option<ServerMatch> {
+        let address = AddressText::new(self.server.address);
+        let found = table?.match_server(&self.describe(pool, &address), now_ns)?;
+        (found.address != AddressMatch::Other).then_some(found)
+    }
+}

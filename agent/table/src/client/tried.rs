@@ -1,0 +1,95 @@
+//! The tries of one request.
+
+use std::net::SocketAddr;
+
+use crate::limits::TRIES_PER_REQUEST;
+
+/// The outcome of one try.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Try {
+    /// The server has sent an HTTP response header with this status.
+    Status(u16),
+    /// The server has responded in another protocol.
+    Succeeded,
+    /// The connection or the TLS handshake has failed or timed out.
+    ConnectFailed,
+    /// The server has closed or reset a new connection without a response.
+    Closed,
+    /// The response has timed out, or is invalid.
+    NoResponse,
+    /// The try says nothing about the server, for example because the client has aborted the request or
+    /// because a kept-alive connection was closed.
+    Cancelled,
+}
+
+/// The server of a try. It stays valid if the pool's servers are replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Picked {
+    /// The address to connect to.
+    pub address: SocketAddr,
+    /// The server's position in the list that the pool had at the time of the pick.
+    pub index: usize,
+}
+
+/// The servers that one request has tried. Start each request with the default value.
+///
+/// The value refers to no pool, so a request can keep it across an `await`. To run two tries at once, copy
+/// it after the first pick, and record that try with the copy.
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(C)]
+pub struct Tried {
+    keys: [u64; TRIES_PER_REQUEST],
+    count: u32,
+    /// The state of the last try. It is an integer because C supplies the memory.
+    state: u32,
+}
+
+const RUNNING: u32 = 1;
+const UNANSWERED: u32 = 2;
+const ENDED: u32 = 3;
+
+impl Tried {
+    /// Returns the number of tries that the request has started.
+    #[must_use]
+    pub const fn count(&self) -> usize {
+        self.count as usize
+    }
+
+    pub(super) const fn is_exhausted(&self) -> bool {
+        self.count() >= TRIES_PER_REQUEST
+    }
+
+    pub(super) fn contains(&self, key: u64) -> bool {
+        self.keys
+            .iter()
+            .take(self.count())
+            .any(|tried| *tried == key)
+    }
+
+    /// Returns whether the last connection has failed, or was closed without a response.
+    pub(super) const fn is_unanswered(&self) -> bool {
+        self.state == UNANSWERED
+    }
+
+    #[inline]
+    pub(super) const fn start(&mut self, key: u64) {
+        self.keys[self.count()] = key;
+        self.count += 1;
+        self.state = RUNNING;
+    }
+
+    /// Ends the running try, if there is one, and returns the key of its server.
+    #[inline]
+    pub(super) fn finish(&mut self, outcome: Try) -> Option<u64> {
+        if self.state != RUNNING {
+            return None;
+        }
+        self.state = match outcome {
+            Try::ConnectFailed | Try::Closed => UNANSWERED,
+            _ => ENDED,
+        };
+        self.keys.get(self.count().checked_sub(1)?).copied()
+    }
+}
