@@ -1,10 +1,165 @@
-/* watchfire.h: the C API for reading Watchfire's table.
+/* watchfire.h: the C API of Watchfire, the origin health checker.
  *
  * The Watchfire agent on this server maintains a table in shared memory that
- * maps each origin name to a health verdict. This library looks up those names.
+ * maps each origin name to a health verdict. A proxy needs five calls, which
+ * come first in this file. The rest is the low level.
+ *
+ *   watchfire_client *client = watchfire_client_open("edge", NULL, &error);
+ *   watchfire_server_pool *pool = watchfire_pool_new(client, "shop", servers, NULL, &error);
+ *
+ *   watchfire_tried tried = {0};                      for each request
+ *   watchfire_pool_pick(pool, &tried, &server);       for each try
+ *   watchfire_pool_record(pool, &tried, 503);
+ *
+ *   watchfire_client_tick(client);                    once a second
+ */
+#ifndef WATCHFIRE_H
+#define WATCHFIRE_H
+
+#include <stddef.h>
+#include <stdint.h>
+#include <sys/socket.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+/* Threads. Any number of threads may use a client and its pools at once, but none
+ * may use a handle while it is freed. Picks and records never wait for a lock, and
+ * do not allocate after a thread's first call. They make a system call only to
+ * report a failure, or to follow the table to a new file.
+ *
+ * fork. Open the client before you fork the workers, so that they count their tries
+ * together and send one heartbeat. No other thread may be inside one of these
+ * calls during the fork. A pool can be created before or after it. Each worker has
+ * its own list of servers, and must tick the client.
+ *
+ * Lifetimes. The library copies every string. A pool keeps its client alive, so
+ * they can be freed in any order. A watchfire_tried and a watchfire_picked are plain
+ * values, which stay valid if the pool's servers are replaced.
+ *
+ * Lists. A list of servers or of options is an array of strings that ends with
+ * NULL, like argv. A list that is NULL is empty. An unknown option is an error. */
+typedef struct watchfire_client watchfire_client;
+typedef struct watchfire_server_pool watchfire_server_pool;
+
+/* The cause of a failure and its remedy. Every function accepts NULL for it. */
+typedef struct watchfire_error {
+    char message[512];
+} watchfire_error;
+
+/* The servers that one request has tried. Start each request with zeros. */
+typedef struct watchfire_tried {
+    uint64_t opaque[16];
+} watchfire_tried;
+
+/* The server of one try. */
+typedef struct watchfire_picked {
+    struct sockaddr_storage address;
+    socklen_t address_length;
+    uint32_t index; /* its position in the list that the pool had at the pick */
+} watchfire_picked;
+
+/* The outcomes of a try, other than an HTTP status. */
+#define WATCHFIRE_TRY_CANCELLED 0      /* it says nothing about the server */
+#define WATCHFIRE_TRY_SUCCEEDED 1      /* a response in another protocol */
+#define WATCHFIRE_TRY_CONNECT_FAILED 2 /* also a failed TLS handshake */
+#define WATCHFIRE_TRY_CLOSED 3         /* a new connection ended without a response */
+#define WATCHFIRE_TRY_NO_RESPONSE 4    /* the response timed out or is invalid */
+
+/* The ranks of a server, best first. */
+#define WATCHFIRE_RANK_PREFERRED 0
+#define WATCHFIRE_RANK_TRY_LAST 1 /* avoided or degraded */
+#define WATCHFIRE_RANK_BACKUP 2
+#define WATCHFIRE_RANK_BACKUP_TRY_LAST 3
+#define WATCHFIRE_RANK_LAST_RESORT 4 /* refuses connections, and may have restarted */
+#define WATCHFIRE_RANK_UNUSED 5
+
+/* Opens a client, or returns NULL. The agent need not be running, and every server
+ * is used until it is. `watchfire status` and `doctor` show name. The options are:
+ *
+ *   table=PATH           default /run/watchfire/table
+ *   reports=PATH or off  default /run/watchfire/reports.sock
+ *   max_servers=NUMBER   the servers whose tries are remembered; default 100000 */
+watchfire_client *watchfire_client_open(const char *name, const char *const *options,
+                                        watchfire_error *error);
+
+/* Creates a pool, or returns NULL. Each server has the form
+ * "192.0.2.10:80 weight=2 backup name=web1", of which only the address is required.
+ * It matches the origin NAME/ADDRESS. The options are:
+ *
+ *   at_least=NUMBER       fewer usable servers start panic mode; default 1
+ *   share_percent=NUMBER  so does a smaller share of them; default 0
+ *   when_stale=POLICY     last_resort (default), static or open
+ *   avoid=true or false   default true
+ *   statuses=LIST         the statuses that are failures; default 403,500,502-504 */
+watchfire_server_pool *watchfire_pool_new(const watchfire_client *client, const char *name,
+                                          const char *const *servers,
+                                          const char *const *options, watchfire_error *error);
+
+/* Writes the server of the request's next try to *server, and returns 1. It is an
+ * untried one with the best rank, chosen by weighted round robin. Returns 0 if none
+ * is left, or after 15 tries. Then pass on the last response, if there is one. */
+int watchfire_pool_pick(const watchfire_server_pool *pool, watchfire_tried *tried,
+                        watchfire_picked *server);
+
+/* Records the outcome of the request's last try, which is an HTTP status or a
+ * WATCHFIRE_TRY_ value. Call it as soon as the response header has arrived. Further
+ * calls for the same try have no effect. */
+void watchfire_pool_record(const watchfire_server_pool *pool, watchfire_tried *tried,
+                           int outcome);
+
+/* Opens the table if necessary, notices that it is stale, and sends a heartbeat.
+ * Call it once a second. It never waits for the agent or for a lock. */
+void watchfire_client_tick(const watchfire_client *client);
+
+/* Starts a thread that ticks the client until it and its pools are freed. Call it
+ * after any fork. Returns 0 or a negative errno. */
+int watchfire_client_tick_in_background(const watchfire_client *client);
+
+/* Returns 1 and fills *problem if the proxy gets no verdicts, or if the agent gets
+ * no reports. Otherwise, returns 0. */
+int watchfire_client_problem(const watchfire_client *client, watchfire_error *problem);
+
+/* Replaces a pool's servers. Those that keep their address keep their history.
+ * Returns 0, or returns -EINVAL and leaves the pool unchanged. */
+int watchfire_pool_set_servers(const watchfire_server_pool *pool, const char *const *servers,
+                               watchfire_error *error);
+
+/* The same as watchfire_pool_pick, for a proxy with its own balancing. order has
+ * count indexes of servers, in the order of a consistent hash or of another
+ * preference. The result is the first with the best rank. Omit a full server. */
+int watchfire_pool_pick_in_order(const watchfire_server_pool *pool, watchfire_tried *tried,
+                                 const uint32_t *order, size_t count, watchfire_picked *server);
+
+/* Writes the ranks of the first count servers, and returns the number of servers. */
+size_t watchfire_pool_ranks(const watchfire_server_pool *pool, uint8_t *ranks, size_t count);
+
+/* Returns the rank of the server at index, or -ENOENT. Unless answer is NULL, fills
+ * it with the verdict and the reason of the server's origin. */
+struct watchfire_answer;
+int watchfire_pool_status(const watchfire_server_pool *pool, size_t index,
+                          struct watchfire_answer *answer);
+
+/* Each frees its handle, which may be NULL. */
+void watchfire_pool_free(watchfire_server_pool *pool);
+void watchfire_client_close(watchfire_client *client);
+
+/* A substitute for the agent in a proxy's tests. It creates the files `table` and
+ * `reports.sock` in the empty directory. Only one thread at a time may use it. */
+typedef struct watchfire_test_agent watchfire_test_agent;
+watchfire_test_agent *watchfire_test_agent_start(const char *directory, watchfire_error *error);
+
+/* Sets origin to "up", "avoided", "degraded", "down", "refusing" or "draining".
+ * Returns 0 or -EINVAL. */
+int watchfire_test_agent_set(watchfire_test_agent *agent, const char *origin, const char *state);
+void watchfire_test_agent_free(watchfire_test_agent *agent);
+
+/* The low level looks up names in the table.
  *
  *   - Any number of threads may share one handle. When you close the handle,
  *     no other thread may be using it.
+ *   - Every function accepts NULL for a table, and treats it as stale and empty.
  *   - A lookup takes no lock, allocates nothing, reads no clock and makes no
  *     system call. In two rare cases a lookup reopens the table's file: when
  *     the agent has moved to a new file, and when the table is stale (at most
@@ -13,21 +168,10 @@
  *     because the agent has crashed or stopped.
  *   - now_ns is the caller's CLOCK_MONOTONIC time in nanoseconds. A cached
  *     value, read once per request or event loop iteration, is precise enough.
- *   - Call watchfire_use or watchfire_pool to decide where to send requests.
- *     They also handle a stale or missing table. watchfire_lookup returns the
- *     raw verdict.
+ *   - watchfire_use and watchfire_pool apply the verdicts and panic mode, but
+ *     not avoidance. watchfire_lookup returns the raw verdict.
  *
- * Functions that can fail return a negative errno.
- */
-#ifndef WATCHFIRE_H
-#define WATCHFIRE_H
-
-#include <stddef.h>
-#include <stdint.h>
-
-#ifdef __cplusplus
-extern "C" {
-#endif
+ * Functions that can fail return a negative errno. */
 
 /* Maximum lengths of an origin name and of a member name, in bytes. */
 #define WATCHFIRE_NAME_BYTES 255
@@ -127,9 +271,8 @@ watchfire_lazy *watchfire_lazy_new(const char *path,
                                    void (*observe)(void *context, const char *error),
                                    void *context);
 
-/* Returns the table, or NULL while it cannot be opened. The routing functions
- * accept NULL, and then use every origin. The table remains valid until
- * watchfire_lazy_free. Do not pass it to watchfire_close. */
+/* Returns the table, or NULL while it cannot be opened. The table remains valid
+ * until watchfire_lazy_free. Do not pass it to watchfire_close. */
 const watchfire_table *watchfire_lazy_table(const watchfire_lazy *lazy, uint64_t now_ns);
 
 /* Notifies the table's agent that the integration called name is running, and

@@ -19,7 +19,7 @@ pub extern "C" fn watchfire_host_index_new() -> Box<HostIndex> {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_host_index_find(
     index: &mut HostIndex,
-    table: &Reader,
+    table: Option<&Reader>,
     server: &ServerNames,
     is_only_server: c_int,
     now_ns: u64,
@@ -29,7 +29,7 @@ pub unsafe extern "C" fn watchfire_host_index_find(
     let server = unsafe { server.as_server() };
     let address = String::from_utf8_lossy(server.address).parse().ok();
     let name = address
-        .and_then(|address| index.find(table, server.pool, address, is_only_server != 0, now_ns))
+        .and_then(|address| index.find(table?, server.pool, address, is_only_server != 0, now_ns))
         .unwrap_or_default();
     // SAFETY: The caller guarantees that `origin` has space for any name of the table.
     unsafe { origin.copy_from_nonoverlapping(name.as_ptr().cast(), name.len()) };

@@ -8,6 +8,7 @@
 #![allow(unsafe_code)]
 
 pub mod avoidance;
+pub mod client;
 pub mod controller;
 pub mod exceptions;
 pub mod host_index;
@@ -27,7 +28,7 @@ use watchfire_table::answer::Answer;
 use watchfire_table::layout::hash_name;
 use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{
-    AddressMatch, Cursor, Lookup, Moved, PoolRule, Reader, Server, Usage, WhenStale, rule,
+    AddressMatch, Cursor, Lookup, Moved, PoolRule, Reader, Server, StalePolicy, Usage, rule,
 };
 use watchfire_wire::NodeId;
 use watchfire_wire::limits::NODE_NAME_BYTES;
@@ -51,16 +52,8 @@ pub unsafe extern "C" fn watchfire_open(
     let (reader, code) = match Reader::open(path) {
         Ok(reader) => (Box::into_raw(Box::new(reader)), 0),
         Err(open_error) => {
-            if error_bytes > 0 {
-                let message = open_error.to_string();
-                let copied = message.len().min(error_bytes - 1);
-                // SAFETY: The caller guarantees that `error` has `error_bytes` writable bytes, and
-                // `copied` is less than `error_bytes`, so the text and its NUL both fit.
-                unsafe {
-                    error.copy_from_nonoverlapping(message.as_ptr().cast(), copied);
-                    error.add(copied).write(0);
-                }
-            }
+            // SAFETY: The caller guarantees that `error` has `error_bytes` writable bytes.
+            unsafe { write_text(&open_error.to_string(), error, error_bytes) };
             (std::ptr::null_mut(), -open_error.errno())
         }
     };
@@ -85,7 +78,7 @@ pub unsafe extern "C" fn watchfire_close(table: *mut Reader) {
 /// Looks up an origin by name.
 ///
 /// # Safety
-/// `table` must be open, `name` must point to `name_bytes` readable bytes, and `answer` must be
+/// `table` must be open or null, `name` must point to `name_bytes` readable bytes, and `answer` must be
 /// writable or null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_lookup(
@@ -97,8 +90,12 @@ pub unsafe extern "C" fn watchfire_lookup(
 ) -> c_int {
     // SAFETY: The caller guarantees that `name` points to `name_bytes` readable bytes.
     let name = unsafe { bytes_from_raw(name, name_bytes) };
-    // SAFETY: The caller guarantees that `table` is open.
-    let found = unsafe { &*table }.get(name, now_ns);
+    // SAFETY: The caller guarantees that `table` is open or null.
+    let Some(table) = (unsafe { table.as_ref() }) else {
+        // SAFETY: The caller guarantees that `answer` is writable or null.
+        return unsafe { write_answer(NO_TABLE, answer) };
+    };
+    let found = table.get(name, now_ns);
     // SAFETY: The caller guarantees that `answer` is writable or null.
     unsafe { write_answer(found.into(), answer) }
 }
@@ -136,7 +133,7 @@ pub unsafe extern "C" fn watchfire_hash(name: *const c_void, name_bytes: usize) 
 /// Returns whether a proxy should send requests to the origin `name`.
 ///
 /// # Safety
-/// The requirements of [`watchfire_lookup`] apply, except that `table` may be null.
+/// The requirements of [`watchfire_lookup`] apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_use(
     table: *const Reader,
@@ -151,8 +148,7 @@ pub unsafe extern "C" fn watchfire_use(
     // SAFETY: The caller guarantees that `table` is open or null.
     let table = unsafe { table.as_ref() };
     let found = table.map(|table| table.get(name, now_ns));
-    let routed = found.map(|it| demote_if_chosen(it, when_stale));
-    let usage = rule::usage(routed.as_ref(), when_stale_from_c(when_stale));
+    let usage = policy_from_c(when_stale).usage(found);
     // SAFETY: The caller guarantees that `answer` is writable or null.
     unsafe { write_answer(found.map_or(NO_TABLE, Answer::from), answer) };
     c_int::from(usage as u8)
@@ -297,9 +293,14 @@ unsafe fn apply_pool_rule(
         let usages = slice::from_raw_parts_mut(usages.cast::<Usage>(), count);
         (table.as_ref(), *pool_rule, usages)
     };
-    let when_stale = pool_rule.when_stale.into();
-    let lookup = |at| Some(demote_if_chosen(lookup_at(table?, at)?, when_stale));
-    c_int::from(rule::pool(&pool_rule.to_pool_rule(), lookup, usages))
+    let policy = policy_from_c(pool_rule.when_stale.into());
+    let lookup = |at| lookup_at(table?, at);
+    c_int::from(rule::pool_with_policy(
+        &pool_rule.to_pool_rule(),
+        policy,
+        lookup,
+        usages,
+    ))
 }
 
 /// Returns a value that changes whenever the result of a lookup may have changed.
@@ -315,11 +316,13 @@ pub unsafe extern "C" fn watchfire_version(table: *const Reader, now_ns: u64) ->
 /// Returns the state of the POP.
 ///
 /// # Safety
-/// `table` must be open, and `since_ms` must be writable or null.
+/// `table` must be open or null, and `since_ms` must be writable or null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_pop_state(table: *const Reader, since_ms: *mut u64) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open.
-    let state = unsafe { &*table }.pop_state();
+    // SAFETY: The caller guarantees that `table` is open or null.
+    let state = unsafe { table.as_ref() }
+        .map(Reader::pop_state)
+        .unwrap_or_default();
     if !since_ms.is_null() {
         // SAFETY: The caller guarantees that a non-null `since_ms` is writable.
         unsafe { since_ms.write(state.since_ms) };
@@ -330,26 +333,26 @@ pub unsafe extern "C" fn watchfire_pop_state(table: *const Reader, since_ms: *mu
 /// Returns whether the table is fresh.
 ///
 /// # Safety
-/// `table` must be open, and `age_ns` must be writable or null.
+/// `table` must be open or null, and `age_ns` must be writable or null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_fresh(
     table: *const Reader,
     now_ns: u64,
     age_ns: *mut u64,
 ) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open.
-    let freshness = unsafe { &*table }.freshness(now_ns);
+    // SAFETY: The caller guarantees that `table` is open or null.
+    let freshness = unsafe { table.as_ref() }.map(|table| table.freshness(now_ns));
     if !age_ns.is_null() {
         // SAFETY: The caller guarantees that a non-null `age_ns` is writable.
-        unsafe { age_ns.write(freshness.age_ns) };
+        unsafe { age_ns.write(freshness.map_or(NO_TABLE.age_ns, |freshness| freshness.age_ns)) };
     }
-    c_int::from(freshness.fresh)
+    c_int::from(freshness.is_some_and(|freshness| freshness.fresh))
 }
 
 /// Advances the cursor to the next origin.
 ///
 /// # Safety
-/// `table` must be open, and `name` must have space for the longest origin name. The other pointers
+/// `table` must be open or null, and `name` must have space for the longest origin name. The other pointers
 /// must be writable, and `cursor` must also be readable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_next(
@@ -360,8 +363,10 @@ pub unsafe extern "C" fn watchfire_next(
     name_bytes: *mut usize,
     answer: *mut Answer,
 ) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open and `cursor` is readable and writable.
-    let (reader, cursor) = unsafe { (&*table, &mut *cursor) };
+    // SAFETY: The caller guarantees that `table` is open or null, and `cursor` is readable and writable.
+    let (Some(reader), cursor) = (unsafe { (table.as_ref(), &mut *cursor) }) else {
+        return 0;
+    };
     let freshness = reader.freshness(now_ns);
     let mut found = [0; NAME_BYTES];
     match reader.next(cursor, &mut found) {
@@ -383,7 +388,7 @@ pub unsafe extern "C" fn watchfire_next(
 /// Looks up the name of a member by its id.
 ///
 /// # Safety
-/// `table` must be open, and `name` must have space for the longest member name.
+/// `table` must be open or null, and `name` must have space for the longest member name.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_node_name(
     table: *const Reader,
@@ -391,8 +396,9 @@ pub unsafe extern "C" fn watchfire_node_name(
     name: *mut c_char,
 ) -> c_int {
     let mut found = [0; NODE_NAME_BYTES];
-    // SAFETY: The caller guarantees that `table` is open.
-    let length = unsafe { &*table }.owner_name_into(NodeId(node), &mut found);
+    // SAFETY: The caller guarantees that `table` is open or null.
+    let table = unsafe { table.as_ref() };
+    let length = table.and_then(|table| table.owner_name_into(NodeId(node), &mut found));
     let length = length.unwrap_or(0);
     // SAFETY: The caller guarantees that `name` has space for the longest member name.
     unsafe { name.copy_from_nonoverlapping(found.as_ptr().cast(), length) };
@@ -408,13 +414,14 @@ pub extern "C" fn watchfire_reason(reason: u8) -> *const c_char {
 /// Switches to the agent's current table file.
 ///
 /// # Safety
-/// `table` must be open.
+/// `table` must be open or null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_refresh(table: *const Reader) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open.
-    match unsafe { &*table }.refresh() {
-        Ok(moved) => c_int::from(moved),
-        Err(error) => -error.errno(),
+    // SAFETY: The caller guarantees that `table` is open or null.
+    match unsafe { table.as_ref() }.map(Reader::refresh) {
+        None => 0,
+        Some(Ok(moved)) => c_int::from(moved),
+        Some(Err(error)) => -error.errno(),
     }
 }
 
@@ -478,31 +485,22 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// Returns the thresholds, without the stale policy.
     fn to_pool_rule(self) -> PoolRule {
         PoolRule {
             at_least: self.at_least,
             share_percent: self.share_percent,
-            when_stale: when_stale_from_c(self.when_stale.into()),
+            ..PoolRule::default()
         }
     }
 }
 
-/// Converts the C value `number` to a [`WhenStale`]. Every value other than that of `Open` selects
-/// the default, `Static`.
-const fn when_stale_from_c(number: c_int) -> WhenStale {
-    if number == WhenStale::Open as c_int {
-        WhenStale::Open
-    } else {
-        WhenStale::Static
-    }
-}
-
-/// Applies the C policy `WATCHFIRE_LAST_RESORT` to `found`, if `when_stale` selects it.
-fn demote_if_chosen(found: Lookup, when_stale: c_int) -> Lookup {
-    const LAST_RESORT: c_int = 2;
-    match when_stale {
-        LAST_RESORT => found.with_stale_down_as_last_resort(),
-        _ => found,
+/// Converts the C value `number` of `when_stale`. An unknown value selects `WATCHFIRE_STATIC`.
+const fn policy_from_c(number: c_int) -> StalePolicy {
+    match number {
+        1 => StalePolicy::Open,
+        2 => StalePolicy::LastResort,
+        _ => StalePolicy::Static,
     }
 }
 
@@ -531,6 +529,21 @@ unsafe fn bytes_from_raw<'a>(start: *const c_void, length: usize) -> &'a [u8] {
     // SAFETY: `length` is not zero here, so the caller guarantees that these bytes are readable and
     // do not change.
     unsafe { slice::from_raw_parts(start.cast(), length) }
+}
+
+/// Writes as much of `text` as fits, and a NUL, to `buffer`.
+///
+/// # Safety
+/// `buffer` must point to `buffer_bytes` writable bytes.
+unsafe fn write_text(text: &str, buffer: *mut c_char, buffer_bytes: usize) {
+    if buffer_bytes > 0 {
+        let copied = text.len().min(buffer_bytes - 1);
+        // SAFETY: `copied` is less than `buffer_bytes`, so the text and its NUL both fit.
+        unsafe {
+            buffer.copy_from_nonoverlapping(text.as_ptr().cast(), copied);
+            buffer.add(copied).write(0);
+        }
+    }
 }
 
 /// Writes `found` to `answer` unless that is null, and returns the verdict code.

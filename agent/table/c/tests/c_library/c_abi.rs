@@ -132,6 +132,17 @@ fn c_reports_without_blocking_across_restarts_forks_and_threads() {
 }
 
 #[test]
+fn c_picks_servers_from_pools_in_forked_workers_and_accepts_a_missing_table() {
+    let folder = tmpfs_dir();
+    for link in [Link::Static, Link::Shared] {
+        let program = compile_c_program(folder.path(), "client", link, &[]);
+        let directory = tmpfs_dir();
+        let output = Command::new(program).arg(directory.path()).output();
+        stdout_of_success(&output.expect("it runs"));
+    }
+}
+
+#[test]
 fn c_reads_what_rust_wrote() {
     let (folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1_000).expect("writable");

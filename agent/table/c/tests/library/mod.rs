@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// Builds `libwatchfire_table.a` and `.so` with this build's profile, and returns their directory.
+/// Builds `libwatchfire_table.a`, `.so` and `hyper_proxy` with this build's profile, and returns their
+/// directory.
 pub(crate) fn build_library_dir() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
@@ -20,7 +21,7 @@ pub(crate) fn build_library_dir() -> &'static Path {
         // A test run of the whole workspace has already built the library. For a partial run,
         // `--workspace` selects the same features, so that no dependency is compiled twice.
         cargo.args(["build", "--quiet", "--offline", "--workspace"]);
-        cargo.args(["--example", "watchfire_table"]);
+        cargo.args(["--example", "watchfire_table", "--example", "hyper_proxy"]);
         if profile.ends_with("release") {
             cargo.arg("--release");
         } else {

@@ -1,0 +1,339 @@
+//! The C functions of a client and its pools.
+
+use std::ffi::{CStr, c_char, c_int};
+use std::fmt::Display;
+use std::path::Path;
+use std::{io, ptr, slice};
+
+use nix::errno::Errno;
+use nix::libc::{sockaddr_storage, socklen_t};
+use nix::sys::socket::{SockaddrLike as _, SockaddrStorage};
+use watchfire_table::answer::Answer;
+use watchfire_table::{
+    Client, ClientOptions, Picked, Pool, PoolOptions, PoolServer, Rank, TestAgent, TestState,
+    Tried, Try,
+};
+
+use super::{NO_TABLE, write_answer, write_text};
+
+/// The layout of `watchfire_error`.
+#[derive(Debug)]
+#[repr(C)]
+pub struct ErrorText([c_char; 512]);
+
+/// The layout of `watchfire_picked`.
+#[derive(Debug)]
+#[repr(C)]
+pub struct PickedServer {
+    address: sockaddr_storage,
+    address_length: socklen_t,
+    index: u32,
+}
+
+const _: () = assert!(size_of::<Tried>() == 128 && size_of::<PickedServer>() == 136);
+
+/// Returns the value in `result`, or writes its error to `error`.
+fn report<T>(result: Result<T, impl Display>, error: Option<&mut ErrorText>) -> Option<T> {
+    if let (Err(cause), Some(ErrorText(buffer))) = (&result, error) {
+        // SAFETY: The buffer has this length.
+        unsafe { write_text(&cause.to_string(), buffer.as_mut_ptr(), buffer.len()) };
+    }
+    result.ok()
+}
+
+type Fallible<T> = Result<T, Box<dyn std::error::Error>>;
+
+/// Returns the string at `text`.
+///
+/// # Safety
+/// `text` must be null or a NUL-terminated string that outlives the result.
+unsafe fn read_string<'a>(text: *const c_char) -> Fallible<&'a str> {
+    if text.is_null() {
+        return Err("a string is NULL".into());
+    }
+    // SAFETY: The caller guarantees that `text` is NUL-terminated.
+    let text = unsafe { CStr::from_ptr(text) };
+    text.to_str()
+        .map_err(|_| format!("{text:?} is not valid UTF-8").into())
+}
+
+/// Returns the strings in `list`, which may be null.
+///
+/// # Safety
+/// `list` must be null, or point to NUL-terminated strings that are followed by a null pointer.
+unsafe fn read_list<'a>(mut list: *const *const c_char) -> Fallible<Vec<&'a str>> {
+    let mut strings = Vec::new();
+    // SAFETY: The caller guarantees that the list is readable up to its null pointer.
+    unsafe {
+        while !list.is_null() && !(*list).is_null() {
+            strings.push(read_string(*list)?);
+            list = list.add(1);
+        }
+    }
+    Ok(strings)
+}
+
+/// Parses the servers in `list`.
+///
+/// # Safety
+/// The requirements of [`read_list`] apply.
+unsafe fn read_servers(list: *const *const c_char) -> Fallible<Vec<PoolServer>> {
+    // SAFETY: The caller meets the requirements.
+    let servers = unsafe { read_list(list) }?.into_iter().map(str::parse);
+    Ok(servers.collect::<Result<_, _>>()?)
+}
+
+/// Opens a client. Returns null after an error.
+///
+/// # Safety
+/// `name` must be a NUL-terminated string, and `options` must be null or a null-terminated list of such.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_client_open(
+    name: *const c_char,
+    options: *const *const c_char,
+    error: Option<&mut ErrorText>,
+) -> Option<Box<Client>> {
+    let open = || -> Fallible<_> {
+        // SAFETY: The caller guarantees that the string and the list are terminated.
+        let (name, settings) = unsafe { (read_string(name)?, read_list(options)?) };
+        let mut options = ClientOptions::default();
+        for setting in settings {
+            options.apply(setting)?;
+        }
+        Ok(Box::new(Client::with_options(name, &options)?))
+    };
+    report(open(), error)
+}
+
+/// Does the client's periodic work.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_client_tick(client: &Client) {
+    client.tick();
+}
+
+/// Starts a thread that ticks the client. Returns 0 or a negative errno.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_client_tick_in_background(client: &Client) -> c_int {
+    let to_errno = |error: io::Error| -error.raw_os_error().unwrap_or(Errno::EAGAIN as c_int);
+    client.tick_in_background().map_or_else(to_errno, |()| 0)
+}
+
+/// Returns 1 and writes the client's problem if it has one, and otherwise returns 0.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_client_problem(
+    client: &Client,
+    problem: Option<&mut ErrorText>,
+) -> c_int {
+    let result = client.problem().map_or(Ok(()), Err);
+    c_int::from(report(result, problem).is_none())
+}
+
+/// Releases the caller's reference to a client.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_client_close(client: Option<Box<Client>>) {
+    drop(client);
+}
+
+/// Creates a pool. Returns null after an error.
+///
+/// # Safety
+/// `name` must be a NUL-terminated string, and each list must be null or a null-terminated list of such.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_new(
+    client: &Client,
+    name: *const c_char,
+    servers: *const *const c_char,
+    options: *const *const c_char,
+    error: Option<&mut ErrorText>,
+) -> Option<Box<Pool>> {
+    let create = || -> Fallible<_> {
+        // SAFETY: The caller guarantees that the string and the lists are terminated.
+        let (name, servers, settings) = unsafe {
+            (
+                read_string(name)?,
+                read_servers(servers)?,
+                read_list(options)?,
+            )
+        };
+        let mut options = PoolOptions::default();
+        for setting in settings {
+            options.apply(setting)?;
+        }
+        Ok(Box::new(client.pool_with_options(name, servers, &options)))
+    };
+    report(create(), error)
+}
+
+/// Replaces the servers of a pool. Returns 0, or `-EINVAL` and keeps the old ones.
+///
+/// # Safety
+/// `servers` must be null or a null-terminated list of NUL-terminated strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_set_servers(
+    pool: &Pool,
+    servers: *const *const c_char,
+    error: Option<&mut ErrorText>,
+) -> c_int {
+    // SAFETY: The caller guarantees that the list is terminated.
+    let Some(servers) = report(unsafe { read_servers(servers) }, error) else {
+        return -(Errno::EINVAL as c_int);
+    };
+    pool.set_servers(servers);
+    0
+}
+
+/// Removes a pool.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_pool_free(pool: Option<Box<Pool>>) {
+    drop(pool);
+}
+
+/// Picks the server of the next try. Returns 1, or 0 if none is left.
+///
+/// # Safety
+/// `picked` must be writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_pick(
+    pool: &Pool,
+    tried: &mut Tried,
+    picked: *mut PickedServer,
+) -> c_int {
+    // SAFETY: The caller guarantees that `picked` is writable.
+    unsafe { write_picked(pool.pick(tried), picked) }
+}
+
+/// Picks the first server in `order` that has the best rank. Returns 1, or 0 if none is left.
+///
+/// # Safety
+/// `order` must point to `count` indexes, and `picked` must be writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_pick_in_order(
+    pool: &Pool,
+    tried: &mut Tried,
+    order: *const u32,
+    count: usize,
+    picked: *mut PickedServer,
+) -> c_int {
+    // SAFETY: The caller guarantees `count` indexes.
+    let order = (0..count).map(|position| unsafe { order.add(position).read() } as usize);
+    // SAFETY: The caller guarantees that `picked` is writable.
+    unsafe { write_picked(pool.pick_in_order(tried, order), picked) }
+}
+
+/// Writes `server` to `picked` and returns 1, or returns 0 if there is no server.
+///
+/// # Safety
+/// `picked` must be writable.
+unsafe fn write_picked(server: Option<Picked>, picked: *mut PickedServer) -> c_int {
+    let Some(server) = server else {
+        return 0;
+    };
+    let address = SockaddrStorage::from(server.address);
+    // SAFETY: The caller guarantees that `picked` is writable, and every address fits its storage.
+    unsafe {
+        let storage = (&raw mut (*picked).address).cast::<u8>();
+        ptr::copy_nonoverlapping(address.as_ptr().cast(), storage, address.len() as usize);
+        (*picked).address_length = address.len();
+        (*picked).index = server.index as u32;
+    }
+    1
+}
+
+/// Records the outcome of the request's last try.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_pool_record(pool: &Pool, tried: &mut Tried, outcome: c_int) {
+    let outcome = match outcome {
+        1 => Try::Succeeded,
+        2 => Try::ConnectFailed,
+        3 => Try::Closed,
+        4 => Try::NoResponse,
+        100..1_000 => Try::Status(outcome as u16),
+        _ => Try::Cancelled,
+    };
+    pool.record(tried, outcome);
+}
+
+/// Writes the ranks of the first `count` servers, and returns the number of servers.
+///
+/// # Safety
+/// `ranks` must point to `count` writable bytes.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_ranks(pool: &Pool, ranks: *mut u8, count: usize) -> usize {
+    if count == 0 {
+        return pool.ranks(&mut []);
+    }
+    // SAFETY: The caller guarantees `count` writable bytes. A `Rank` is one byte, so they are valid ranks
+    // once they are filled with one.
+    pool.ranks(unsafe {
+        ranks.write_bytes(Rank::Unused as u8, count);
+        slice::from_raw_parts_mut(ranks.cast(), count)
+    })
+}
+
+/// Returns the rank of the server at `index` and fills `answer`, or returns `-ENOENT`.
+///
+/// # Safety
+/// `answer` must be writable or null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_status(
+    pool: &Pool,
+    index: usize,
+    answer: *mut Answer,
+) -> c_int {
+    let Some(status) = pool.status(index) else {
+        return -(Errno::ENOENT as c_int);
+    };
+    // SAFETY: The caller guarantees that `answer` is writable or null.
+    unsafe { write_answer(status.lookup.map_or(NO_TABLE, Answer::from), answer) };
+    status.rank as c_int
+}
+
+/// Starts a substitute for the agent in `directory`. Returns null after an error.
+///
+/// # Safety
+/// `directory` must be a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_test_agent_start(
+    directory: *const c_char,
+    error: Option<&mut ErrorText>,
+) -> Option<Box<TestAgent>> {
+    let start = || -> Fallible<_> {
+        // SAFETY: The caller guarantees that the string is terminated.
+        let directory = unsafe { read_string(directory) }?;
+        Ok(Box::new(TestAgent::start(Path::new(directory))?))
+    };
+    report(start(), error)
+}
+
+/// Sets the state of `origin`. Returns 0 or `-EINVAL`.
+///
+/// # Safety
+/// `origin` and `state` must be NUL-terminated strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_test_agent_set(
+    agent: &mut TestAgent,
+    origin: *const c_char,
+    state: *const c_char,
+) -> c_int {
+    let mut set = || -> Fallible<_> {
+        // SAFETY: The caller guarantees that the strings are terminated.
+        let (origin, state) = unsafe { (read_string(origin)?, read_string(state)?) };
+        let state = match state {
+            "up" => TestState::Up,
+            "avoided" => TestState::Avoided,
+            "degraded" => TestState::Degraded,
+            "down" => TestState::Down,
+            "refusing" => TestState::Refusing,
+            "draining" => TestState::Draining,
+            _ => return Err(Errno::EINVAL.into()),
+        };
+        Ok(agent.set(origin, state)?)
+    };
+    set().map_or(-(Errno::EINVAL as c_int), |()| 0)
+}
+
+/// Stops a substitute for the agent.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_test_agent_free(agent: Option<Box<TestAgent>>) {
+    drop(agent);
+}
