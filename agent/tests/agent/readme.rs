@@ -7,6 +7,7 @@
 
 mod guide;
 mod markdown;
+mod own_proxy;
 mod proxies;
 mod quickstart;
 mod shell;

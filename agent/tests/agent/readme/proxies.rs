@@ -1,4 +1,4 @@
-//! Runs the HAProxy, nginx and C examples of `docs/proxies/proxies.md` against a real agent.
+//! Runs the HAProxy and C examples of `docs/proxies/proxies.md` against a real agent.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::thread;
 
-use watchfire_testkit::{ProxyProcess, has_haproxy, has_nginx_with_lua, in_sandbox};
+use watchfire_testkit::{ProxyProcess, has_haproxy, in_sandbox};
 
 use super::markdown::{blocks_in, in_repository};
 use super::shell::{Shell, wait_until};
@@ -63,9 +63,10 @@ fn start_pop(home: &Path) -> Shell {
 }
 
 /// Waits until the proxy sends 40 consecutive requests to exactly the origins in `expected`.
-fn wait_for_traffic(shell: &mut Shell, expected: &[&str]) {
+pub(super) fn wait_for_traffic(shell: &mut Shell, expected: &[&str]) {
     wait_until(|| {
-        let output = shell.succeed("curl -sS --noproxy '*' 'http://127.0.0.1:8080/[1-40]'");
+        let output =
+            shell.succeed("curl -sS --noproxy '*' -H 'Host: shop' 'http://127.0.0.1:8080/[1-40]'");
         let used: BTreeSet<_> = output.lines().collect();
         let matches = used.iter().eq(expected);
         matches
@@ -94,30 +95,6 @@ fn the_haproxy_configuration_follows_verdicts() {
         let mut shell = start_pop(home.path());
         let haproxy = ProxyProcess::haproxy(home.path(), &example("haproxy")).unwrap();
         assert_follows_verdicts(&mut shell, haproxy);
-    });
-}
-
-#[test]
-fn the_nginx_configuration_follows_verdicts() {
-    if !has_nginx_with_lua() {
-        return;
-    }
-    in_sandbox(|| {
-        let library = library::build_library_dir();
-        let home = tempfile::tempdir().unwrap();
-        let mut shell = start_pop(home.path());
-        // The sandbox has no user but root, and the Lua files are not installed.
-        let lua = in_repository("agent/proxies/nginx/");
-        let config = example("nginx")
-            .replace("user www-data;", "user root;")
-            .replace("/etc/nginx/lua/", lua.to_str().unwrap());
-        let file = home.path().join("nginx.conf");
-        fs::write(&file, config).unwrap();
-        let mut command = std::process::Command::new(watchfire_testkit::program("nginx"));
-        command.args(["-g", "daemon off;", "-c"]).arg(file);
-        command.env("LD_LIBRARY_PATH", library);
-        let nginx = ProxyProcess::spawn(&mut command, home.path().join("nginx.log")).unwrap();
-        assert_follows_verdicts(&mut shell, nginx);
     });
 }
 
