@@ -7,17 +7,17 @@ import random
 import statistics
 import sys
 import time
-from pathlib import Path
 
+from proxies.cost.haproxy import cpu_percent, cpu_seconds
+from proxies.drivers.envoy import Envoy
 from proxies.fixtures.contract import PORT, percentile, set_health
 from proxies.fixtures.envoy_proxy import (
-    Envoy,
-    GuideEnvoy,
+    Resources,
     assignment,
     cluster,
+    guide_resources,
     listener,
     socket_address,
-    stat,
 )
 from proxies.fixtures.pop import DOWN, UP, Pop, origins_file
 from proxies.fixtures.sandbox import wait_until
@@ -27,16 +27,9 @@ from proxies.fixtures.traffic import Origin, clients
 WARM_UP_S = 2
 
 
-def cpu_seconds(pid: int) -> float:
-    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(it.read_text().split()[0]) for it in threads) / 1e9
-
-
-def idle_percent(envoy: Envoy, seconds: float) -> float:
+def idle_percent(envoy: Resources, seconds: float) -> float:
     time.sleep(WARM_UP_S)
-    before = cpu_seconds(envoy.process.pid)
-    time.sleep(seconds)
-    return round(100 * (cpu_seconds(envoy.process.pid) - before) / seconds, 2)
+    return cpu_percent([envoy.driver.process.pid], seconds)
 
 
 def verdict_delays_ms(pop: Pop, origin: Origin, hosts: int, trials: int) -> list[float]:
@@ -50,14 +43,14 @@ def verdict_delays_ms(pop: Pop, origin: Origin, hosts: int, trials: int) -> list
         while (now := time.monotonic()) and pop.table.verdict(name) != (UP if is_up else DOWN):
             seen = now
             time.sleep(0.0003)
-        while stat("cluster.shop.membership_healthy") != hosts - (not is_up):
+        while Envoy.stat("cluster.shop.membership_healthy") != hosts - (not is_up):
             time.sleep(0.001)
         delays.append(1000 * (time.monotonic() - seen))
     set_health(pop, name, origin, True)
     return delays
 
 
-def update_under_traffic(envoy: Envoy, pop: Pop, origin: Origin, updates: int) -> dict[str, float]:
+def update_under_traffic(envoy: Resources, pop: Pop, origin: Origin, updates: int) -> dict[str, float]:
     """Replaces `shop` in each update, and also adds and removes a cluster, while verdicts change."""
     name = f"shop/{origin.address}"
     with clients(PORT, rate=200) as load:
@@ -81,7 +74,7 @@ def measure(hosts: int, args: argparse.Namespace) -> dict[str, float]:
     result: dict[str, float] = {"hosts": hosts}
     with Pop.run(origins_file(names | {f"shop/{changing.address}": changing.address}), agents=1) as pop:
         wait_until("the verdicts", lambda: all(pop.table.verdict(f"shop/{it}") == UP for it in addresses))
-        for label, envoy in (("without", Envoy()), ("with", Envoy()), ("held", GuideEnvoy())):
+        for label, envoy in (("without", Resources()), ("with", Resources()), ("held", guide_resources())):
             print(f"{hosts} hosts: {label}", file=sys.stderr)
             if label == "without":
                 del envoy.cluster["health_checks"]
@@ -99,16 +92,16 @@ def measure(hosts: int, args: argparse.Namespace) -> dict[str, float]:
 def measure_requests(pairs: int = 100, batch: int = 50) -> dict[str, float]:
     """Alternates between two listeners of one Envoy, of which only the first has the module's logger."""
     origin = Origin("127.0.1.1")
-    envoy = GuideEnvoy()
+    envoy = guide_resources()
     envoy.other_listeners = [listener() | {"name": "plain", "address": socket_address(f"127.0.0.2:{PORT}")}]
 
     def time_batch(connection: http.client.HTTPConnection) -> float:
-        before = cpu_seconds(envoy.process.pid)
+        before = cpu_seconds([envoy.driver.process.pid])
         for _ in range(batch):
             connection.request("GET", "/")
             response = connection.getresponse()
             assert response.read() and response.status == 200
-        return 1e6 * (cpu_seconds(envoy.process.pid) - before) / batch
+        return 1e6 * (cpu_seconds([envoy.driver.process.pid]) - before) / batch
 
     with Pop.run(origins_file({f"shop/{origin.address}": origin.address}), agents=1) as pop, envoy.run(pop, [origin]):
         logged, plain = (http.client.HTTPConnection(f"127.0.0.{n}", PORT) for n in (1, 2))

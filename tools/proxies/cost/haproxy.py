@@ -19,9 +19,10 @@ import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from proxies.drivers.haproxy import Haproxy
 from proxies.fixtures import sandbox
 from proxies.fixtures.contract import PORT
-from proxies.fixtures.haproxy_proxy import DEFAULTS, Instance, sync
+from proxies.fixtures.haproxy_proxy import configure, configure_origins, sync
 from proxies.fixtures.pop import DOWN, UP, Pop, origins_file
 from proxies.fixtures.sandbox import wait_until
 from proxies.fixtures.traffic import clients
@@ -58,25 +59,21 @@ class Bench:
         }
         self.failing = list(self.addresses)[1::2]
         self.pop = stack.enter_context(Pop.run("", 1, "[brake]\nenabled = false\n"))
-        home = self.pop.home / "origins"
-        home.mkdir()
-        (home / "haproxy.cfg").write_text(
-            f"global\n maxconn 4000\n stats socket {home}/admin.sock level admin\n{DEFAULTS}"
+        proxies = (
             f"listen origins\n bind :{STABLE_PORT},:{FAILING_PORT}\n server switch 127.0.0.1:1\n"
             f" http-request return status 503 if {{ dst_port {FAILING_PORT} }} {{ path /health }}"
             " !{ srv_is_up(switch) }\n"
             + "".join(f" http-request return status {n} if {{ path /e{n} }}\n" for n in (404, 502, 503))
             + " http-request return status 200\n"
         )
-        self.origins = stack.enter_context(Instance.run(home))
+        self.origins = stack.enter_context(configure_origins(self.pop.home / "origins", proxies).run())
         interval = "5s" if backends > 10 else "100ms"
         self.pop.write_origins(origins_file(self.addresses, f'interval = "{interval}"'))
         progress(f"waiting for {len(self.addresses)} verdicts")
         for name in self.addresses:
             self.pop.table.wait_for(name, UP)
 
-    @contextlib.contextmanager
-    def haproxy(self, keywords: str = "", option: str = "") -> Iterator[Instance]:
+    def haproxy(self, keywords: str = "", option: str = "") -> contextlib.AbstractContextManager[Haproxy]:
         lines = ["backend shop"]
         for name, address in self.addresses.items():
             backend, server = name.split("/")
@@ -84,16 +81,14 @@ class Bench:
                 lines += [f"backend {backend}", option]
             lines.append(f" server {server} {address} {keywords}")
         lines += ["frontend clients", f" bind 127.0.0.1:{PORT + 1}", " default_backend b0", ""]
-        Instance.configure(self.pop.home, "\n".join(lines))
-        with Instance.run(self.pop.home) as instance:
-            yield instance
+        return configure(self.pop.home, "\n".join(lines)).run()
 
     def set_health(self, healthy: bool) -> None:
-        self.origins.command(f"set server origins/switch state {'ready' if healthy else 'maint'}")
+        self.origins.admin(f"set server origins/switch state {'ready' if healthy else 'maint'}")
         for name in self.failing:
             self.pop.table.wait_for(name, UP if healthy else DOWN)
 
-    def milliseconds_until(self, haproxy: Instance, health: str) -> float:
+    def milliseconds_until(self, haproxy: Haproxy, health: str) -> float:
         """Times the change of the last server, and then verifies that all others preceded it."""
         start, last = time.monotonic(), self.failing[-1]
         wait_until(
@@ -116,13 +111,13 @@ def measure_cpu(bench: Bench, args: argparse.Namespace) -> Figures:
 
     for _ in range(args.rounds):
         with bench.haproxy("check inter 2s", option) as haproxy:
-            pids = [haproxy.master.pid, haproxy.pid()]
+            pids = [haproxy.process.pid, haproxy.pid()]
             record("own_checks_percent", pids)
             with sync(bench.pop) as process:
                 record("sync_with_disabled_checks_percent", [*pids, process.pid])
                 assert all(it.check == "disabled" for it in haproxy.servers().values())
         with bench.haproxy() as haproxy, sync(bench.pop) as process:
-            record("sync_percent", [haproxy.master.pid, haproxy.pid(), process.pid])
+            record("sync_percent", [haproxy.process.pid, haproxy.pid(), process.pid])
     return figures
 
 
@@ -206,7 +201,7 @@ def measure_reports(bench: Bench, args: argparse.Namespace) -> Figures:
             lines.append(" http-response redirect location / if { status 502 }")
         lines.append(f" server {server} {address}")
     lines += [f"backend dead{n}\n server-template s 10 127.0.0.1:1 disabled" for n in range(dead)]
-    Instance.configure(bench.pop.home, "\n".join(lines) + "\n")
+    haproxy = configure(bench.pop.home, "\n".join(lines) + "\n")
     noise = [(f"dead{n}", "/") for n in range(dead)]
     paths = {"error_polls": "/e503", "rewritten_error_polls": "/e502", "only_4xx_polls": "/e404"}
     requests = {f"b{n}": ["/", "/e404", "/"] for n in range(count)}
@@ -219,7 +214,7 @@ def measure_reports(bench: Bench, args: argparse.Namespace) -> Figures:
     figures: Figures = {name: [] for name in paths}
     with (
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as inbox,
-        Instance.run(bench.pop.home) as haproxy,
+        haproxy.run(),
         sync(bench.pop, f"--reports={bench.pop.reports_path}") as process,
         traffic(Requests()),
     ):

@@ -21,7 +21,7 @@ from pathlib import Path
 from proxies.cost.haproxy import cpu_seconds, progress
 from proxies.fixtures import traffic
 from proxies.fixtures.edge import replace_file
-from proxies.fixtures.haproxy_proxy import DEFAULTS, Instance
+from proxies.fixtures.haproxy_proxy import DEFAULTS, configure_origins
 from proxies.fixtures.pop import UP, Table
 from proxies.fixtures.sandbox import LIBRARY_DIR, WATCHFIRE, running, wait_until
 
@@ -82,11 +82,7 @@ def measure_names(stack: contextlib.ExitStack, home: Path, args: argparse.Namesp
     backend = "backend b{0}\n option httpchk\n http-check send meth GET uri /health hdr Host site-{0}.example\n"
     backend += " server-template s 2 site-{0}.example:8080 resolvers dns\n"
     (home / "followed.cfg").write_text(HEAD + "".join(map(backend.format, range(args.servers))))
-    (home / "haproxy.cfg").write_text(
-        f"global\n maxconn 8000\n stats socket {home}/admin.sock\n{DEFAULTS}"
-        "frontend origins\n bind :8080\n http-request return status 200\n"
-    )
-    stack.enter_context(Instance.run(home))
+    stack.enter_context(configure_origins(home, "frontend origins\n bind :8080\n http-request return status 200\n", 8000).run())
     queries = []
 
     def count_query(label: str) -> tuple[int, list[str]]:

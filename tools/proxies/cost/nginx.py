@@ -18,8 +18,8 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable
-from typing import Any
 
+from proxies.drivers.nginx import Nginx
 from proxies.fixtures import nginx_proxy as nginx
 from proxies.fixtures import pop as pops
 from proxies.fixtures import sandbox
@@ -67,13 +67,13 @@ def send_round(connections: list[socket.socket], step: Callable[[], None] = lamb
             assert response.startswith(b"HTTP/1.1 204 ") and response.endswith(b"\r\n\r\n"), response
 
 
-def count_instructions(server: Any, rounds: int, steps: list[Callable[[], None]]) -> list[float]:
+def count_instructions(server: Nginx, rounds: int, steps: list[Callable[[], None]]) -> list[float]:
     """Returns the instructions per request for each of `steps`, which `send_round` calls."""
-    output = server.config.with_name("callgrind.out")
+    output = server.home / "callgrind.out"
     vgdb = f"--vgdb-prefix={output.parent}/vgdb"
-    wrapper = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={output}", vgdb]
+    server.wrapper = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={output}", vgdb]
     results = []
-    with server.run(wrapper), contextlib.ExitStack() as stack:
+    with server.run(), contextlib.ExitStack() as stack:
 
         def control(command: str) -> None:
             line = ["vgdb", vgdb, f"--pid={server.process.pid}", command]
@@ -100,7 +100,7 @@ def count_instructions(server: Any, rounds: int, steps: list[Callable[[], None]]
 
 def measure(rounds: int, zone: bool, reports: bool) -> dict[str, float]:
     sandbox.need("valgrind", "apt-get install valgrind")
-    nginx.build()
+    Nginx.build()
     named = {f"u{n}/{address}": address for n in range(UPSTREAMS) for address in addresses(n)}
     definitions = pops.origins_file(named, 'interval = "10s"')
     with contextlib.ExitStack() as stack:
@@ -108,7 +108,7 @@ def measure(rounds: int, zone: bool, reports: bool) -> dict[str, float]:
         home, main = pop.home / "origin", "master_process off;"
         home.mkdir()
         http = f"keepalive_timeout 1h; server {{ listen {ORIGIN_PORT} backlog=4096; return 204; }}"
-        origin = nginx.Server(home, None, http, main=main, status_port=ORIGIN_PORT + 1, connections=15000)
+        origin = nginx.configure(home, None, http, main=main, status_port=ORIGIN_PORT + 1, connections=15000)
         stack.enter_context(origin.run())
         print("Waiting until 10,000 origins are Up", file=sys.stderr)
         pop.write_origins(definitions)
@@ -126,11 +126,11 @@ def measure(rounds: int, zone: bool, reports: bool) -> dict[str, float]:
             pop.table.wait_for(name, pops.UP if drained else pops.DRAINING)
 
         print("Without the module", file=sys.stderr)
-        server = nginx.Server(pop.home, None, http_block("", zone), main=main)
+        server = nginx.configure(pop.home, None, http_block("", zone), main=main)
         [baseline] = count_instructions(server, rounds, [lambda: None])
         print("With the module: a steady table, then a changing table", file=sys.stderr)
         http = ("watchfire_reports reports.sock;" if reports else "") + http_block("watchfire;", zone)
-        server = nginx.Server(pop.home, pop.table_path, http, main=main)
+        server = nginx.configure(pop.home, pop.table_path, http, main=main)
         steady, changing = count_instructions(server, rounds, [lambda: None, change_table])
         assert "watchfire (http)" not in server.log(), server.log()
     return {

@@ -8,41 +8,40 @@ Set WATCHFIRE to another build for the other half of a pair. The benchmark needs
 
 import argparse
 import contextlib
-import csv
 import json
 import sys
 import time
 
+from proxies.drivers.haproxy import Haproxy
 from proxies.fixtures import sandbox
 from proxies.fixtures.edge import Edge
-from proxies.fixtures.followed_proxies import ORIGIN_PORT, Haproxy, Version
-from proxies.fixtures.haproxy_proxy import DEFAULTS, Instance
+from proxies.fixtures.followed_proxies import FollowedProxy, Version
+from proxies.fixtures.haproxy_proxy import configure_origins
+from proxies.fixtures.network import ORIGIN_PORT
 
 SERVERS_PER_BACKEND = 10
 PERIOD_S = 10
 
 
-def start_origins(edge: Edge) -> Instance:
+def start_origins(edge: Edge) -> Haproxy:
     """Starts an HAProxy that answers for all origins, and counts the other HAProxy's probes."""
-    home = edge.home / "origins"
-    home.mkdir()
     answer = " http-request return status 503 if !{ srv_is_up(agent/switch) }\n http-request return status 200\n"
-    (home / "haproxy.cfg").write_text(
-        f"global\n maxconn 4000\n stats socket {home}/admin.sock level admin\n{DEFAULTS}"
+    proxies = (
         f"frontend origins\n bind :{ORIGIN_PORT}\n default_backend own\n"
         " use_backend agent if { req.hdr(user-agent) -m found }\n"
         f"backend own\n{answer}backend agent\n server switch 127.0.0.1:1\n{answer}"
     )
-    return edge.stack.enter_context(Instance.run(home))
+    return edge.stack.enter_context(configure_origins(edge.home / "origins", proxies).run())
 
 
-def count_own_probes(origins: Instance) -> int:
-    rows = csv.DictReader(origins.command("show stat").splitlines())
-    return next(int(row["stot"]) for row in rows if row["# pxname"] == "own")
+def count_own_probes(origins: Haproxy) -> int:
+    return next(int(row["stot"]) for row in origins.read_stats("") if row["# pxname"] == "own")
 
 
 def start_proxy(edge: Edge, servers: int, interval: str) -> Haproxy:
-    proxy = Haproxy(edge, 8000, True)
+    proxy = FollowedProxy(edge, "haproxy", 8000, True)
+    haproxy = proxy.driver
+    assert isinstance(haproxy, Haproxy)
     lines = [proxy.render(Version(hosts=()))]
     for n in range(servers):
         if n % SERVERS_PER_BACKEND == 0:
@@ -51,12 +50,12 @@ def start_proxy(edge: Edge, servers: int, interval: str) -> Haproxy:
     proxy.file.write_text("\n".join(lines) + "\n")
     proxy.tenant_file.touch()
     proxy.adopt(Version())
-    proxy.start()
+    haproxy.start()
     edge.start_agent()
     sandbox.wait_until(
-        "the agreement", lambda: all(server.check == "disabled" for server in proxy.instance.servers().values()), 1
+        "the agreement", lambda: all(server.check == "disabled" for server in haproxy.servers().values()), 1
     )
-    return proxy
+    return haproxy
 
 
 def main() -> None:
@@ -74,7 +73,7 @@ def main() -> None:
         time.sleep(2)
         before = count_own_probes(origins)
         if args.measure == "outage":
-            origins.command("set server agent/switch state maint")
+            origins.admin("set server agent/switch state maint")
         periods = max(1, args.seconds // PERIOD_S)
         for period in range(1, periods + 1):
             due = time.monotonic() + PERIOD_S

@@ -12,7 +12,7 @@ def main() -> None:
     parser.add_argument("--trials", type=int, default=30, help="the number of failures")
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     args = parser.parse_args()
-    proxy = getattr(serve_proxy, args.proxy)()
+    proxy = serve_proxy.create(args.proxy)
     times = contract.failover_ms(proxy, args.trials)
     p50, worst = (round(contract.percentile(times, it), 1) for it in (50, 100))
     if args.json:

@@ -18,10 +18,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from proxies.cost.haproxy import cpu_percent, progress
+from proxies.drivers.haproxy import Haproxy
+from proxies.drivers.varnish import Varnish
 from proxies.fixtures import sandbox
-from proxies.fixtures.haproxy_proxy import DEFAULTS, Instance
+from proxies.fixtures.contract import PORT
+from proxies.fixtures.haproxy_proxy import configure_origins
 from proxies.fixtures.pop import Pop, origins_file
-from proxies.fixtures.varnish_proxy import Varnish, program
+from proxies.fixtures.varnish_proxy import configure, program
 
 BACKENDS_PER_DIRECTOR = 10
 # Varnish's default.
@@ -50,8 +53,8 @@ def render(backends: int, probe: str, attach: str, prelude: str = "") -> str:
     return program(declarations, init, "d0.backend()")
 
 
-def count_probes(origins: Instance) -> int:
-    return int(re.findall(r"CumReq: (\d+)", origins.command("show info"))[0])
+def count_probes(origins: Haproxy) -> int:
+    return int(re.findall(r"CumReq: (\d+)", origins.admin("show info"))[0])
 
 
 def count_instructions(varnish: Varnish, home: Path) -> float:
@@ -83,11 +86,8 @@ def wait_until_settled(servers: Sequence[Varnish], pattern: str, backends: int) 
 def measure(stack: contextlib.ExitStack, args: argparse.Namespace, has_watchfire: bool) -> float:
     progress("measuring Varnish " + ("with attach()" if has_watchfire else "alone"))
     home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
-    (home / "haproxy.cfg").write_text(
-        f"global\n maxconn 4000\n stats socket {home}/admin.sock\n{DEFAULTS}"
-        "frontend origins\n bind :8080\n http-request return status 200 content-type text/plain string ok\n"
-    )
-    origins = stack.enter_context(Instance.run(home))
+    frontend = "frontend origins\n bind :8080\n http-request return status 200 content-type text/plain string ok\n"
+    origins = stack.enter_context(configure_origins(home, frontend).run())
     counts_fetches = args.measure == "fetch"
     probe = ".interval = 1h; .initial = 3;" * counts_fetches
     (home / "default.vcl").write_text(render(args.backends, probe, ""))
@@ -96,13 +96,11 @@ def measure(stack: contextlib.ExitStack, args: argparse.Namespace, has_watchfire
         # With that interval, the converted checks would have no verdict for a long time.
         written = origins_file({f"b{n}": address(n) for n in range(args.backends)}, 'interval = "10s"')
         pop = stack.enter_context(Pop.run(written * counts_fetches, args.servers, follow))
-    servers = [Varnish() for _ in range(args.servers)]
+    servers = [configure(PORT + index) for index in range(args.servers)]
     for index, varnish in enumerate(servers):
-        varnish.port += index
-        varnish.parameters = ["cli_timeout=300", "thread_queue_limit=10000"]
+        varnish.parameters += ["cli_timeout=300", "thread_queue_limit=10000"]
         if counts_fetches:
-            varnish.wrapper = ["valgrind", "--tool=callgrind", "--instr-atstart=no"]
-            varnish.wrapper.append(f"--callgrind-out-file={home}/callgrind.%p")
+            varnish.wrapper = ["valgrind", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={home}/callgrind.%p"]
             varnish.parameters += ["thread_pool_max=50", "thread_pool_watchdog=600", "vcc_allow_inline_c=on"]
         attach = f'watchfire.attach("{pop.home}/table-{index}");' if has_watchfire else ""
         stack.enter_context(varnish.run_vcl(render(args.backends, probe, attach, CALLGRIND_VCL * counts_fetches)))

@@ -1,174 +1,96 @@
-"""Envoy, with its clusters in the bootstrap file or, with the site's option `uses_cds`, in a CDS file.
+"""Envoy and its health checker module."""
 
-A pool's options are further fields of its `cluster`, its `http_check`, its `assignment` and its `route`. With the site's
-option `is_partly_invalid`, Envoy rejects the pools' clusters and accepts another one.
-"""
-
-import json
-import os
+import functools
 import re
-import shutil
 import subprocess
-import textwrap
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
 
-from proxies.drivers.base import CLIENT_SOCKET, Driver
-from proxies.fixtures import envoy_proxy
-from proxies.fixtures.builds import Build
-from proxies.fixtures.envoy_proxy import TYPES
-from proxies.fixtures.network import ORIGIN_PORT
+from proxies.drivers.base import Driver, fetch
+from proxies.fixtures.builds import THIS, Build
+from proxies.fixtures.edge import replace_file
 from proxies.fixtures.sandbox import need
-from proxies.harness.scenario import Json, Member, Pool, Site
-from proxies.harness.server import Server
 
-BOOTSTRAP = "/etc/envoy/envoy.yaml"
-# The time for which the old process serves its connections after a hot restart.
-DRAIN_S = 12
+# The methods that query Envoy need a configuration with an admin interface on this port.
+ADMIN_PORT = 9901
 
 
+@dataclass(kw_only=True)
 class Envoy(Driver):
-    def __init__(self, server: Server, site: Site, has_watchfire: bool) -> None:
-        super().__init__(server, site, has_watchfire)
-        self.uses_cds = "uses_cds" in site.options
-        self.file = "/etc/envoy/clusters.yaml" if self.uses_cds else BOOTSTRAP
-        # The lines that `watchfire init` has asked for, by their target and its name.
-        self.edits: dict[tuple[str, str], str] = {}
-        self.epoch = 0
-        self.writes = 0
-        self.draining: subprocess.Popen[bytes] | None = None
-        program = need("envoy", "see .ci/install")
-        if program != "/usr/local/bin/envoy":
-            server.run(f"ln -sf '{program}' /usr/local/bin/envoy")
+    ready_line: str = "starting workers"
+    workers: int = 1
+    # The CDS file that `reload` renames into place. Without one, a reload is a hot restart.
+    cds_file: Path | None = None
 
-    def render_fields(self, fields: Json, target: str = "", name: str = "") -> str:
-        """Returns `fields` as YAML, with the edit for `target` in place of those that it sets."""
-        lines = self.edits.get((target, name), "")
-        replaced = re.findall(r"^(\w+):", lines, re.MULTILINE)
-        return "".join(f"{json.dumps(key)}: {json.dumps(value)}\n" for key, value in fields.items() if key not in replaced) + lines
+    @staticmethod
+    def find_program() -> str:
+        return need("envoy", "see .ci/install")
 
-    def render_cluster(self, pool: Pool) -> str:
-        check = pool.check
-        timing = dict.fromkeys(["interval", "no_traffic_interval"], f"{check.interval_s}s")
-        counts = {"timeout": f"{check.timeout_s or check.interval_s}s", "healthy_threshold": check.rise, "unhealthy_threshold": check.fall}
-        request = {"http_health_check": {"path": check.path} | pool.options.get("http_check", {})}
-        fields: Json = {"name": pool.name, "health_checks": [timing | counts | request]}
-        if any(member.is_name for member in pool.members):
-            fields |= {"type": "STRICT_DNS", "dns_lookup_family": "ALL", "dns_refresh_rate": "0.5s"}
-        if pool.options.get("no_panic"):
-            fields["common_lb_config"] = {"healthy_panic_threshold": {"value": 0}}
-        if revision := self.site.options.get("revision"):
-            # Envoy ignores an update that leaves a cluster unchanged.
-            fields["metadata"] = {"filter_metadata": {"harness": {"revision": revision}}}
-        if self.site.options.get("is_invalid"):
-            fields["per_connection_buffer_limit_bytes"] = "many"
-        if self.site.options.get("is_partly_invalid"):
-            fields["lb_policy"] = "CLUSTER_PROVIDED"
+    @staticmethod
+    @functools.cache
+    def build(target: str = "libwatchfire.so", of: Build = THIS) -> Path:
+        """Builds a target of the module's Makefile, and returns its path."""
+        need("/usr/include/jansson.h", "Debian: libjansson-dev")
 
-        def endpoint(member: Member) -> Json:
-            address = envoy_proxy.socket_address(f"{member.host}:{ORIGIN_PORT}")
-            port = {"health_check_config": {"port_value": check.port}} if check.port else {}
-            return {"load_balancing_weight": member.weight, "endpoint": {"address": address} | port}
+        def make(out: Path) -> None:
+            flags = [f"WATCHFIRE_CFLAGS=-I{of.include_dir}", f"WATCHFIRE_LIBS={of.library} -Wl,-rpath,{out}"]
+            source = of.source_dir / "agent/proxies/envoy"
+            subprocess.run(["make", "-sB", "-C", str(source), f"OUT={out}", *flags, out / target], check=True)
 
-        levels = ([endpoint(member) for member in pool.members if member.is_backup == is_backup] for is_backup in (False, True))
-        localities = [{"priority": level, "lb_endpoints": endpoints} for level, endpoints in enumerate(levels) if endpoints]
-        assignment = {"cluster_name": pool.name, "endpoints": localities} | pool.options.get("assignment", {})
-        text = self.render_fields(fields | pool.options.get("cluster", {}), "cluster", pool.name)
-        return f"{text}load_assignment:\n" + textwrap.indent(self.render_fields(assignment, "load_assignment", pool.name), "  ")
+        return of.build_module("envoy", target, make) / target
 
-    def render_clusters(self) -> str:
-        clusters = [*map(self.render_cluster, self.pools)]
-        for pool in self.pools:
-            if pool.fallback:
-                both = {"@type": TYPES + "envoy.extensions.clusters.aggregate.v3.ClusterConfig", "clusters": [pool.name, pool.fallback]}
-                kind = {"name": "aggregate", "typed_config": both}
-                clusters.append(self.render_fields({"name": f"{pool.name}_all", "lb_policy": "CLUSTER_PROVIDED", "cluster_type": kind}))
-        if self.site.options.get("is_partly_invalid"):
-            first = self.pools[0].name
-            idle = self.render_fields({"name": first, "connect_timeout": f"{self.writes}s"}, "cluster", first)
-            clusters.append(idle.replace(json.dumps(first), "idle"))
-        head = f'- "@type": {TYPES}envoy.config.cluster.v3.Cluster\n' if self.uses_cds else "-\n"
-        return "".join(head + textwrap.indent(cluster, "  ") for cluster in clusters)
+    @staticmethod
+    def module_env() -> dict[str, str]:
+        """Returns the variable with which Envoy finds the module of `build`."""
+        return {"ENVOY_DYNAMIC_MODULES_SEARCH_PATH": str(Envoy.build().parent)}
 
-    def render_bootstrap(self) -> str:
-        routes = [
-            {
-                "match": {"prefix": f"/{pool.name}/"},
-                "route": {"cluster": pool.replaced_by or pool.name + "_all" * bool(pool.fallback)} | pool.options.get("route", {}),
-            }
-            for pool in self.pools
-        ]
-        text = f"""node: {{id: edge, cluster: edge}}
-static_resources:
-  listeners:
-  - address: {{pipe: {{path: {CLIENT_SOCKET}}}}}
-    filter_chains:
-    - filters:
-      - name: http
-        typed_config:
-          "@type": {TYPES}envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
-          stat_prefix: web
-          route_config: {json.dumps({"validate_clusters": False, "virtual_hosts": [{"name": "all", "domains": ["*"], "routes": routes}]})}
-          http_filters:
-          - name: router
-            typed_config:
-"""
-        text += textwrap.indent(self.render_fields({"@type": TYPES + "envoy.extensions.filters.http.router.v3.Router"}, "router"), " " * 14)
-        if self.uses_cds:
-            return text + f"dynamic_resources: {{cds_config: {{path_config_source: {{path: {self.file}}}}}}}\n"
-        return f"{text}  clusters:\n{textwrap.indent(self.render_clusters(), '  ')}"
+    def command(self) -> list[str | Path]:
+        options = ["--restart-epoch", str(len(self.processes)), "--concurrency", str(self.workers)]
+        return [self.program or self.find_program(), *options, *self.arguments]
 
-    def render(self) -> str:
-        return f"resources:\n{self.render_clusters()}" if self.uses_cds else self.render_bootstrap()
-
-    def write(self) -> None:
-        self.writes += 1
-        self.server.path(BOOTSTRAP).write_text(self.render_bootstrap())
-        # Envoy loads a CDS file when it is renamed into place, so an edit is written in place.
-        file = self.server.path(self.file)
-        file.write_text(self.render())
-        file.chmod(self.site.options.get("mode", 0o644))
-        os.chown(file, self.site.options.get("owner", 0), self.site.options.get("owner", 0))
-
-    def command(self) -> list[str]:
-        options = f"--base-id {self.server.number} --restart-epoch {self.epoch} --parent-shutdown-time-s {DRAIN_S}"
-        return ["envoy", *options.split(), "--concurrency", str(self.site.workers), "-c", BOOTSTRAP]
-
-    def install_module(self, build: Build) -> None:
-        shutil.copy(envoy_proxy.build(of=build), self.server.path("/usr/lib/envoy"))
-
-    def integrate(self, steps: Sequence[Json], run: Callable[[str], None]) -> None:
-        for step in steps:
-            if step["edits"]:
-                self.edits |= {(edit["target"], edit["name"]): edit["lines"] for edit in step["edits"]}
-                self.write()
-            for line in step["commands"] if step["phase"] == "steering" else ():
-                run(line)
-        if self.uses_cds:
-            self.restart()
-
-    def start(self) -> None:
-        if self.draining:
-            self.draining.terminate()
-            self.draining.wait()
-        self.epoch = 0
-        self.wait_for_log("starting workers", super().start)
-
-    def reload(self) -> None:
-        if not self.uses_cds:
+    def reload(self, is_invalid: bool = False) -> None:
+        if not self.cds_file:
             return self.hot_restart()
-        self.server.run(f"cp -p {self.file} {self.file}.new && mv {self.file}.new {self.file}")
+        status = self.cds_file.stat()
+        replace_file(self.cds_file, self.cds_file.read_text(), status.st_mode, status.st_uid)
         time.sleep(0.2)
 
-    def hot_restart(self) -> None:
-        def start_successor() -> None:
-            self.process = self.server.spawn("proxy", self.command())
+    def wait_for_update(self, cause: Callable[[], object]) -> None:
+        """Calls `cause`, and waits until Envoy has replaced a cluster through CDS."""
+        before = self.stat("cluster_manager.cluster_modified")
+        cause()
+        self.wait_for("the update", lambda: self.stat("cluster_manager.cluster_modified") > before)
+        self.wait_for("the new cluster", lambda: self.stat("cluster_manager.warming_clusters") == 0)
 
-        if self.draining:
-            self.draining.wait()
-        self.draining = self.process
-        self.epoch += 1
-        self.wait_for_log("starting workers", start_successor)
+    def wait_for_drain(self) -> None:
+        """Waits until the process that the last hot restart replaced has exited."""
+        for process in self.processes[:-1]:
+            process.wait()
 
-    def name_origin(self, pool: Pool, index: int) -> str:
-        return pool.name if pool.members[index].is_name else f"{pool.name}/{pool.hosts[index]}:{ORIGIN_PORT}"
+    def hot_restart(self, is_invalid: bool = False) -> None:
+        self.wait_for_drain()
+        self.add_process()
+
+    def stop_and_verify(self) -> None:
+        self.stop()
+        for process in self.processes:
+            assert process.returncode == 0, f"Envoy exited with status {process.returncode}"
+
+    @staticmethod
+    def admin(path: str) -> str:
+        """Returns a page of the admin interface, or an empty string if it is unavailable."""
+        try:
+            return fetch(ADMIN_PORT, path)
+        except OSError:
+            return ""
+
+    @staticmethod
+    def stat(name: str) -> int:
+        return int(Envoy.admin(f"/stats?filter=^{name}$").partition(": ")[2] or 0)
+
+    @staticmethod
+    def health(cluster: str = "shop") -> dict[str, str]:
+        """Returns the health flags of each host of `cluster`, by address."""
+        return dict(re.findall(rf"^{cluster}::(.*)::health_flags::(.*)$", Envoy.admin("/clusters"), re.MULTILINE))

@@ -1,94 +1,102 @@
-"""HAProxy in master-worker mode, with Debian's defaults.
+"""HAProxy in master-worker mode."""
 
-A pool's options are `balance`, further `lines`, the `keywords` of all its servers, and `slots` for a
-`server-template` of each host name. The site's are `uses_variable`, which takes the health path from HAProxy's
-environment, and `tenant_interval`, which adds a tenant's file.
-"""
-
+import contextlib
 import csv
 import signal
+import socket
 import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
 
-from proxies.drivers.base import CLIENT_SOCKET, Driver
-from proxies.fixtures.edge import TENANT_USER, replace_file
-from proxies.fixtures.haproxy_proxy import DEFAULTS, Instance
-from proxies.fixtures.network import ORIGIN_PORT
-from proxies.fixtures.sandbox import need
-from proxies.harness.scenario import Pool
+from proxies.drivers.base import Driver
+from proxies.fixtures.sandbox import TIMEOUT_S, need, wait_until
 
-TENANT_FILE = "/etc/haproxy/tenant.cfg"
-# The path in HAProxy's environment, of which the agent knows nothing.
-VARIABLE_PATH = "/health?env"
+# The bits of srv_check_state: 1 is in progress, 2 is configured, 4 is enabled and 8 is paused.
+CHECK_STATES = {2: "disabled", 6: "enabled", 10: "disabled and paused", 14: "paused"}
 
 
+class ServerState(NamedTuple):
+    """A row of `show servers state`."""
+
+    health: str
+    check: str
+    admin: int
+    weight: int
+
+
+@dataclass(kw_only=True)
 class Haproxy(Driver):
-    file = "/etc/haproxy/haproxy.cfg"
+    """Without `arguments`, HAProxy loads `home`/haproxy.cfg."""
 
-    def render(self) -> str:
-        text = f"global\n nbthread {self.site.workers}\n maxconn 4000\n no strict-limits\n"
-        text += " stats socket /run/haproxy/admin.sock mode 660 level admin\n"
-        if any("slots" in pool.options for pool in self.pools):
-            text += "resolvers dns\n parse-resolv-conf\n"
-        text += f"{DEFAULTS}frontend web\n bind {CLIENT_SOCKET}\n"
-        for pool in self.pools:
-            if pool.replaced_by:
-                text += f" use_backend {pool.replaced_by} if {{ path_beg /{pool.name}/ }}\n"
-            elif pool.fallback:
-                text += f" use_backend {pool.fallback} if {{ path_beg /{pool.name}/ }} {{ nbsrv({pool.name}) eq 0 }}\n"
-        text += " use_backend missing\n" if self.site.options.get("is_invalid") else " use_backend %[path,field(2,/)]\n"
-        return text + "".join(map(self.render_backend, self.pools))
+    # The runtime socket that the configuration defines, which is relative to `home` unless it is absolute.
+    socket_name: str | Path = "admin.sock"
 
-    def render_backend(self, pool: Pool) -> str:
-        check = pool.check
-        path = f'"${{HEALTH-{check.path}}}"' if self.site.options.get("uses_variable") else check.path
-        keywords = f"check inter {check.interval_s * 1000:.0f} rise {check.rise} fall {check.fall}"
-        if check.down_interval_s:
-            keywords += f" downinter {check.down_interval_s * 1000:.0f}"
-        if check.port:
-            keywords += f" port {check.port}"
-        lines = [f"balance {pool.options.get('balance', 'roundrobin')}", f"option httpchk GET {path}"]
-        if check.timeout_s:
-            lines.append(f"timeout check {check.timeout_s * 1000:.0f}")
-        lines += [*pool.options.get("lines", []), f"default-server {keywords} {pool.options.get('keywords', '')}"]
-        for index, member in enumerate(pool.members):
-            rest = f"{member.host}:{ORIGIN_PORT} weight {member.weight} {'backup' * member.is_backup} {member.options}"
-            if member.is_name and "slots" in pool.options:
-                lines.append(f"server-template s{index} {pool.options['slots']} {rest} resolvers dns init-addr none")
-            else:
-                lines.append(f"server s{index} {rest}")
-        return f"backend {pool.name}\n" + "".join(f" {line}\n" for line in lines)
-
-    def followed_files(self) -> list[str]:
-        return [self.file, TENANT_FILE] if "tenant_interval" in self.site.options else [self.file]
-
-    def write(self) -> None:
-        if interval := self.site.options.get("tenant_interval"):
-            text = f"backend tenant\n server s0 10.20.0.1:{ORIGIN_PORT} check inter {interval}\n"
-            replace_file(self.server.path(TENANT_FILE), text, owner=TENANT_USER)
-        super().write()
-
-    def command(self) -> list[str]:
-        program = need("haproxy", "apt install haproxy")
-        return ["env", f"HEALTH={VARIABLE_PATH}", program, "-W", "-db", "-S", "/run/haproxy/master.sock", "--", *self.followed_files()]
+    @staticmethod
+    def find_program() -> str:
+        return need("haproxy", "apt install haproxy")
 
     @property
-    def instance(self) -> Instance:
-        assert self.process
-        return Instance(self.server.home / "run/haproxy", self.process)
+    def socket(self) -> Path:
+        return self.home / self.socket_name
 
-    def reload(self) -> None:
-        if self.site.options.get("is_invalid"):
-            self.instance.master.send_signal(signal.SIGUSR2)
-            time.sleep(0.5)
-        else:
-            self.instance.reload()
+    def command(self) -> list[str | Path]:
+        files = self.arguments or ("-f", self.home / "haproxy.cfg")
+        return [self.program or self.find_program(), "-W", "-db", "-S", self.socket.with_name("master.sock"), *files]
 
-    def name_origin(self, pool: Pool, index: int) -> str:
-        return pool.name if "slots" in pool.options else f"{pool.name}/s{index}"
+    def is_ready(self) -> bool:
+        return super().is_ready() and self.pid() != 0
 
-    def set_maintenance(self, pool: Pool, index: int, begins: bool) -> None:
-        self.instance.command(f"{'disable' if begins else 'enable'} server {pool.name}/s{index}")
+    def reload(self, is_invalid: bool = False) -> None:
+        def is_master_ready() -> bool:
+            with contextlib.suppress(OSError):
+                return "master" in self.admin("show proc", self.socket.with_name("master.sock"))
+            return False
 
-    def is_taken_over(self) -> bool:
-        rows = csv.DictReader(self.instance.command("show stat -1 4 -1").splitlines())
-        return not any(row["check_status"] and row["# pxname"] != "tenant" and "MAINT" not in row["status"] for row in rows)
+        if is_invalid:
+            self.process.send_signal(signal.SIGUSR2)
+            return time.sleep(0.5)
+        # The master ignores the signal while it starts.
+        wait_until("the master", is_master_ready)
+        old = self.pid()
+        self.process.send_signal(signal.SIGUSR2)
+        wait_until("a new worker", lambda: self.pid() not in (0, old), 0.002)
+
+    def admin(self, line: str, path: Path | None = None) -> str:
+        with socket.socket(socket.AF_UNIX) as client:
+            client.settimeout(TIMEOUT_S)
+            client.connect(str(path or self.socket))
+            client.sendall(f"{line}\n".encode())
+            client.shutdown(socket.SHUT_WR)
+            return b"".join(iter(lambda: client.recv(1 << 20), b"")).decode()
+
+    def pid(self) -> int:
+        """Returns the process ID of the current worker, or 0 if none responds."""
+        try:
+            return int(self.admin("show info").split("\nPid: ")[1].split()[0])
+        except (OSError, IndexError):
+            return 0
+
+    def read_stats(self, selection: str = "-1 4 -1") -> list[dict[str, str]]:
+        """Returns rows of `show stat`, by default those of all servers."""
+        return list(csv.DictReader(self.admin(f"show stat {selection}").splitlines()))
+
+    def read_states(self, backend: str) -> list[list[str]]:
+        """Returns the fields of each row of `show servers state`."""
+        return [line.split() for line in self.admin(f"show servers state {backend}").splitlines()[2:] if line]
+
+    def servers(self, backend: str = "") -> dict[str, ServerState]:
+        healths = ["down", "up", "up", "stopping"]
+        return {
+            f"{row[1]}/{row[3]}": ServerState(healths[int(row[5])], CHECK_STATES.get(int(row[13]) & 14, "none"), int(row[6]), int(row[7]))
+            for row in self.read_states(backend)
+        }
+
+    def is_probing(self, backend: str, server: str) -> bool:
+        return bool(next(int(row[13]) for row in self.read_states(backend) if row[3] == server) & 1)
+
+    def list_checked(self) -> list[str]:
+        return [f"{row['# pxname']}/{row['svname']}" for row in self.read_stats() if row["check_status"] and "MAINT" not in row["status"]]
+
+    def set_maintenance(self, server: str, begins: bool) -> None:
+        self.admin(f"{'disable' if begins else 'enable'} server {server}")

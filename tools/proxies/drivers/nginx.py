@@ -1,65 +1,98 @@
-"""Open-source nginx.
+"""Open-source nginx and its two modules.
 
-A pool's options are further directives for its `upstream` and its `location`, and the `parameters` of all its servers.
-With `no_reports`, the module does not report the pool's failures.
+The default is Debian's nginx. To use another one, set NGINX_BINARY to a program that was built with
+`--with-compat --with-stream`, and NGINX_SOURCE to its source directory. NGINX_SANITIZE runs
+the modules under AddressSanitizer and UndefinedBehaviorSanitizer.
 """
 
-import dataclasses
+import functools
+import json
+import os
+import re
 import signal
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
 
-from proxies.drivers.base import CLIENT_SOCKET, Driver
-from proxies.fixtures import nginx_proxy
-from proxies.fixtures.builds import Build
-from proxies.fixtures.network import ORIGIN_PORT
-from proxies.harness.scenario import Pool
+from proxies.drivers.base import Driver, fetch, find_sanitizer_runtime
+from proxies.fixtures.builds import THIS, Build
+from proxies.fixtures.sandbox import need
+
+MODULE_DIR = THIS.source_dir / "agent/proxies/nginx/module"
+SOURCE = os.environ.get("NGINX_SOURCE")
+SANITIZES = "NGINX_SANITIZE" in os.environ
+SANITIZER_FLAGS = "-O1 -g -fsanitize=address,undefined -fno-sanitize-recover=all"
 
 
+@dataclass(kw_only=True)
 class Nginx(Driver):
-    file = "/etc/nginx/nginx.conf"
+    """Without `arguments`, nginx loads `home`/nginx.conf. `reload` needs the log level `notice`."""
 
-    def render(self) -> str:
-        locations = "".join(
-            f"location /{pool.name}/ {{ proxy_pass http://{pool.replaced_by or pool.name}; {pool.options.get('location', '')} }}\n"
-            for pool in self.pools
-        )
-        return (
-            f"user root; daemon off; pid /run/nginx.pid; error_log stderr notice; worker_processes {self.site.workers};\n"
-            "include /etc/nginx/modules-enabled/*.conf;\nevents { worker_connections 8000; }\n"
-            "http {\naccess_log off;\ninclude /etc/nginx/conf.d/*.conf;\n"
-            + "".join(map(self.render_upstream, self.pools))
-            + f"server {{ listen unix:{CLIENT_SOCKET} backlog=4096;\n{locations}}}\n"
-            # Only the master notices that it cannot bind this address.
-            + ("server { listen 192.0.2.99:80; }\n" if self.site.options.get("is_invalid") else "")
-            + "}\n"
-        )
+    # Whether `reload` runs `nginx -s reload`, which also parses the files, in place of sending the signal itself.
+    reloads_by_command: bool = False
+    # The number of old workers whose exit `reload` waits for. With 0, it waits until one begins to shut down.
+    awaited_exits: int = 0
 
-    def render_upstream(self, pool: Pool) -> str:
-        spares = [member for other in self.pools if other.name == pool.fallback for member in other.members]
-        text = f"upstream {pool.name} {{ {pool.options.get('upstream', '')}\n"
-        for member in pool.members + [dataclasses.replace(spare, is_backup=True) for spare in spares]:
-            parameters = f"{'backup' * member.is_backup} {pool.options.get('parameters', '')} {member.options}"
-            text += f" server {member.host}:{ORIGIN_PORT} weight={member.weight} {parameters};\n"
-        if self.is_integrated and pool.options.get("no_panic"):
-            text += " watchfire at_least=0;\n"
-        if self.is_integrated and pool.options.get("no_reports"):
-            text += " watchfire_reports off;\n"
-        return text + "}\n"
+    @staticmethod
+    def find_program() -> str:
+        return os.environ["NGINX_BINARY"] if SOURCE else need("nginx", "apt-get install nginx")
 
-    def command(self) -> list[str]:
-        return [nginx_proxy.binary(), "-e", "stderr", "-c", self.file]
+    @staticmethod
+    @functools.cache
+    def build(of: Build = THIS) -> Path:
+        """Returns a directory that contains both modules and a link to the library."""
+        Nginx.find_program()
+        if not SOURCE:
+            need("/usr/share/nginx/src/conf_flags", "apt-get install nginx-dev")
+        env = os.environ | {"WATCHFIRE_LIBRARY_DIR": str(of.library_dir)}
+        if SANITIZES:
+            env |= dict.fromkeys(["CFLAGS", "LDFLAGS"], SANITIZER_FLAGS)
+            env["ASAN_OPTIONS"] = "detect_leaks=0"
 
-    def install_module(self, build: Build) -> None:
-        line = f"load_module {nginx_proxy.build(build)}/ngx_http_watchfire_module.so;\n"
-        self.server.path("/etc/nginx/modules-enabled/watchfire.conf").write_text(line)
+        def compile_modules(output: Path) -> None:
+            command: list[str | Path] = [of.source_dir / "agent/proxies/nginx/module/build.sh", output, *([SOURCE] if SOURCE else [])]
+            subprocess.run(command, env=env, stdout=subprocess.DEVNULL, check=True)
 
-    def start(self) -> None:
-        self.wait_for_log("start worker processes", super().start)
+        return of.build_module("nginx", str(SANITIZES), compile_modules)
 
-    def reload(self) -> None:
-        process = self.process
-        assert process
-        line = "[emerg]" if self.site.options.get("is_invalid") else "gracefully shutting down"
-        self.wait_for_log(line, lambda: process.send_signal(signal.SIGHUP))
+    @staticmethod
+    def module_env() -> dict[str, str]:
+        """Returns the variables with which nginx can load the modules from the directory of `build`."""
+        env = {"LD_LIBRARY_PATH": str(Nginx.build())}
+        if SANITIZES:
+            # nginx does not free its pools at exit, and each module defines `ngx_modules`.
+            options = "abort_on_error=1:detect_leaks=0:detect_odr_violation=0"
+            env |= {"LD_PRELOAD": find_sanitizer_runtime(), "ASAN_OPTIONS": options, "UBSAN_OPTIONS": options}
+        return env
 
-    def name_origin(self, pool: Pool, index: int) -> str:
-        return f"{pool.name}/{pool.hosts[index]}:{ORIGIN_PORT}"
+    def command(self) -> list[str | Path]:
+        return [self.program or self.find_program(), *(self.arguments or ("-p", self.home, "-c", self.home / "nginx.conf", "-e", "stderr"))]
+
+    def control(self, *options: str) -> subprocess.CompletedProcess[str]:
+        """Runs nginx's command with further `options`, such as -t."""
+        command = [*self.enter, *self.command(), *options]
+        return subprocess.run(command, env={**self.server_env, **self.env}, capture_output=True, text=True, check=False)
+
+    def reload(self, is_invalid: bool = False) -> None:
+        def send_signal() -> None:
+            if self.reloads_by_command:
+                self.control("-s", "reload").check_returncode()
+            else:
+                self.process.send_signal(signal.SIGHUP)
+
+        if is_invalid:
+            self.wait_for_log("[emerg]", send_signal)
+        elif self.awaited_exits:
+            self.wait_for_log("exited with code 0", send_signal, self.awaited_exits)
+        else:
+            self.wait_for_log("gracefully shutting down", send_signal)
+
+    def stop_and_verify(self) -> None:
+        self.stop()
+        # Only a test sends SIGKILL.
+        assert not re.search("exited on signal (?!9)|Sanitizer|runtime error", self.log()), self.log()
+
+    def status(self) -> Any:
+        """Returns the document of `watchfire_status`, which the configuration must serve on `port`."""
+        return json.loads(fetch(self.port, "/"))

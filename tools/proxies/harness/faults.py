@@ -80,7 +80,7 @@ def block_non_owner(bed: Testbed, how: str, pool: str, seconds: float) -> Steps:
 def lose_packets(bed: Testbed, percent: int, hosts: Hosts = (), seconds: float = math.inf) -> Steps:
     """Drops a share of the packets to and from the origins, at their receivers."""
     rule = f"numgen random mod 100 < {percent} drop"
-    servers = [driver.server.host.enter for side in bed.sides for driver in side.drivers]
+    servers = [config.server.host.enter for side in bed.sides for config in side.configs]
     for enter in servers:
         network.replace_rules(enter, f"{_match('saddr', hosts)} tcp sport {network.ORIGIN_PORT} {rule};")
     yield from block(bed, rule, hosts, seconds)

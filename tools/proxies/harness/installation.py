@@ -11,12 +11,12 @@ import subprocess
 import time
 from typing import Any
 
-from proxies.drivers import Driver
 from proxies.fixtures.builds import THIS, Build
 from proxies.fixtures.edge import AGENT_USER, replace_file
 from proxies.fixtures.network import ORIGIN_PORT
 from proxies.fixtures.sandbox import REPOSITORY, has_other_users, wait_until
 from proxies.fixtures.sync_unit import SyncUnit
+from proxies.harness.configs.base import Config
 from proxies.harness.scenario import Json, Pool
 from proxies.harness.server import AGENT_RESOLVER
 
@@ -39,7 +39,7 @@ def render_keys(keys: Json) -> str:
 
 
 class Installation:
-    def __init__(self, build: Build, proxy: Driver) -> None:
+    def __init__(self, build: Build, proxy: Config) -> None:
         self.proxy = proxy
         self.server = proxy.server
         self.site = proxy.site
@@ -86,7 +86,7 @@ class Installation:
         self.configure()
         # A module's first load must be later than the files' last change.
         time.sleep(0.05)
-        if not self.proxy.process:
+        if not self.proxy.driver.processes:
             return self.start_agent()
         for line in commands:
             self.run(line)
@@ -162,9 +162,9 @@ class Installation:
                         self.trial.terminate()
                     self.sync = InstalledSync(self)
                 case ["restart", *_]:
-                    self.proxy.restart()
+                    self.proxy.start()
                 case ["reload", *_]:
-                    self.proxy.reload()
+                    self.proxy.driver.reload(self.proxy.is_invalid)
 
     def spawn(self, unit: str, key: str = "ExecStart", **variables: str) -> subprocess.Popen[bytes]:
         text = self.units[unit].read_text()
@@ -190,7 +190,7 @@ class Installation:
     def is_ready(self) -> bool:
         """Returns whether the agent knows its peers and all verdicts, and its integration steers."""
         status = self.status()
-        followed = status.get("local", {}).get("followed", []) if self.proxy.process else []
+        followed = status.get("local", {}).get("followed", []) if self.proxy.driver.processes else []
         steers = all(proxy["state"] == "steering" for proxy in followed)
         return bool(steers and len(status["members"]) == self.site.servers and status["up"] + status["down"] >= status["origins"])
 

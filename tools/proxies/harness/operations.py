@@ -15,11 +15,14 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from proxies.drivers import Driver, Envoy, Haproxy, Varnish
+from proxies.drivers.envoy import Envoy
+from proxies.drivers.haproxy import Haproxy
+from proxies.drivers.varnish import Varnish
 from proxies.fixtures import network
 from proxies.fixtures.edge import TENANT_USER, replace_file
 from proxies.fixtures.sandbox import wait_until
 from proxies.harness import faults
+from proxies.harness.configs.base import Config
 from proxies.harness.faults import Steps
 from proxies.harness.installation import REPORTS_SOCKET
 from proxies.harness.scenario import Json, Member
@@ -55,7 +58,7 @@ def set_permissions(bed: Testbed, mode: int, owner: int) -> None:
 
 
 def reload(bed: Testbed) -> None:
-    for_each(bed.proxies, lambda proxy: proxy.reload())
+    for_each(bed.proxies, lambda proxy: proxy.driver.reload(proxy.is_invalid))
 
 
 def reload_in_background(bed: Testbed) -> None:
@@ -83,14 +86,14 @@ def partly_rejected_reload(bed: Testbed) -> None:
 
 def hot_restart(bed: Testbed) -> None:
     for side in bed.sides:
-        if isinstance(proxy := side.proxies[0], Envoy):
-            if proxy.draining:
-                proxy.draining.wait()
+        proxy = side.proxies[0]
+        if isinstance(proxy.driver, Envoy):
+            proxy.driver.wait_for_drain()
             threading.Thread(target=_use_old_connections, args=(bed, side, proxy), daemon=True).start()
-    for_each(bed.proxies, lambda proxy: proxy.hot_restart())
+    for_each(bed.proxies, lambda proxy: proxy.driver.hot_restart(proxy.is_invalid))
 
 
-def _use_old_connections(bed: Testbed, side: Side, proxy: Driver) -> None:
+def _use_old_connections(bed: Testbed, side: Side, proxy: Config) -> None:
     """Sends requests to the current process until it has closed three connections."""
     pool = proxy.pools[0].name
     connections = [http.client.HTTPConnection("shop") for _ in range(3)]
@@ -111,15 +114,15 @@ def _use_old_connections(bed: Testbed, side: Side, proxy: Driver) -> None:
 
 def reload_many_times(bed: Testbed) -> None:
     for proxy in bed.proxies:
-        if not isinstance(proxy, Varnish):
-            proxy.reload()
+        if not isinstance(proxy.driver, Varnish):
+            proxy.driver.reload(proxy.is_invalid)
             continue
         for _ in range(BURST_RELOADS if proxy.has_watchfire else 1):
-            proxy.hot_restart()
+            proxy.driver.hot_restart(proxy.is_invalid)
 
 
 def restart_proxies(bed: Testbed) -> None:
-    for_each(bed.proxies, lambda proxy: proxy.restart())
+    for_each(bed.proxies, lambda proxy: proxy.start())
 
 
 def run_watchfire(bed: Testbed, words: str) -> None:
@@ -160,8 +163,8 @@ def add_container_bridge(bed: Testbed, hosts: Sequence[str]) -> None:
     for number, side in enumerate(bed.sides):
         lines = ["link add name docker0 up type bridge", f"address add {prefix}.254/24 dev docker0"]
         lines += [f"route add {host} via 10.2.{number}.254" for host in hosts]
-        for driver in side.drivers:
-            network.run([*driver.server.host.enter, "ip", "-batch", "-"], "\n".join(lines))
+        for config in side.configs:
+            network.run([*config.server.host.enter, "ip", "-batch", "-"], "\n".join(lines))
 
 
 def tap_reports(bed: Testbed) -> None:
@@ -305,8 +308,8 @@ def sample_avoidance(bed: Testbed, samples: int, gap_s: float) -> Steps:
     for sample in range(samples):
         for side in bed.sides[:-1]:
             proxy = side.proxies[sample % len(side.proxies)]
-            assert isinstance(proxy, Haproxy)
-            for name, state in proxy.instance.servers().items():
+            assert isinstance(proxy.driver, Haproxy)
+            for name, state in proxy.driver.servers().items():
                 if state.health == "stopping":
                     bed.record("avoided", side, name.partition("/")[0])
         yield gap_s

@@ -61,8 +61,8 @@ def play(scenario: Scenario, builds: Mapping[str, Build], logs: Path) -> Result:
     finally:
         shutil.copy(RECORDS, logs)
         for side in bed.sides:
-            for index, driver in enumerate(side.drivers):
-                for log in driver.server.home.glob("*.log"):
+            for index, config in enumerate(side.configs):
+                for log in config.server.home.glob("*.log"):
                     shutil.copy(log, logs / f"{side.name.replace('/', '-')}-{index}-{log.name}")
 
 
@@ -83,7 +83,7 @@ def measure(bed: Testbed, logs: Path) -> Result:
     (logs / "events").write_text("".join(lines))
 
     for proxy in bed.proxies:
-        assert proxy.process and proxy.process.poll() is None, f"a proxy has exited:\n{proxy.server.read_log('proxy')[-1000:]}"
+        assert proxy.driver.process.poll() is None, f"a proxy has exited:\n{proxy.driver.log()[-1000:]}"
     records = bed.read_records()
     if void := overload.find_evidence([record for record in records if record.at > began], samples, scenario.stall_s):
         return Result(void=void)

@@ -60,7 +60,7 @@ class Pool:
     name: str
     members: list[Member]
     check: Check = field(default_factory=Check)
-    # The settings that each driver documents.
+    # The settings that each proxy's module in `configs` documents.
     options: Json = field(default_factory=dict)
     # The pool that serves while this one is empty.
     fallback: str = ""
@@ -100,7 +100,7 @@ class Site:
     settings: str = ""
     # Further hand-written origins, which the proxy does not use.
     unused_hosts: list[str] = field(default_factory=list)
-    # The settings that each driver documents. Events can change them.
+    # The settings that each proxy's module in `configs` documents. Events can change them.
     options: Json = field(default_factory=dict)
 
 

@@ -4,17 +4,13 @@ import os
 import subprocess
 import tempfile
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 from proxies.fixtures.pop import Host
-from proxies.fixtures.sandbox import wait_until
+from proxies.fixtures.sandbox import spawn, wait_until
 
 # The proxies and the agents have different resolvers.
 PROXY_RESOLVER, AGENT_RESOLVER = "10.20.255.1", "10.20.255.2"
-# Envoy exits with the thread that has started it, so one lasting thread starts every process.
-SPAWNER = ThreadPoolExecutor(1)
 SET_UP = f"""
 for directory in /etc /usr; do
     mkdir -p "$1/upper$directory" "$1/work$directory"
@@ -59,9 +55,7 @@ class Server:
         return self.root / absolute.lstrip("/")
 
     def spawn(self, log: str, command: Sequence[str], env: dict[str, str] | None = None) -> subprocess.Popen[bytes]:
-        with (self.home / f"{log}.log").open("ab") as output:
-            streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
-            return SPAWNER.submit(lambda: subprocess.Popen([*self.enter, *command], env=self.env | (env or {}), **streams)).result()
+        return spawn([*self.enter, *command], self.home / f"{log}.log", self.env | (env or {}))
 
     def read_log(self, log: str) -> str:
         file = self.home / f"{log}.log"

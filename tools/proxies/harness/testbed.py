@@ -14,18 +14,22 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from proxies.drivers import DRIVERS, Driver
 from proxies.fixtures import network
 from proxies.fixtures.builds import THIS, Build, of_commit
 from proxies.fixtures.sandbox import need, wait_until
 from proxies.fixtures.traffic import zone_server
 from proxies.fixtures.zone import HeldAnswer, Zone
+from proxies.harness.configs import envoy, haproxy, nginx, varnish
+from proxies.harness.configs.base import Config
 from proxies.harness.installation import Installation
 from proxies.harness.judge import Record
 from proxies.harness.scenario import ALONE, Json, Pool, Scenario
 from proxies.harness.server import AGENT_RESOLVER, PROXY_RESOLVER, Server
 
 T = TypeVar("T")
+CONFIGS: dict[str, type[Config]] = {
+    "haproxy": haproxy.HaproxyConfig, "nginx": nginx.NginxConfig, "envoy": envoy.EnvoyConfig, "varnish": varnish.VarnishConfig
+}
 RECORDS = Path("/dev/shm/records")
 # The number of servers that run a command at the same time.
 PARALLEL_SERVERS = 4
@@ -44,11 +48,11 @@ class Side:
         self.name = name
         self.build = build
         hosts = network.create(site.servers if build else site.proxied or site.servers, number)
-        self.drivers = [DRIVERS[site.proxy](Server(host, number, index), site, bool(build)) for index, host in enumerate(hosts)]
-        self.proxies = self.drivers[: site.proxied]
+        self.configs = [CONFIGS[site.proxy](Server(host, number, index), site, bool(build)) for index, host in enumerate(hosts)]
+        self.proxies = self.configs[: site.proxied]
         if build and site.upgrades_from and not build.precedes(site.upgrades_from):
             build = of_commit(site.upgrades_from)
-        self.installations = [Installation(build, driver) for driver in self.drivers] if build else []
+        self.installations = [Installation(build, config) for config in self.configs] if build else []
 
 
 class Testbed:
@@ -85,7 +89,7 @@ class Testbed:
         return zone.ttl_s, self.held[label].select(hosts, now) if client == "envoy" else hosts
 
     @property
-    def proxies(self) -> list[Driver]:
+    def proxies(self) -> list[Config]:
         """The running proxies. The sides take turns, so that none is always reloaded first."""
         return [proxy for same_server in zip(*(side.proxies for side in self.sides), strict=True) for proxy in same_server]
 
@@ -98,8 +102,8 @@ class Testbed:
 
     def write_files(self) -> None:
         for side in self.sides:
-            for driver in side.drivers:
-                driver.write()
+            for config in side.configs:
+                config.write()
 
     def start(self) -> None:
         self.write_files()

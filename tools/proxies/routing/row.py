@@ -4,7 +4,7 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, NamedTuple
 
-from proxies.drivers.varnish import RETRY
+from proxies.harness.configs.varnish import RETRY
 from proxies.harness.scenario import (
     Check,
     Event,

@@ -3,8 +3,8 @@
 import dataclasses
 import random
 
-from proxies.drivers.varnish import RETRY
 from proxies.harness.campaign import Campaign, create_parser
+from proxies.harness.configs.varnish import RETRY
 from proxies.harness.scenario import (
     ALONE,
     PROXIES,

@@ -9,9 +9,9 @@ import json
 from collections.abc import Sequence
 from pathlib import Path
 
-from proxies.drivers.varnish import RETRY
 from proxies.fixtures.sandbox import REPOSITORY
 from proxies.harness.campaign import Campaign, Outcome, create_parser, report
+from proxies.harness.configs.varnish import RETRY
 from proxies.harness.scenario import (
     ALONE,
     OURS,

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Sequence
 from typing import Any
 
-from proxies.drivers.haproxy import VARIABLE_PATH
+from proxies.fixtures.haproxy_proxy import VARIABLE_PATH
 from proxies.fixtures.zone import FLEET, HOSTS, IPV6_HOSTS, Zone
 from proxies.harness.campaign import Campaign, create_parser
 from proxies.harness.judge import SHARED_WITHIN_S

@@ -5,8 +5,8 @@ import math
 import random
 from typing import Any, TypeVar
 
-from proxies.drivers.varnish import RETRY
 from proxies.harness import scenario
+from proxies.harness.configs.varnish import RETRY
 from proxies.harness.scenario import Check, Json, Pool
 
 T = TypeVar("T")

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from proxies.drivers.envoy import Envoy
 from proxies.fixtures import (
     envoy_proxy,
     haproxy_proxy,
@@ -82,15 +83,15 @@ def nginx(pop: Pop, origins: Sequence[Origin]) -> Interface:
             f"upstream {block}{n} {{ {line}; server 127.0.0.1:1; }}"
             for n, line in enumerate(upstream_lines)
         )
-    with nginx_proxy.Server(pop.home, pop.table_path, blocks["http"], blocks["stream"]).run() as it:
+    with nginx_proxy.configure(pop.home, pop.table_path, blocks["http"], blocks["stream"]).run() as it:
         return [*settings, "location watchfire_status"], {"watchfire_status": it.status()}
 
 
 def envoy(pop: Pop, origins: Sequence[Origin]) -> Interface:
-    proxy = envoy_proxy.Envoy()
+    proxy = envoy_proxy.Resources()
     proxy.settings.update(ENVOY_SETTINGS)
     with proxy.run_hosts(pop, ["127.0.0.1:1", origins[0].address]):
-        assert len(envoy_proxy.health()) == 2, f"Envoy rejected the cluster: {proxy.log()[-1000:]}"
+        assert len(Envoy.health()) == 2, f"Envoy rejected the cluster: {proxy.driver.log()[-1000:]}"
     return [*ENVOY_SETTINGS, "table"], {}
 
 
@@ -114,7 +115,7 @@ def varnish(pop: Pop, origins: Sequence[Origin]) -> Interface:
     route = 'if (req.url == "/pool") { return (synth(200)); }\n'
     vcl = varnish_proxy.program(backends, init, routes=route)
     vcl += "sub vcl_synth { set resp.body = pool0.status(); return (deliver); }\n"
-    proxy = varnish_proxy.Varnish()
+    proxy = varnish_proxy.configure()
     # Varnish loads a new module into a process that has the library of an earlier release. nginx
     # and Envoy keep their old module instead.
     proxy.env["LD_PRELOAD"] = str(build_old_library(pop.home))
@@ -153,10 +154,10 @@ def serve(pop: Pop, origins: Sequence[Origin]) -> Interface:
 
 def haproxy(pop: Pop, origins: Sequence[Origin]) -> Interface:
     servers = f"backend shop\n server s0 {origins[1].address} check inter 100ms\n"
-    haproxy_proxy.Instance.configure(pop.home, servers + " server typo 127.0.0.1:1\n")
+    instance = haproxy_proxy.configure(pop.home, servers + " server typo 127.0.0.1:1\n")
     options = ["--origin=shop/s0=down", "--dry-run", "--once", "--json"]
-    with haproxy_proxy.Instance.run(pop.home) as instance:
-        wait_until("HAProxy's check", lambda: ",L4OK," in instance.command("show stat"))
+    with instance.run():
+        wait_until("HAProxy's check", lambda: ",L4OK," in instance.admin("show stat"))
         command = haproxy_proxy.sync_command(instance.socket, pop.table_path, *options)
         result = subprocess.run(command, capture_output=True, timeout=TIMEOUT_S, check=False)
     exit_status = f"--dry-run --once exits with {result.returncode} for a disagreement"

@@ -9,7 +9,7 @@ import unittest
 
 from proxies.fixtures import contract
 from proxies.fixtures.contract import PORT
-from proxies.fixtures.nginx_proxy import Server
+from proxies.fixtures.nginx_proxy import configure
 from proxies.fixtures.pop import UP, Pop, origins_file
 from proxies.fixtures.sandbox import (
     wait_until,
@@ -48,8 +48,9 @@ class PopTest(unittest.TestCase):
         return self.origins
 
     def start_nginx(self, http, stream="", wrapper=(), **options):
-        server = Server(self.pop.home, self.pop.table_path, http + FRONTEND, stream, **options)
-        self.server = self.enterContext(server.run(wrapper))
+        server = configure(self.pop.home, self.pop.table_path, http + FRONTEND, stream, **options)
+        server.wrapper = wrapper
+        self.server = self.enterContext(server.run())
         return server
 
     def set_health(self, healthy, *indexes):

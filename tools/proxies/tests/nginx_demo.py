@@ -12,6 +12,7 @@ import time
 import unittest
 from collections.abc import Callable
 
+from proxies.drivers.nginx import Nginx
 from proxies.fixtures import nginx_proxy as nginx
 from proxies.fixtures import pop as pops
 from proxies.fixtures import sandbox, traffic
@@ -22,7 +23,7 @@ REQUESTS_PER_ROW = 30
 
 
 def run() -> None:
-    nginx.build()
+    Nginx.build()
     origins = [traffic.Origin(f"127.0.1.{n}") for n in (1, 2, 3)]
     names = [f"shop/{origin.address}" for origin in origins]
     definitions = pops.origins_file(dict(zip(names, (it.address for it in origins), strict=True)))
@@ -40,7 +41,7 @@ def run() -> None:
         pop = stack.enter_context(pops.Pop.run(definitions))
         for name in names:
             pop.table.wait_for(name, pops.UP)
-        server = nginx.Server(pop.home, pop.table_path, http, main="worker_processes 1;")
+        server = nginx.configure(pop.home, pop.table_path, http, main="worker_processes 1;")
         stack.enter_context(server.run())
         started = time.monotonic()
 

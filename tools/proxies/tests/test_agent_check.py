@@ -1,15 +1,15 @@
 """Tests the agent's agent-check listener with a real HAProxy."""
 
 import contextlib
-import csv
 import http.client
 import json
 import socket
 import unittest
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
+from proxies.drivers.haproxy import Haproxy
 from proxies.fixtures.pop import DOWN, DRAINING, UNKNOWN, UP, Pop, origins_file
-from proxies.fixtures.sandbox import TIMEOUT_S, is_listening, need, running, wait_until
+from proxies.fixtures.sandbox import TIMEOUT_S, wait_until
 from proxies.fixtures.traffic import Origin
 
 LISTENER = '[agent_check]\nlisten = "127.0.0.1:5777"\n'
@@ -29,31 +29,26 @@ def reply(name: str) -> str:
     return request(5777, name).partition("#")[0].strip()
 
 
-def states() -> dict[str, tuple[bool, int]]:
+def states(proxy: Haproxy) -> dict[str, tuple[bool, int]]:
     """Returns whether each server is up in HAProxy, and its weight."""
-    rows = csv.DictReader(request(9999, "show stat -1 4 -1").splitlines())
-    return {row["svname"]: (not row["status"].startswith("DOWN"), int(row["weight"])) for row in rows}
+    return {row["svname"]: (not row["status"].startswith("DOWN"), int(row["weight"])) for row in proxy.read_stats()}
 
 
-def expect(**expected: tuple[bool, int]) -> None:
-    wait_until(f"{expected} in HAProxy", lambda: expected.items() <= states().items())
+def expect(proxy: Haproxy, /, **expected: tuple[bool, int]) -> None:
+    wait_until(f"{expected} in HAProxy", lambda: expected.items() <= states(proxy).items())
 
 
-@contextlib.contextmanager
-def haproxy(pop: Pop, servers: Mapping[str, str]) -> Iterator[None]:
+def haproxy(pop: Pop, servers: Mapping[str, str]) -> contextlib.AbstractContextManager[Haproxy]:
     """Runs HAProxy with sticky sessions. Each server has the name of its origin."""
     lines = (f' server {it} {to} cookie {it} agent-send "{it}\\n"\n' for it, to in servers.items())
     (pop.home / "haproxy.cfg").write_text(
-        "global\n maxconn 100\n stats socket 127.0.0.1:9999\n"
+        f"global\n maxconn 100\n stats socket {pop.home}/admin.sock\n"
         "listen web\n mode http\n bind 127.0.0.1:8000\n cookie S insert indirect\n"
         " timeout connect 5s\n timeout client 5s\n timeout server 5s\n option redispatch 1\n"
         " default-server agent-check agent-addr 127.0.0.1 agent-port 5777 agent-inter 100ms\n"
         + "".join(lines)
     )
-    command = [need("haproxy", "Debian: haproxy"), "-db", "-f", "haproxy.cfg"]
-    with running(command, pop.home / "haproxy.log"):
-        wait_until("HAProxy", lambda: is_listening(9999))
-        yield
+    return Haproxy(pop.home).run()
 
 
 def sticky_request(server: str) -> str:
@@ -70,19 +65,19 @@ class AgentCheck(unittest.TestCase):
         servers = {"a": a.address, "b": b.address}
         # Several probes are needed for a verdict, so a restarted agent has none at first.
         definitions = origins_file(servers, "fall = 5")
-        with Pop.run(definitions, agents=1, config=LISTENER) as pop, haproxy(pop, servers):
+        with Pop.run(definitions, agents=1, config=LISTENER) as pop, haproxy(pop, servers) as proxy:
             a.status = 503
-            expect(a=(False, 1))
+            expect(proxy, a=(False, 1))
             pop.command("origin", "drain", "a", "--yes")
-            expect(a=(False, 0))
+            expect(proxy, a=(False, 0))
             self.assertEqual(sticky_request("a"), b.address)
             self.assertEqual(pop.table.verdict("a"), DRAINING)
 
             a.status = 200
-            expect(a=(True, 0))
+            expect(proxy, a=(True, 0))
             self.assertEqual(sticky_request("a"), a.address)
             a.status = 503
-            expect(a=(False, 0))
+            expect(proxy, a=(False, 0))
 
             pop.kill()
             pop.start()
@@ -96,43 +91,43 @@ class AgentCheck(unittest.TestCase):
             wait_until("a new verdict", is_measured)
             self.assertEqual(replies - {""}, {"down 0%"})
             pop.command("origin", "auto", "a")
-            expect(a=(False, 1))
+            expect(proxy, a=(False, 1))
             a.status = 200
-            expect(a=(True, 1))
+            expect(proxy, a=(True, 1))
 
     def test_states_are_reverted_when_they_no_longer_apply(self) -> None:
         unknown = {"ended_down": DENIED, "ended_drain": DENIED, "untouched": DENIED}
         servers = {**unknown, "removed": REFUSED, "crashed": REFUSED, "drained": REFUSED}
         remaining = {**unknown, "crashed": REFUSED, "drained": REFUSED}
-        with Pop.run(origins_file(servers), agents=1, config=LISTENER) as pop, haproxy(pop, servers):
+        with Pop.run(origins_file(servers), agents=1, config=LISTENER) as pop, haproxy(pop, servers) as proxy:
             pop.command("origin", "down", "ended_down", "--yes")
             pop.command("origin", "drain", "ended_drain", "drained", "--yes")
-            expect(ended_down=(False, 1), ended_drain=(True, 0), drained=(False, 0))
-            expect(removed=(False, 1), crashed=(False, 1))
+            expect(proxy, ended_down=(False, 1), ended_drain=(True, 0), drained=(False, 0))
+            expect(proxy, removed=(False, 1), crashed=(False, 1))
 
             pop.command("origin", "auto", "ended_down", "ended_drain", "--yes")
             pop.write_origins(origins_file(remaining))
             pop.table.wait_for("ended_down", UNKNOWN)
-            expect(ended_down=(True, 1), ended_drain=(True, 1), removed=(True, 1))
+            expect(proxy, ended_down=(True, 1), ended_drain=(True, 1), removed=(True, 1))
 
             # Only the state directory remains.
             pop.kill()
             pop.table_path.unlink()
             pop.write_origins(origins_file(unknown))
             pop.start()
-            expect(**dict.fromkeys(servers, (True, 1)))
+            expect(proxy, **dict.fromkeys(servers, (True, 1)))
             self.assertEqual([reply("untouched"), reply("typo")], ["", ""])
 
     def test_a_down_that_only_the_previous_table_records_is_reverted(self) -> None:
         """Earlier releases did not persist the origins that they reported as down."""
         servers = {"kept": DENIED, "removed": REFUSED}
-        with Pop.run(origins_file(servers), agents=1, config=LISTENER) as pop, haproxy(pop, servers):
-            expect(removed=(False, 1))
+        with Pop.run(origins_file(servers), agents=1, config=LISTENER) as pop, haproxy(pop, servers) as proxy:
+            expect(proxy, removed=(False, 1))
             pop.kill()
             (pop.home / "state/edge-0.downs").unlink()
             pop.write_origins(origins_file({"kept": DENIED}))
             pop.start()
-            expect(removed=(True, 1))
+            expect(proxy, removed=(True, 1))
 
     def test_every_client_receives_the_revert(self) -> None:
         """One backend sees the origin recover, and a slower one only polls after its removal."""

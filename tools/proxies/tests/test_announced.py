@@ -111,10 +111,10 @@ class Announced(Case):
     def test_envoy_keeps_announcing_after_it_has_rejected_an_update(self):
         site = self.begin("envoy")
         # Envoy creates the health checker before it finds that the load balancer is invalid.
-        self.proxy.check_lines += "lb_policy: RING_HASH\nring_hash_lb_config: {minimum_ring_size: 2048, maximum_ring_size: 1024}\n"
+        self.proxy.lines += "lb_policy: RING_HASH\nring_hash_lb_config: {minimum_ring_size: 2048, maximum_ring_size: 1024}\n"
         site.rewrite()
         site.reload()
-        wait_until("the rejection", lambda: "rejected" in self.proxy.service.log.read_text())
+        wait_until("the rejection", lambda: "rejected" in self.proxy.driver.log())
         site.origin(HOSTS[3], "503")
         site.answer_with(HOSTS[2:])
         wait_until("the new addresses", lambda: {HOSTS[2]: "up", HOSTS[3]: "down"}.items() <= self.entries().items(), 0.2)

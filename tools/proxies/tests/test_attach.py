@@ -23,13 +23,13 @@ class Attached(Case):
     def setUp(self):
         super().setUp()
         self.begin("varnish")
-        self.varnish = self.proxy.instance
+        self.varnish = self.proxy.driver
         self.origins = list(self.site.origins.values())
         self.vcl = self.proxy.file.read_text()
 
     def use(self, vcl):
         self.proxy.file.write_text(vcl)
-        self.varnish.use(self.proxy.file)
+        self.varnish.reload()
 
     def controls(self):
         listed = json.loads(self.varnish.admin("backend.list", "-j", "-p"))[3].values()
@@ -171,10 +171,10 @@ class Attached(Case):
         self.wait_until_used(2)
 
         self.site.start("agent")
-        self.varnish.vmod_dir = varnish_proxy.build("-DWF_CAN_HOOK=0")
+        self.varnish.vmod_dir = self.varnish.build("-DWF_CAN_HOOK=0")
         self.site.restart_proxies()
         self.wait_for("attach() has no effect", "doctor")
-        self.assertIn("attach() has no effect", self.proxy.service.log.read_text())
+        self.assertIn("attach() has no effect", self.varnish.log())
         self.assertEqual(len(self.proxy.checked_servers()), len(forms))
 
     def test_loads_and_random_faults_cause_no_failure_and_no_leak(self):
@@ -185,8 +185,8 @@ class Attached(Case):
         self.site.restart_proxies()
         self.wait_until_used(0, 1, 2, 3)
         # Cleanups also run if a crash of Varnish has failed a command.
-        self.addCleanup(lambda: self.assertNotRegex(self.proxy.service.log.read_text(), "Panic|died"))
-        self.addCleanup(lambda: self.assertEqual(varnish_proxy.read_findings(reports), []))
+        self.addCleanup(lambda: self.assertNotRegex(self.varnish.log(), "Panic|died"))
+        self.addCleanup(lambda: self.assertEqual(self.varnish.read_findings(reports), []))
         self.maxDiff = None
         draw = random.Random(1)
         with traffic.clients(8000, 40, keep_alive=True) as clients:
@@ -198,7 +198,7 @@ class Attached(Case):
                     was_running = self.edge.agent.is_running
                     self.edge.agent.process.kill()
                     (self.site.stop if was_running else self.site.start)("agent")
-                self.varnish.use(self.proxy.file, probed="web0")
+                self.varnish.use(probed="web0")
                 if load % 10 == 0:
                     self.varnish.admin("vcl.load", f"spare{load}", str(self.proxy.file), "cold")
                     for state in ("warm", "cold", "warm"):
@@ -208,7 +208,7 @@ class Attached(Case):
         self.assertEqual(clients.failures, [])
         self.varnish.discard_all()
         self.assertNotIn("/run/watchfire/table", Path(f"/proc/{self.varnish.child_pid()}/maps").read_text())
-        self.proxy.service.stop()
+        self.varnish.stop()
 
 
 class HostNames(Case):
@@ -218,8 +218,8 @@ class HostNames(Case):
         site.answer_with(HOSTS[2:3])
         self.wait_for(f"web0/{HOSTS[1]}:", "table", "dump")
         proxy = site.proxies[0]
-        proxy.instance.admin("vcl.load", "moved", str(proxy.file))
-        proxy.instance.admin("vcl.use", "moved")
+        proxy.driver.admin("vcl.load", "moved", str(proxy.file))
+        proxy.driver.admin("vcl.use", "moved")
         site.wait_for_takeover()
         self.assertEqual(re.findall(r"web0/([\d.]+)", self.edge.command("table", "dump")), HOSTS[2:3])
         self.assertEqual(site.agent_queries, 0)

@@ -7,7 +7,7 @@ import time
 
 from proxies.fixtures import traffic
 from proxies.fixtures.edge import TABLE, TENANT_USER, Edge, as_user
-from proxies.fixtures.followed_proxies import INTERVAL_S, RISE, Haproxy, Version
+from proxies.fixtures.followed_proxies import INTERVAL_S, RISE, FollowedProxy, Version
 from proxies.fixtures.nginx_proxy import get
 from proxies.fixtures.operated_server import Case, OperatedServer
 from proxies.fixtures.sandbox import wait_until
@@ -158,7 +158,7 @@ class WrongConversions(Case):
                 origin = traffic.Origin(f"10.20.0.{index + 1}", port)
                 origin.answer_probe = lambda head, n=index, p=port: self.answers[n][p == 8081 or b"other" in head]
                 self.addCleanup(origin.close)
-        self.proxy = Haproxy(self.edge, 8000, True)
+        self.proxy = FollowedProxy(self.edge, "haproxy", 8000, True)
         self.proxy.write(Version())
         right = wrong = self.proxy.render(Version()).partition("listen")[0]
         self.ports = range(8000, 8000 + len(CORRUPTIONS))
@@ -171,7 +171,7 @@ class WrongConversions(Case):
         self.proxy.file.write_text(right)
         (self.edge.home / "wrong.cfg").write_text(wrong)
         self.edge.init(*init_options, "--from", self.edge.home / "wrong.cfg")
-        self.proxy.start()
+        self.proxy.driver.start()
         self.proxy.sync.start()
 
     def wait_for_disputes(self, count):
@@ -185,7 +185,7 @@ class WrongConversions(Case):
         return {body if status == 200 else status for status, body, _ in responses}
 
     def count_replaced(self):
-        return sum(server.check == "disabled" for server in self.proxy.instance.servers().values())
+        return sum(server.check == "disabled" for server in self.proxy.driver.servers().values())
 
     def test_no_request_fails_when_watchfire_starts_with_a_wrong_snapshot(self):
         self.start([(202, 404)] * 2)
@@ -235,6 +235,6 @@ class WrongConversions(Case):
         self.edge.agent.restart()
         # Without its own probes, HAProxy cannot agree again.
         self.proxy.file.write_text(self.proxy.file.read_text().replace("inter 500", "inter 1d"))
-        self.proxy.reload()
+        self.proxy.driver.reload()
         self.proxy.sync.start()
         wait_until("the takeover", lambda: self.count_replaced() == 8)

@@ -6,21 +6,16 @@ import re
 import subprocess
 import unittest
 
+from proxies.drivers.haproxy import Haproxy
 from proxies.fixtures import envoy_proxy, haproxy_proxy, nginx_proxy, varnish_proxy
 from proxies.fixtures.contract import PORT, expect_only
 from proxies.fixtures.edge import Edge
 from proxies.fixtures.pop import UP, Pop, origins_file
-from proxies.fixtures.sandbox import WATCHFIRE, need, wait_until
+from proxies.fixtures.sandbox import WATCHFIRE, wait_until
 from proxies.fixtures.traffic import Origin, clients
 
 # No origin becomes Down during a test.
 DEFAULTS = '[defaults]\npath = "/health"\ninterval = "200ms"\ntimeout = "30s"\nfast_interval = "1s"\nrise = 1\nfall = 100\n'
-
-
-class Envoy(envoy_proxy.GuideEnvoy):
-    def write_cluster(self):
-        self.cluster["load_assignment"]["policy"] = {"overprovisioning_factor": 200}
-        super().write_cluster()
 
 
 class Avoidance(unittest.TestCase):
@@ -52,7 +47,9 @@ class Avoidance(unittest.TestCase):
         self.assert_avoids(nginx_proxy.create())
 
     def test_envoy(self):
-        self.assert_avoids(Envoy())
+        resources = envoy_proxy.guide_resources()
+        resources.assignment_fields = {"policy": {"overprovisioning_factor": 200}}
+        self.assert_avoids(envoy_proxy.create(resources))
 
     def test_varnish(self):
         self.assert_avoids(varnish_proxy.create())
@@ -73,7 +70,7 @@ class Avoidance(unittest.TestCase):
 
     def test_every_keyword_of_haproxy_is_classified(self):
         def dump(section):
-            command = [need("haproxy", "apt install haproxy"), f"-dK{section}", "-q", "-c", "-f", "/dev/null"]
+            command = [Haproxy.find_program(), f"-dK{section}", "-q", "-c", "-f", "/dev/null"]
             return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
         def convert(line):

@@ -59,7 +59,7 @@ class EachAddress(unittest.TestCase):
         http = f"""
             upstream shop {{ watchfire; server {NAME}; }}
             server {{ listen 127.0.0.1:{PORT}; location / {{ proxy_pass http://shop; }} }}"""
-        with nginx_proxy.Server(self.pop.home, self.pop.table_path, http).run():
+        with nginx_proxy.configure(self.pop.home, self.pop.table_path, http).run():
             self.assert_avoids_only_the_dead_address()
 
     def test_haproxy_resolves_the_name(self) -> None:
@@ -68,8 +68,7 @@ class EachAddress(unittest.TestCase):
             f"resolvers dns\n    nameserver one {NAME_SERVER[0]}:{NAME_SERVER[1]}\n"
         )
         pop = self.pop
-        haproxy_proxy.Instance.configure(pop.home, proxies)
-        with haproxy_proxy.Instance.run(pop.home) as instance, haproxy_proxy.sync(pop):
+        with haproxy_proxy.configure(pop.home, proxies).run() as instance, haproxy_proxy.sync(pop):
 
             def wait_for_servers(count: int) -> None:
                 def resolved() -> int:

@@ -10,18 +10,17 @@ import time
 import unittest
 from pathlib import Path
 
+from proxies.drivers.envoy import Envoy
 from proxies.fixtures import contract
 from proxies.fixtures.contract import PORT, expect_only, set_health
 from proxies.fixtures.envoy_proxy import (
     HOLDING,
-    Envoy,
-    GuideEnvoy,
+    Resources,
     assignment,
-    build,
     cluster,
-    health,
+    create,
+    guide_resources,
     listener,
-    stat,
 )
 from proxies.fixtures.pop import DOWN, DRAINING, UP, Pop, origins_file
 from proxies.fixtures.sandbox import TIMEOUT_S, WATCHFIRE, code_blocks, wait_until
@@ -61,27 +60,19 @@ INVALID = [
 ]
 
 
-@contextlib.contextmanager
 def shop():
     """Runs three origins and a single agent, which starts faster than the POP of the scenarios."""
-    with contextlib.ExitStack() as stack:
-        origins = [stack.enter_context(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2, 3)]
-        named = {f"shop/{it.address}": it for it in origins}
-        definitions = origins_file({name: it.address for name, it in named.items()})
-        pop = stack.enter_context(Pop.run(definitions, agents=1))
-        for name in named:
-            pop.table.wait_for(name, UP)
-        yield pop, named
+    return contract.shop(create(), agents=1)
 
 
 def expect_health(origins, *flags):
     expected = {origin.address: flag for origin, flag in zip(origins, flags, strict=True)}
-    wait_until(f"the health {expected}", lambda: health() == expected)
+    wait_until(f"the health {expected}", lambda: Envoy.health() == expected)
 
 
 def wait_for_checks(count):
-    target = stat("cluster.shop.health_check.attempt") + count
-    wait_until(f"{count} checks", lambda: stat("cluster.shop.health_check.attempt") >= target)
+    target = Envoy.stat("cluster.shop.health_check.attempt") + count
+    wait_until(f"{count} checks", lambda: Envoy.stat("cluster.shop.health_check.attempt") >= target)
 
 
 def wait_for_log(envoy, text):
@@ -111,25 +102,25 @@ def convert(definition):
 
 class Scenarios(unittest.TestCase):
     def test_static_cluster_follows_verdicts(self):
-        contract.follows_verdicts(Envoy())
+        contract.follows_verdicts(create(Resources()))
 
     def test_eds_cluster_follows_verdicts(self):
-        contract.follows_verdicts(GuideEnvoy(eds=True))
+        contract.follows_verdicts(create(guide_resources(eds=True)))
 
     def test_survives_disruptions(self):
-        contract.survives_disruptions(GuideEnvoy(eds=True, when_stale="static"))
+        contract.survives_disruptions(create(guide_resources(eds=True, when_stale="static")))
 
     def test_starts_without_a_table(self):
-        contract.starts_without_a_table(GuideEnvoy())
+        contract.starts_without_a_table(create())
 
     def test_appears_in_doctor(self):
-        contract.appears_in_doctor(GuideEnvoy(), "Envoy (process ")
+        contract.appears_in_doctor(create(), "Envoy (process ")
 
     def test_a_stale_down_yields(self):
-        contract.stale_down_yields(GuideEnvoy())
+        contract.stale_down_yields(create())
 
     def test_uses_degraded_origins(self):
-        contract.uses_degraded_origins(Envoy(at_least=0))
+        contract.uses_degraded_origins(create(Resources(at_least=0)))
 
     def test_guide_starts_as_printed(self):
         add_address(self, "192.0.2.10/32")
@@ -144,9 +135,8 @@ class Scenarios(unittest.TestCase):
         subprocess.run(["touch", "/run/watchfire/table"], check=True)
         subprocess.run(["mount", "--bind", pop.table_path, "/run/watchfire/table"], check=True)
         (pop.home / "envoy.yaml").write_text(code_blocks("proxies/envoy.md", "yaml")[0])
-        envoy = Envoy()
-        with envoy.start(pop.home / "envoy.yaml"):
-            envoy.wait_until_live()
+        envoy = Envoy(pop.home, ["-c", pop.home / "envoy.yaml"], port=PORT, env=Envoy.module_env())
+        with envoy.run():
             with clients(PORT) as load:
                 expect_only(load, origins, "at first")
                 set_health(pop, name, probed, False)
@@ -159,7 +149,7 @@ class Health(unittest.TestCase):
     def test_degraded_hosts_and_the_pool_rule(self):
         origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in range(1, 5)]
         definitions = origins_file({it.address: it.address for it in origins}, 'degraded_status = "429"')
-        envoy = GuideEnvoy(share_percent=75)
+        envoy = guide_resources(share_percent=75)
         with Pop.run(definitions, agents=1) as pop, envoy.run(pop, origins), clients(PORT) as load:
             origins[0].status = 429
             expect_health(origins, DEGRADED, HEALTHY, HEALTHY, HEALTHY)
@@ -167,11 +157,11 @@ class Health(unittest.TestCase):
             origins[1].status = 503
             expect_health(origins, HEALTHY, UNHEALTHY, HEALTHY, HEALTHY)
             origins[2].status = 503
-            wait_for_log(envoy, "cluster shop: entered panic mode")
+            wait_for_log(envoy.driver, "cluster shop: entered panic mode")
             expect_only(load, origins, "in panic mode")
             origins[1].status = origins[2].status = 200
             expect_health(origins, DEGRADED, HEALTHY, HEALTHY, HEALTHY)
-            self.assertIn("cluster shop: left panic mode", envoy.log())
+            self.assertIn("cluster shop: left panic mode", envoy.driver.log())
         self.assertEqual(load.failures, [])
 
     def test_each_chunk_of_a_large_pool_follows_its_origins(self):
@@ -179,17 +169,17 @@ class Health(unittest.TestCase):
         origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2, 3)]
         groups = [hosts[:1], hosts[1:-1], hosts[-1:]]
         targets = {host: origin.address for group, origin in zip(groups, origins, strict=True) for host in group}
-        envoy = GuideEnvoy(share_percent=50)
+        envoy = guide_resources(share_percent=50)
         with Pop.run(origins_file(targets), agents=1) as pop, envoy.run_hosts(pop, hosts):
             # If the large group fails, the pool is in panic mode.
             for failing, unhealthy in [([2], groups[2]), ([0], groups[0]), ([0, 1], []), ([0], groups[0]), ([], [])]:
                 for index, origin in enumerate(origins):
                     origin.status = 503 if index in failing else 200
                 expected = {it: UNHEALTHY if it in unhealthy else HEALTHY for it in hosts}
-                wait_until(f"the failure of {failing}", lambda it=expected: health() == it)
+                wait_until(f"the failure of {failing}", lambda it=expected: Envoy.health() == it)
 
     def test_when_stale_open_uses_down_hosts(self):
-        envoy = Envoy(when_stale="open")
+        envoy = Resources(when_stale="open")
         with shop() as (pop, named), envoy.run(pop, list(named.values())):
             names, origins = list(named), list(named.values())
             set_health(pop, names[0], origins[0], False)
@@ -199,7 +189,7 @@ class Health(unittest.TestCase):
             expect_health(origins, HEALTHY, UNHEALTHY, HEALTHY)
 
     def test_pool_follows_eds(self):
-        envoy = GuideEnvoy(eds=True)
+        envoy = guide_resources(eds=True)
         with shop() as (pop, named):
             names, origins = list(named), list(named.values())
             set_health(pop, names[0], origins[0], False)
@@ -207,7 +197,7 @@ class Health(unittest.TestCase):
                 envoy.write_endpoints([it.address for it in origins])
                 expect_only(load, origins[1:], "after hosts were added")
                 self.assertEqual(origins[0].requests, 0)
-            envoy = Envoy(eds=True)
+            envoy = Resources(eds=True)
             with envoy.run(pop, origins):
                 envoy.write_endpoints([origins[0].address])
                 expect_health(origins[:1], HEALTHY)
@@ -223,7 +213,7 @@ class Matching(unittest.TestCase):
         hosts = [("::1", 8080), ("::1", 8081), ("127.0.1.1", 8080), ("127.0.1.2", 8080)]
         origins = [self.enterContext(contextlib.closing(Origin(*host))) for host in hosts]
         names = ["shop/[::1]:8080", 'a;"b"%s', "127.0.1.1:8080", "web/127.0.1.2:8080"]
-        envoy = Envoy(origins={"[0:0::1]:8081": names[1], "127.0.1.2:8080": "web"})
+        envoy = Resources(origins={"[0:0::1]:8081": names[1], "127.0.1.2:8080": "web"})
         definitions = origins_file({name: it.address for name, it in zip(names, origins, strict=True)})
         with Pop.run(definitions, agents=1) as pop, envoy.run(pop, origins), clients(PORT) as load:
             for name, origin in zip(names, origins, strict=True):
@@ -238,7 +228,7 @@ class Matching(unittest.TestCase):
         self.assertEqual(load.failures, [])
 
     def test_dns_cluster_matches_resolved_addresses(self):
-        envoy = GuideEnvoy()
+        envoy = guide_resources()
         envoy.cluster |= {"type": "STRICT_DNS", "dns_lookup_family": "V4_ONLY"}
         with shop() as (pop, named):
             names, origins = list(named), list(named.values())
@@ -266,7 +256,7 @@ class Matching(unittest.TestCase):
             members = assignment(endpoints)
             if port:
                 members["endpoints"][0]["lb_endpoints"][0]["endpoint"]["health_check_config"] = {"port_value": port}
-            envoy = GuideEnvoy(at_least=0)
+            envoy = guide_resources(at_least=0)
             envoy.cluster |= discovery
             with (
                 self.subTest(kind=kind, endpoints=endpoints, port=port),
@@ -280,35 +270,35 @@ class Matching(unittest.TestCase):
                 expect_health(hosts, *[HEALTHY] * len(hosts))
 
     def test_unmatched_hosts_are_logged_when_they_change(self):
-        envoy = Envoy(eds=True)
+        envoy = Resources(eds=True)
         with shop() as (pop, named):
             known = sorted(addresses(named.values()))
             with envoy.run_hosts(pop, [*known, "127.0.2.1:80"]):
-                wait_for_log(envoy, "1 of 4 hosts match no origin and are always healthy: 127.0.2.1:80\n")
+                wait_for_log(envoy.driver, "1 of 4 hosts match no origin and are always healthy: 127.0.2.1:80\n")
                 wait_for_checks(4 * 22)
-                self.assertEqual(envoy.log().count("match no origin"), 1)
+                self.assertEqual(envoy.driver.log().count("match no origin"), 1)
                 envoy.write_endpoints([f"127.0.2.{n}:80" for n in range(1, 101)])
-                wait_for_log(envoy, "100 of 100 hosts match no origin")
-                line = next(it for it in envoy.log().splitlines() if "100 of 100" in it)
+                wait_for_log(envoy.driver, "100 of 100 hosts match no origin")
+                line = next(it for it in envoy.driver.log().splitlines() if "100 of 100" in it)
                 self.assertEqual((line.count(":80"), line[-5:]), (20, ", ..."))
                 envoy.write_endpoints(known)
-                wait_for_log(envoy, "cluster shop: every host matches an origin")
+                wait_for_log(envoy.driver, "cluster shop: every host matches an origin")
 
 
 class HeldChecks(unittest.TestCase):
     def test_idle_hosts_are_not_checked(self):
-        envoy = GuideEnvoy()
+        envoy = guide_resources()
         hosts = [f"127.0.2.{n}:80" for n in range(1, 201)]
         with shop() as (pop, _), envoy.run_hosts(pop, hosts):
             wait_for_checks(5)
-            before, began = stat("cluster.shop.health_check.attempt"), time.monotonic()
+            before, began = Envoy.stat("cluster.shop.health_check.attempt"), time.monotonic()
             wait_for_checks(20)
-            checks = stat("cluster.shop.health_check.attempt") - before
+            checks = Envoy.stat("cluster.shop.health_check.attempt") - before
             # One host is checked every 20 ms. The others may still be due for their third check.
             self.assertLess(checks, (time.monotonic() - began) * 100 + 2 * len(hosts))
 
     def test_verdicts_apply_after_the_pacer_is_removed(self):
-        envoy = GuideEnvoy(eds=True)
+        envoy = guide_resources(eds=True)
         with shop() as (pop, named):
             names, origins = list(named), list(named.values())
             # The only fast host is the pacer. The slow cluster must not take over while `shop` is held.
@@ -320,10 +310,10 @@ class HeldChecks(unittest.TestCase):
                 for name, it in (("b", slow), ("a", fast))
             ]
             with envoy.run(pop, origins):
-                wait_until("the fast pacer", lambda: stat("cluster.a.health_check.attempt") > 200)
+                wait_until("the fast pacer", lambda: Envoy.stat("cluster.a.health_check.attempt") > 200)
                 envoy.other_clusters.pop()
                 envoy.write_cluster(is_changed=False)
-                wait_until("the removal", lambda: stat("cluster_manager.cluster_removed"))
+                wait_until("the removal", lambda: Envoy.stat("cluster_manager.cluster_removed"))
                 set_health(pop, names[2], origins[2], False)
                 expect_health(origins, HEALTHY, HEALTHY, UNHEALTHY)
                 envoy.write_endpoints([it.address for it in origins[1:]])
@@ -331,22 +321,22 @@ class HeldChecks(unittest.TestCase):
                 expect_health(origins[1:], HEALTHY, HEALTHY)
 
     def test_checks_are_answered_before_a_short_timeout(self):
-        envoy = GuideEnvoy()
+        envoy = guide_resources()
         envoy.cluster["health_checks"][0]["timeout"] = "0.5s"
         with shop() as (pop, named), envoy.run(pop, list(named.values())):
-            wait_for_log(envoy, "a held check timed out")
+            wait_for_log(envoy.driver, "a held check timed out")
             expect_health(named.values(), HEALTHY, HEALTHY, HEALTHY)
-            failures = stat("cluster.shop.health_check.failure")
+            failures = Envoy.stat("cluster.shop.health_check.failure")
             wait_for_checks(70)
-            self.assertEqual(stat("cluster.shop.health_check.failure"), failures)
-            self.assertEqual(envoy.log().count("a held check timed out"), 1)
+            self.assertEqual(Envoy.stat("cluster.shop.health_check.failure"), failures)
+            self.assertEqual(envoy.driver.log().count("a held check timed out"), 1)
 
 
 class NewHosts(unittest.TestCase):
     def test_a_converted_host_is_unused_until_it_passes(self):
         origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2)]
         hosts = [it.address for it in origins]
-        envoy = GuideEnvoy(new_host_wait_seconds=600)
+        envoy = guide_resources(new_host_wait_seconds=600)
         with Pop.run(convert({"load_assignment": assignment(hosts[:1])}), agents=1) as pop:
             pop.table.wait_for(f"shop/{hosts[0]}", UP)
             with envoy.run_hosts(pop, hosts[:1]), clients(PORT) as load:
@@ -372,20 +362,20 @@ class NewHosts(unittest.TestCase):
 
             def join(host, flag):
                 envoy.write_endpoints([known, host])
-                wait_until(f"{host} to be {flag}", lambda: health() == {known: HEALTHY, host: flag})
+                wait_until(f"{host} to be {flag}", lambda: Envoy.health() == {known: HEALTHY, host: flag})
 
-            envoy = GuideEnvoy(eds=True, new_host_wait_seconds=1)
+            envoy = guide_resources(eds=True, new_host_wait_seconds=1)
             with envoy.run_hosts(pop, [known]):
                 join(unknown[0], UNHEALTHY)
-                wait_until("the end of the wait", lambda: health()[unknown[0]] == HEALTHY)
-            envoy = GuideEnvoy(eds=True, new_host_wait_seconds=600)
+                wait_until("the end of the wait", lambda: Envoy.health()[unknown[0]] == HEALTHY)
+            envoy = guide_resources(eds=True, new_host_wait_seconds=600)
             with envoy.run_hosts(pop, [known, unknown[0]]):
-                self.assertEqual(health()[unknown[0]], HEALTHY)
+                self.assertEqual(Envoy.health()[unknown[0]], HEALTHY)
                 envoy.write_endpoints(unknown[1:])
-                wait_until("the only host", lambda: health() == {unknown[1]: HEALTHY})
+                wait_until("the only host", lambda: Envoy.health() == {unknown[1]: HEALTHY})
                 join(unknown[1], UNHEALTHY)
                 pop.kill()
-                wait_until("a stale table", lambda: health()[unknown[1]] == HEALTHY)
+                wait_until("a stale table", lambda: Envoy.health()[unknown[1]] == HEALTHY)
 
 
 class Reports(unittest.TestCase):
@@ -393,7 +383,7 @@ class Reports(unittest.TestCase):
         hosts = [("127.0.1.1", 8080), ("127.0.1.2", 8080), ("::1", 8080), ("127.0.1.4", 8080)]
         good, *failing = origins = [self.enterContext(contextlib.closing(Origin(*it))) for it in hosts]
         refusing, erring, hanging = names = [f"shop/{it.address}".encode() for it in failing]
-        envoy = GuideEnvoy()
+        envoy = guide_resources()
         retries = {"retry_on": "5xx", "per_try_timeout": "0.3s", "num_retries": 20}
         envoy.listener = listener(reports=True, retry_policy=retries)
         with (
@@ -406,14 +396,14 @@ class Reports(unittest.TestCase):
             failing[1].client_status = 503
             failing[2].hangs = True
             with envoy.run(pop, origins), clients(PORT):
-                wait_for_log(envoy, f"failed to send a report to {pop.reports_path}: No such file")
+                wait_for_log(envoy.driver, f"failed to send a report to {pop.reports_path}: No such file")
                 agent.bind(str(pop.reports_path))
                 agent.settimeout(TIMEOUT_S)
                 received, began = [], time.monotonic()
                 while not all(any(name in it for it in received) for name in names):
                     received.append(agent.recv(2048))
                 self.assertLessEqual(len(received), len(names) * (time.monotonic() - began + 2))
-                self.assertEqual(envoy.log().count("failed to send a report"), 1)
+                self.assertEqual(envoy.driver.log().count("failed to send a report"), 1)
             failing[2].hangs = False
         kinds = {(re.search(rb'origin="(.*)"', report)[1], b"connect" in report) for report in received}
         self.assertEqual(kinds, {(refusing, True), (erring, False), (hanging, False)})
@@ -426,7 +416,7 @@ class Reports(unittest.TestCase):
                 # The checks have other addresses, so the verdicts stay as they are.
                 definitions = origins_file({restarted.address: "127.0.1.9:8080", last.address: probed.address})
                 pop = stack.enter_context(Pop.run(definitions, agents=1))
-                stack.enter_context(GuideEnvoy(**settings).run(pop, origins[:2]))
+                stack.enter_context(guide_resources(**settings).run(pop, origins[:2]))
                 expect_health(origins[:2], UNHEALTHY, HEALTHY)
                 # A connection from an earlier request would stay open.
                 last.close()
@@ -444,7 +434,7 @@ class Reports(unittest.TestCase):
                 # The checks have other addresses, so the verdicts stay as they are.
                 definitions = origins_file({restarted.address: "127.0.1.9:8080", last.address: backup.address, backup.address: backup.address})
                 pop = stack.enter_context(Pop.run(definitions, agents=1))
-                stack.enter_context(GuideEnvoy(at_least=0, has_envoy_panic=True, backups=backups).run(pop, origins))
+                stack.enter_context(guide_resources(at_least=0, has_envoy_panic=True, backups=backups).run(pop, origins))
                 expect_health(origins, UNHEALTHY, HEALTHY, HEALTHY)
                 last.close()
                 if still_refuses:
@@ -456,7 +446,7 @@ class Reports(unittest.TestCase):
     def test_a_report_through_an_aggregate_cluster_triggers_a_probe(self):
         origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2)]
         definitions = origins_file({it.address: it.address for it in origins}, 'interval = "1h"')
-        envoy = GuideEnvoy()
+        envoy = guide_resources()
         kind = "type.googleapis.com/envoy.extensions.clusters.aggregate.v3.ClusterConfig"
         aggregate = {"name": "aggregate", "typed_config": {"@type": kind, "clusters": ["shop"]}}
         envoy.other_clusters = [{"name": "all", "lb_policy": "CLUSTER_PROVIDED", "cluster_type": aggregate}]
@@ -470,7 +460,7 @@ class Reports(unittest.TestCase):
 
 class Reloads(unittest.TestCase):
     def test_reload_in_panic_mode_loses_no_request(self):
-        envoy = GuideEnvoy()
+        envoy = guide_resources()
         with shop() as (pop, named):
             for name, origin in named.items():
                 set_health(pop, name, origin, False)
@@ -481,17 +471,17 @@ class Reloads(unittest.TestCase):
         self.assertEqual(load.failures, [])
 
     def test_replacing_a_cluster_during_its_checks_does_not_crash_envoy(self):
-        envoy = Envoy()
+        envoy = Resources()
         envoy.cluster["health_checks"][0] |= {"interval": "0.003s", "no_traffic_interval": "0.003s"}
         hosts = [f"127.0.2.{n}:80" for n in range(1, 101)]
         with shop() as (pop, _), envoy.run_hosts(pop, hosts):
             for update in range(60):
                 envoy.settings["cluster"] = f"shop-{update // 2}"
                 envoy.reload()
-            self.assertEqual(health(), dict.fromkeys(hosts, HEALTHY))
+            self.assertEqual(Envoy.health(), dict.fromkeys(hosts, HEALTHY))
 
     def test_removing_clusters_while_results_change_does_not_crash_envoy(self):
-        envoy = GuideEnvoy()
+        envoy = guide_resources()
         hosts = [f"127.0.2.{n}:80" for n in range(1, 101)]
         with shop() as (pop, named), envoy.run_hosts(pop, hosts):
             name, origin = next(iter(named.items()))
@@ -503,10 +493,10 @@ class Reloads(unittest.TestCase):
                 ]
                 set_health(pop, name, origin, update % 2 == 1)
                 envoy.reload()
-            self.assertEqual(stat("cluster_manager.cluster_removed"), 19)
+            self.assertEqual(Envoy.stat("cluster_manager.cluster_removed"), 19)
 
     def test_a_second_check_does_not_crash_a_small_cluster(self):
-        envoy = Envoy()
+        envoy = Resources()
         [module] = envoy.cluster["health_checks"]
         module |= {"name": "module", "interval": "0.003s", "no_traffic_interval": "0.003s"}
         own = {key: value for key, value in module.items() if key != "custom_health_check"}
@@ -517,26 +507,26 @@ class Reloads(unittest.TestCase):
                 envoy.reload()
 
     def test_hot_restart_revives_no_dead_origin(self):
-        envoy = GuideEnvoy()
+        envoy = guide_resources()
         with shop() as (pop, named):
             names, origins = list(named), list(named.values())
             set_health(pop, names[0], origins[0], False)
             with envoy.run(pop, origins), clients(PORT) as load:
-                parent = envoy.process
-                options = ["--restart-epoch", "1", "--drain-time-s", "1", "--parent-shutdown-time-s", "2"]
-                with envoy.start(envoy.home / "envoy.json", *options):
-                    self.assertEqual(parent.wait(TIMEOUT_S), 0)
-                    expect_only(load, origins[1:], "after the hot restart")
-                    set_health(pop, names[1], origins[1], False)
-                    expect_only(load, origins[2:], "after another failure")
-                    self.assertEqual((load.failures, origins[0].requests), ([], 0))
+                parent = envoy.driver.process
+                envoy.driver.arguments += ["--drain-time-s", "1", "--parent-shutdown-time-s", "2"]
+                envoy.driver.hot_restart()
+                self.assertEqual(parent.wait(TIMEOUT_S), 0)
+                expect_only(load, origins[1:], "after the hot restart")
+                set_health(pop, names[1], origins[1], False)
+                expect_only(load, origins[2:], "after another failure")
+                self.assertEqual((load.failures, origins[0].requests), ([], 0))
 
 
 class EnvoyDefaults(unittest.TestCase):
     """Each test compares one default of Envoy with the setting in the guide."""
 
     def setUp(self):
-        self.envoy = Envoy(eds=True)
+        self.envoy = Resources(eds=True)
         self.pop, named = self.enterContext(shop())
         self.names, self.origins = list(named), list(named.values())
 
@@ -558,7 +548,7 @@ class EnvoyDefaults(unittest.TestCase):
             for healthy in (False, True) * 3:
                 set_health(self.pop, self.names[0], self.origins[0], healthy)
                 expect_health(self.origins, HEALTHY if healthy else UNHEALTHY, HEALTHY, HEALTHY)
-            return stat("cluster_manager.cluster_updated_via_merge")
+            return Envoy.stat("cluster_manager.cluster_updated_via_merge")
 
         with self.envoy.run(self.pop, self.origins):
             self.assertEqual(count_delayed_updates(), 0)
@@ -583,12 +573,12 @@ class EnvoyDefaults(unittest.TestCase):
         detection |= {"consecutive_5xx": 1, "max_ejection_percent": 50, "base_ejection_time": "300s"}
         ejections = "cluster.shop.outlier_detection.ejections_enforced_total"
         with self.envoy.run_hosts(self.pop, hosts), clients(PORT):
-            wait_until("an ejection", lambda: stat(ejections))
+            wait_until("an ejection", lambda: Envoy.stat(ejections))
             wait_for_checks(4 * 5)
-            self.assertEqual((stat(ejections), health()[hosts[-1]]), (1, "/failed_outlier_check"))
+            self.assertEqual((Envoy.stat(ejections), Envoy.health()[hosts[-1]]), (1, "/failed_outlier_check"))
             del detection["successful_active_health_check_uneject_host"]
             self.envoy.reload()
-            wait_until("repeated ejections", lambda: stat(ejections) >= 5)
+            wait_until("repeated ejections", lambda: Envoy.stat(ejections) >= 5)
 
     def test_ignore_health_on_host_removal(self):
         hosts = [it.address for it in self.origins]
@@ -605,15 +595,15 @@ class EnvoyDefaults(unittest.TestCase):
 
 class BadInput(unittest.TestCase):
     def test_invalid_settings_leave_the_previous_cluster_active(self):
-        envoy = Envoy()
+        envoy = Resources()
         with shop() as (pop, named), envoy.run(pop, list(named.values())), clients(PORT) as load:
             names, origins = list(named), list(named.values())
             for count, (settings, message) in enumerate(INVALID, start=1):
                 envoy.settings.clear()
                 envoy.settings.update(settings)
                 envoy.write_cluster()
-                wait_until("a rejection", lambda n=count: stat("cluster_manager.cds.update_rejected") == n)
-                errors = [it for it in envoy.log().splitlines() if "invalid health_checker_config" in it]
+                wait_until("a rejection", lambda n=count: Envoy.stat("cluster_manager.cds.update_rejected") == n)
+                errors = [it for it in envoy.driver.log().splitlines() if "invalid health_checker_config" in it]
                 self.assertEqual(len(errors), count)
                 self.assertIn(message, errors[-1])
             set_health(pop, names[0], origins[0], False)
@@ -621,7 +611,7 @@ class BadInput(unittest.TestCase):
         self.assertEqual(load.failures, [])
 
     def test_unusable_table_is_logged_once(self):
-        envoy = Envoy()
+        envoy = Resources()
         with shop() as (pop, named):
             names, origins = list(named), list(named.values())
             set_health(pop, names[0], origins[0], False)
@@ -632,7 +622,7 @@ class BadInput(unittest.TestCase):
                 wait_for_checks(3 * 12)
                 envoy.reload()
                 expect_health(origins, HEALTHY, HEALTHY, HEALTHY)
-                (line,) = (it for it in envoy.log().splitlines() if "watchfire: " in it)
+                (line,) = (it for it in envoy.driver.log().splitlines() if "watchfire: " in it)
                 self.assertIn("every host is healthy until the table can be opened", line)
                 self.assertRegex(line, r"not a\\(x0a|n)table")
                 path.unlink()
@@ -647,7 +637,7 @@ class BadInput(unittest.TestCase):
             valid["reports"] = str(pop.reports_path)
             holding = valid | {"hold_seconds": 1}
             documents = [json.dumps(it) for it in (valid, holding, [], *(settings for settings, _ in INVALID))]
-            command = [build("test_host"), *documents]
+            command = [Envoy.build("test_host"), *documents]
             result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
         self.assertEqual((result.returncode, result.stderr), (0, ""))
         self.assertIn("1997 of 2000 hosts match no origin", result.stdout)

@@ -15,12 +15,13 @@ import unittest
 import urllib.request
 from pathlib import Path
 
+from proxies.drivers.haproxy import Haproxy
 from proxies.fixtures import contract
 from proxies.fixtures.contract import PORT, expect_only, set_health
 from proxies.fixtures.haproxy_proxy import (
-    Haproxy,
-    Instance,
     backend,
+    configure,
+    create,
     sync,
     sync_command,
 )
@@ -47,33 +48,32 @@ FAST = ("--reconcile-interval", "100ms")
 
 class Scenarios(unittest.TestCase):
     def test_follows_verdicts(self):
-        contract.follows_verdicts(Haproxy(CHECK, ["--at-least=1"]))
+        contract.follows_verdicts(create(CHECK, ["--at-least=1"]))
 
     def test_survives_disruptions(self):
-        contract.survives_disruptions(Haproxy())
+        contract.survives_disruptions(create())
 
     def test_starts_without_a_table(self):
-        contract.starts_without_a_table(Haproxy())
+        contract.starts_without_a_table(create())
 
     def test_appears_in_doctor(self):
-        contract.appears_in_doctor(Haproxy(), "the sync process for ")
+        contract.appears_in_doctor(create(), "the sync process for ")
 
     def test_a_stale_down_yields_with_and_without_an_own_check(self):
-        contract.stale_down_yields(Haproxy(CHECK))
-        contract.stale_down_yields(Haproxy())
+        contract.stale_down_yields(create(CHECK))
+        contract.stale_down_yields(create())
 
     def test_uses_degraded_origins(self):
-        contract.uses_degraded_origins(Haproxy(CHECK))
+        contract.uses_degraded_origins(create(CHECK))
 
 
 class Case(unittest.TestCase):
     def start_shop(self, count=3):
-        self.pop, named = self.enterContext(contract.shop(Haproxy(), count))
+        self.pop, named = self.enterContext(contract.shop(create(), count))
         self.origins = list(named.values())
 
     def start_haproxy(self, proxies, global_lines=""):
-        Instance.configure(self.pop.home, proxies, global_lines)
-        self.haproxy = self.enterContext(Instance.run(self.pop.home))
+        self.haproxy = self.enterContext(configure(self.pop.home, proxies, global_lines).run())
 
     def set_health(self, index, healthy):
         set_health(self.pop, f"shop/s{index}", self.origins[index], healthy)
@@ -120,7 +120,7 @@ class Control(Case):
         self.start_shop()
         self.start_haproxy(backend(self.origins, RARE_CHECK), "max-spread-checks 1ms")
         wait_until(
-            "the first checks", lambda: self.haproxy.command("show stat").count(",L7OK,") == 3
+            "the first checks", lambda: self.haproxy.admin("show stat").count(",L7OK,") == 3
         )
         self.set_health(0, False)
         self.set_health(1, False)
@@ -136,21 +136,21 @@ class Control(Case):
     def test_maintenance_drain_and_weight_stay_with_the_operator(self):
         self.start_shop(4)
         self.start_haproxy(backend(self.origins, CHECK))
-        self.haproxy.command("set server shop/s0 state maint")
+        self.haproxy.admin("set server shop/s0 state maint")
         with sync(self.pop, *FAST) as process:
             self.expect("down paused", "up disabled", "up disabled", "up disabled")
-            self.haproxy.command("set server shop/s1 state drain; set weight shop/s2 7")
+            self.haproxy.admin("set server shop/s1 state drain; set weight shop/s2 7")
             for index in range(3):
                 self.set_health(index, False)
             self.expect("down paused", "down disabled", "down disabled", "up disabled")
             self.set_health(1, True)
             self.set_health(2, True)
             self.expect("down paused", "up disabled", "up disabled", "up disabled")
-            self.haproxy.command("set server shop/s3 state maint")
+            self.haproxy.admin("set server shop/s3 state maint")
             self.stop(process)
         settings = [(it.admin, it.weight) for it in self.haproxy.servers().values()]
         self.assertEqual(settings, [(1, 1), (8, 1), (0, 7), (1, 1)])
-        self.haproxy.command("set server shop/s0 state ready; set server shop/s3 state ready")
+        self.haproxy.admin("set server shop/s0 state ready; set server shop/s3 state ready")
         self.expect("down enabled", "up enabled", "up enabled", "up enabled")
 
     def test_changes_inside_haproxy_are_reconciled(self):
@@ -163,15 +163,15 @@ class Control(Case):
             f"backend shop\n server a {alive}\n server-template t 2 0.0.0.0:8080 disabled\n"
         )
         with sync(self.pop, *FAST):
-            self.haproxy.command(
+            self.haproxy.admin(
                 "set server shop/t1 addr 127.0.1.1; set server shop/t1 state ready"
             )
             self.expect_log("marked down (1): shop/t1")
-            self.haproxy.command("set server shop/t1 state maint; set server shop/t1 state ready")
+            self.haproxy.admin("set server shop/t1 state maint; set server shop/t1 state ready")
             self.expect("up none", "down none", "down none")
-            self.haproxy.command("set server shop/t1 addr 127.0.1.2")
+            self.haproxy.admin("set server shop/t1 addr 127.0.1.2")
             self.expect("up none", "up none", "down none")
-            self.haproxy.command(f"add server shop/new {dead}; set server shop/new state ready")
+            self.haproxy.admin(f"add server shop/new {dead}; set server shop/new state ready")
             self.expect("up none", "up none", "down none", "down none")
         self.assertEqual(self.warnings(), [])
 
@@ -349,15 +349,15 @@ class FailSafe(Case):
         state = self.pop.home / "server-state"
         state.write_text("1\n")
         proxies = backend(self.origins, CHECK) + " load-server-state-from-file global\n"
-        Instance.configure(self.pop.home, proxies, f"server-state-file {state}")
+        self.haproxy = configure(self.pop.home, proxies, f"server-state-file {state}")
         self.set_health(0, False)
-        with Instance.run(self.pop.home) as self.haproxy, sync(self.pop):
+        with self.haproxy.run(), sync(self.pop):
             self.expect("down disabled", "up disabled")
-            state.write_text(self.haproxy.command("show servers state"))
+            state.write_text(self.haproxy.admin("show servers state"))
         self.origins[0].status, self.origins[1].status = 200, 503
         missing = self.pop.home / "missing"
         for options in ([], ["--restore"]):
-            with Instance.run(self.pop.home) as self.haproxy:
+            with self.haproxy.run():
                 self.expect("down disabled", "up disabled")
                 command = sync_command(self.haproxy.socket, missing, *options)
                 with running(command, self.pop.home / "sync.log"):
@@ -442,10 +442,10 @@ class Removal(Case):
         self.addCleanup(subprocess.run, ["umount", "/run"], check=True)
         os.mkdir("/run/haproxy")
         os.symlink(self.haproxy.socket, "/run/haproxy/admin.sock")
-        self.haproxy.command("disable health shop/s1")
+        self.haproxy.admin("disable health shop/s1")
         # HAProxy applies the result of a probe in progress, which would mark the server up again.
         wait_until("the last probe", lambda: not self.haproxy.is_probing("shop", "s1"))
-        self.haproxy.command("set server shop/s1 health down; set server shop/s2 health down")
+        self.haproxy.admin("set server shop/s1 health down; set server shop/s2 health down")
         spec = (REPOSITORY / "agent/rpm/watchfire.spec").read_text()
         scripts = {
             "remove": (REPOSITORY / "agent/debian/prerm").read_text(),
@@ -474,8 +474,8 @@ class Removal(Case):
         state.write_text("1\n")
         proxies = backend(self.origins) + " load-server-state-from-file global\n"
         self.start_haproxy(proxies, f"server-state-file {state}")
-        self.haproxy.command("set server shop/s0 health down")
-        rows = [it.split(" ") for it in self.haproxy.command("show servers state").splitlines()]
+        self.haproxy.admin("set server shop/s0 health down")
+        rows = [it.split(" ") for it in self.haproxy.admin("show servers state").splitlines()]
         for row in rows[2:4]:
             row[9] = "3600"
         state.write_text("".join(" ".join(row) + "\n" for row in rows))
@@ -483,7 +483,7 @@ class Removal(Case):
         self.expect("down none", "up none")
         # HAProxy reports both ages in whole seconds.
         time.sleep(3)
-        self.haproxy.command("set server shop/s1 health down")
+        self.haproxy.admin("set server shop/s1 health down")
         options = ("--restore", f"--state-file={self.pop.home}/servers")
         command = sync_command(self.haproxy.socket, self.pop.table_path, *options)
         subprocess.run(command, check=True, capture_output=True)
@@ -544,8 +544,8 @@ class BadInput(Case):
 
     def test_a_hung_socket_and_a_restart_are_logged_once(self):
         self.start_shop(2)
-        Instance.configure(self.pop.home, backend(self.origins))
-        with Instance.run(self.pop.home) as self.haproxy:
+        self.haproxy = configure(self.pop.home, backend(self.origins))
+        with self.haproxy.run():
             self.enterContext(sync(self.pop))
             self.expect_log("synchronizing 2 servers")
             worker = self.haproxy.pid()
@@ -559,7 +559,7 @@ class BadInput(Case):
             self.expect_log("HAProxy responds again")
             self.assertEqual(len(self.warnings()), 1, self.log())
         self.expect_log("nothing listens there")
-        with Instance.run(self.pop.home) as self.haproxy:
+        with self.haproxy.run():
             self.expect("down none", "up none")
             self.assertEqual(self.log().count("nothing listens there"), 1, self.log())
 
@@ -750,7 +750,7 @@ class Guide(Case):
         [configuration] = code_blocks("proxies/haproxy.md", "haproxy")
         (self.pop.home / "haproxy.cfg").write_text(configuration)
         path = Path("/run/haproxy/admin.sock")
-        with Instance.run(self.pop.home, path), clients(8080) as load:
+        with Haproxy(self.pop.home, socket_name=path).run(), clients(8080) as load:
             expect_only(load, origins, "without the integration")
             with running(sync_command(path, self.pop.table_path), self.pop.home / "sync.log"):
                 expect_only(load, origins[1:], "with the integration")

@@ -9,9 +9,10 @@ import subprocess
 import tomllib
 from pathlib import Path
 
+from proxies.drivers import nginx
 from proxies.fixtures import nginx_proxy
 from proxies.fixtures.edge import AGENT_USER, Edge
-from proxies.fixtures.followed_proxies import Haproxy, Version
+from proxies.fixtures.followed_proxies import FollowedProxy, Version
 from proxies.fixtures.operated_server import Case
 from proxies.fixtures.sandbox import need, wait_until
 from proxies.fixtures.traffic import Origin, clients
@@ -55,7 +56,7 @@ class Nginx(Init):
         for directory in ("conf.d", "modules-enabled", "modules"):
             (home / directory).mkdir(parents=True)
         shutil.copy(need(f"{MODULES}/ngx_stream_module.so", "apt-get install libnginx-mod-stream"), home / "modules")
-        for module in nginx_proxy.build().glob("ngx_*.so") if has_module else ():
+        for module in nginx.Nginx.build().glob("ngx_*.so") if has_module else ():
             shutil.copy(module, home / "modules")
         self.mount("--bind", home / "modules", MODULES)
         (home / "conf.d/shop.conf").write_text(SITE)
@@ -64,9 +65,7 @@ class Nginx(Init):
         head = f"user root; daemon off; pid {home}/pid; error_log stderr;"
         http = "access_log off;" + "".join(f"{name}_temp_path {home}/temp;" for name in nginx_proxy.TEMP_PATHS)
         self.file.write_text(layout.replace("HEAD", head).replace("HTTP", http))
-        self.env = {"LD_LIBRARY_PATH": str(nginx_proxy.build())}
-        self.nginx = self.edge.service("nginx", [nginx_proxy.binary(), "-c", self.file], self.env)
-        self.nginx.start()
+        self.nginx = self.stack.enter_context(nginx.Nginx(self.edge.home, ["-c", self.file], env=nginx.Nginx.module_env()).run())
         wait_until("nginx", (home / "pid").exists)
         self.report = self.edge.init("--avoid", "--health-path", "/health", "--follow", "--from", self.file)
         self.edge.start_agent()
@@ -74,7 +73,7 @@ class Nginx(Init):
     def end_trial(self):
         commands = [line for step in self.report["steps"] if step["phase"] == "steering" for line in step["commands"]]
         shims = f'apt-get() {{ return 1; }}; systemctl() {{ [ "$1" = reload ] && kill -HUP {self.nginx.process.pid}; }}'
-        env = {**os.environ, **self.env, "PATH": os.environ["PATH"] + ":/usr/sbin"}
+        env = {**os.environ, **self.nginx.env, "PATH": os.environ["PATH"] + ":/usr/sbin"}
         script = "\n".join([shims, *commands])
         return subprocess.run(["bash", "-c", script], env=env, capture_output=True, text=True, check=False).stderr
 
@@ -100,7 +99,7 @@ class Nginx(Init):
                 with self.stack, clients(8000, 100) as load:
                     self.assertIn("test failed", self.end_trial())
                     self.assertEqual(len(load.sample()), 2)
-                    test = [nginx_proxy.binary(), "-T", "-c", self.file]
+                    test = [self.nginx.find_program(), "-T", "-c", self.file]
                     self.assertNotIn("watchfire", subprocess.check_output(test, text=True).lower())
                 self.assertEqual(load.failures, [])
 
@@ -156,14 +155,14 @@ class Displays(Init):
 class Checks(Init):
     def start_haproxy(self, *options, defaults=""):
         self.prepare()
-        self.proxy = Haproxy(self.edge, 8000, has_watchfire=True)
+        self.proxy = FollowedProxy(self.edge, "haproxy", 8000, has_watchfire=True)
         self.proxy.write(Version())
         self.edge.init(*options, "--follow", "--from", self.proxy.file)
         self.edge.configure(defaults)
         # Only the agent's probes fail at this origin.
         self.origins[0].answer_probe = lambda head: 503 if b"user-agent" in head else None
         self.edge.start_agent()
-        self.proxy.start()
+        self.proxy.driver.start()
         self.proxy.sync.start()
 
     def test_the_defaults_of_init_keep_disputes(self):

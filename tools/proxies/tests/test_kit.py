@@ -10,13 +10,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+from proxies.drivers import nginx
 from proxies.fixtures import nginx_proxy, varnish_proxy
 from proxies.fixtures.edge import Edge
 from proxies.fixtures.operated_server import Case
 from proxies.fixtures.sandbox import (
     LIBRARY_DIR,
     REPOSITORY,
-    is_listening,
     need,
     wait_until,
 )
@@ -27,7 +27,7 @@ import contents
 from shell import VERSION
 
 NAME = f"watchfire-modules-{VERSION}-{platform.machine()}-unknown-linux-gnu"
-NGINX_SOURCE = nginx_proxy.SOURCE or "/usr/share/nginx/src"
+NGINX_SOURCE = nginx.SOURCE or "/usr/share/nginx/src"
 SHOP = "upstream shop { server 10.20.0.1:8080 max_fails=0; server 10.20.0.2:8080 max_fails=0; }"
 
 
@@ -87,13 +87,12 @@ class Nginx(Kit):
         self.cover(str(Path(need("/usr/lib/nginx", "apt-get install nginx"))))
         for directory in ("sbin", "logs"):
             os.makedirs(f"/usr/local/nginx/{directory}", exist_ok=True)
-        program = shutil.copy(nginx_proxy.binary(), "/usr/local/nginx/sbin/nginx")
+        program = shutil.copy(nginx.Nginx.find_program(), "/usr/local/nginx/sbin/nginx")
         version = re.search(r'NGINX_VERSION +"(.*)"', Path(NGINX_SOURCE, "src/core/nginx.h").read_text())[1]
         os.symlink(NGINX_SOURCE, f"/usr/local/src/nginx-{version}")
         subprocess.run(["tar", "--remove-files", "-I", "gzip -1", "-cf", f"{NAME}.tar.gz", NAME], cwd=self.home, check=True)
         file = self.write_nginx_file()
-        self.edge.service("nginx", [program, "-c", file]).start()
-        wait_until("nginx", lambda: is_listening(8000))
+        self.stack.enter_context(nginx.Nginx(self.home, ["-c", file], program=program, port=8000).run())
         report = self.edge.init("--avoid", "--health-path", "/health", "--follow", "--from", file)
         self.assertEqual(report["proxy"]["program"], program)
         self.edge.start_agent()
@@ -121,13 +120,13 @@ class Fork(Kit):
         self.assertEqual((result.returncode, (self.home / "modules").exists()), (1, False))
 
     def test_a_module_in_another_build_is_inactive_and_says_so(self):
-        script = [nginx_proxy.MODULE_DIR / "build.sh", self.home, self.fork(r"ngx_uint_t +down;")]
+        script = [nginx.MODULE_DIR / "build.sh", self.home, self.fork(r"ngx_uint_t +down;")]
         env = self.env | {"WATCHFIRE_STATIC_LIBRARY": str(self.home / NAME / "lib/libwatchfire_table.a")}
         module = subprocess.check_output(script, env=env, text=True).split()[0]
         file = self.write_nginx_file(f"load_module {module};", "watchfire; watchfire_reports /run/watchfire/reports.sock;")
         self.edge.init("--follow", "--from", file)
         self.edge.start_agent()
-        self.edge.service("nginx", [nginx_proxy.binary(), "-c", file]).start()
+        self.stack.enter_context(nginx.Nginx(self.home, ["-c", file]).run())
         self.wait_for("fails: the module was compiled for another build", "doctor")
         self.wait_for("0 of 2 servers", "doctor")
         self.edge.command("origin", "down", "shop/10.20.0.1:8080")
@@ -138,9 +137,9 @@ class Fork(Kit):
 
 class Varnish(Kit):
     def test_the_vmod_steers_and_reports(self):
-        varnish = varnish_proxy.Varnish()
+        varnish = varnish_proxy.configure(8000)
         [vmod] = self.install("varnish", need("varnishd", "apt-get install varnish"))
-        varnish.vmod_dir, varnish.port = Path(vmod).parent, 8000
+        varnish.vmod_dir = Path(vmod).parent
         probe = '.probe = { .url = "/health"; .interval = 1s; }'
         backends = "".join(varnish_proxy.backend(f"shop{n}", origin, probe) for n, origin in enumerate(self.origins))
         vcl = varnish_proxy.program(

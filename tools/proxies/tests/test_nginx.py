@@ -15,9 +15,10 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from proxies.drivers.nginx import MODULE_DIR, SOURCE, Nginx
 from proxies.fixtures import contract, nginx_proxy
 from proxies.fixtures.contract import PORT
-from proxies.fixtures.nginx_proxy import Server, get, servers
+from proxies.fixtures.nginx_proxy import configure, get, servers
 from proxies.fixtures.pop import DOWN, DRAINING, NOT_IN_TABLE, Pop, origins_file
 from proxies.fixtures.sandbox import (
     ENTRY_POINT,
@@ -42,7 +43,7 @@ from proxies.tests.nginx_case import (
 
 
 def setUpModule():
-    nginx_proxy.build()
+    Nginx.build()
 
 
 def reached(upstream, count=12):
@@ -359,7 +360,7 @@ class Balancing(PopTest):
         hosts[:] = [origins[0].host]
         expect(origins[:1])
 
-    if not nginx_proxy.SOURCE:
+    if not SOURCE:
         # Debian's nginx lacks `resolve`. The script newer-nginx runs this test.
         del test_resolve_follows_the_addresses_of_a_name
 
@@ -379,7 +380,7 @@ class Balancing(PopTest):
         origins[0].status = 503
         wait_until("the session to move", lambda: session() == origins[1].address)
 
-    if not (nginx_proxy.SOURCE and "STICKY" in Path(nginx_proxy.SOURCE, "auto/options").read_text()):
+    if not (SOURCE and "STICKY" in Path(SOURCE, "auto/options").read_text()):
         # `sticky` needs nginx 1.30.
         del test_a_drain_keeps_sticky_sessions_until_the_checks_fail
 
@@ -518,7 +519,7 @@ class Matching(PopTest):
         for directives, message in cases.items():
             upstream = f"upstream shop {{ server 127.0.0.1:1; {directives} }}"
             for blocks in [(upstream, ""), ("", upstream)]:
-                result = Server(home, home / "table", *blocks).check()
+                result = configure(home, home / "table", *blocks).control("-t")
                 self.assertEqual(result.returncode, 1, directives)
                 self.assertIn(message, result.stderr)
 
@@ -544,10 +545,11 @@ class Manual(unittest.TestCase):
         self.assertRegex(last_rows[2], r"(Up +\d+ #+ +){3}0 +0$")
 
     def test_the_installed_packages_run_the_configuration_as_printed(self):
-        if nginx_proxy.SOURCE or Path("/proc/self/uid_map").read_text().split()[2] == "1":
+        if SOURCE or Path("/proc/self/uid_map").read_text().split()[2] == "1":
             self.skipTest("installing packages needs root and Debian's nginx")
         home = self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm"))
-        packages = nginx_proxy.run_script("build-deb.sh", nginx_proxy.build())
+        env = os.environ | {"WATCHFIRE_LIBRARY_DIR": str(LIBRARY_DIR)}
+        packages = subprocess.check_output([MODULE_DIR / "build-deb.sh", Nginx.build()], env=env, text=True).splitlines()
         http_package, stream_package = (shutil.move(package, home) for package in packages)
         root = self.overlay_root()
 

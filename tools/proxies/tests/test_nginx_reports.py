@@ -13,9 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from proxies.fixtures import nginx_proxy
+from proxies.drivers.nginx import SOURCE, Nginx
 from proxies.fixtures.contract import PORT
-from proxies.fixtures.nginx_proxy import Server, get
+from proxies.fixtures.nginx_proxy import configure, get
 from proxies.fixtures.pop import DOWN, UP, Pop, origins_file
 from proxies.fixtures.sandbox import TIMEOUT_S, code_blocks, wait_until
 from proxies.fixtures.traffic import Origin
@@ -49,7 +49,7 @@ ONE_WORKER = "worker_processes 1;"
 
 
 def setUpModule() -> None:
-    nginx_proxy.build()
+    Nginx.build()
 
 
 def upstream(name: str, address: str, directives: str = "") -> str:
@@ -91,7 +91,7 @@ class Reports(unittest.TestCase):
     def start_nginx(self, http: str, stream: str = "", **options: str) -> None:
         reports = f"watchfire_reports {self.path};"
         blocks = (reports + http + ECHO_SERVER + FRONTEND, stream and reports + stream)
-        server = Server(self.pop.home, self.pop.table_path, *blocks, **options)
+        server = configure(self.pop.home, self.pop.table_path, *blocks, **options)
         self.server = self.enterContext(server.run())
 
     def listen(self) -> None:
@@ -215,8 +215,7 @@ class Reports(unittest.TestCase):
                     self.assertEqual(found, [expected, [404, 500, 502], [], []])
                     self.assertEqual(set(self.take_reports()), {ECHO})
                 finally:
-                    self.server.process.terminate()
-                    self.server.process.wait(TIMEOUT_S)
+                    self.server.stop()
 
     def test_a_failure_is_reported_while_the_request_continues(self) -> None:
         self.listen()
@@ -377,7 +376,7 @@ class Reports(unittest.TestCase):
             self.send_request("/shop/", port)
             self.assertEqual(self.wait_for_report(), f"app/{host}:8080")
 
-    if not nginx_proxy.SOURCE:
+    if not SOURCE:
         # Debian's nginx lacks `resolve`. The script newer-nginx runs this test.
         del test_resolve_reports_the_current_addresses_of_a_name
 
@@ -387,7 +386,7 @@ class Directives(unittest.TestCase):
         home = Path(self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm")))
         [printed] = [it for it in code_blocks("proxies/nginx.md", "nginx") if "watchfire_reports" in it]
         http = printed.removeprefix("http {").removesuffix("}\n")
-        result = Server(home, home / "table", http).check()
+        result = configure(home, home / "table", http).control("-t")
         self.assertEqual(result.returncode, 0, result.stderr)
 
     def test_invalid_directives_are_rejected(self) -> None:
@@ -414,7 +413,7 @@ class Directives(unittest.TestCase):
         cases = [((text, ""), message) for text, message in (in_both | in_http).items()]
         cases += [(("", text), message) for text, message in in_both.items()]
         for blocks, message in cases:
-            result = Server(home, home / "table", *blocks).check()
+            result = configure(home, home / "table", *blocks).control("-t")
             self.assertEqual(result.returncode, 1, blocks)
             self.assertIn(message, result.stderr)
 
@@ -429,7 +428,7 @@ class RealAgent(unittest.TestCase):
         for origin in origins:
             pop.table.wait_for(origin.address, UP)
         http = f"watchfire_reports {pop.home}/reports.sock;" + upstream("shop", REFUSING)
-        self.enterContext(Server(pop.home, pop.table_path, http + FRONTEND).run())
+        self.enterContext(configure(pop.home, pop.table_path, http + FRONTEND).run())
 
         origins[1].close()
         self.assertEqual(get(PORT, "/shop/")[::2], (200, f"{REFUSING}, {HEALTHY}"))

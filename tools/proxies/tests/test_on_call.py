@@ -13,6 +13,7 @@ import unittest
 import urllib.request
 from pathlib import Path
 
+from proxies.drivers.haproxy import Haproxy
 from proxies.fixtures import haproxy_proxy, network, traffic
 from proxies.fixtures.network import REFUSE
 from proxies.fixtures.sandbox import (
@@ -31,7 +32,6 @@ SOCKET = "/run/haproxy/admin.sock"
 SYNC = "watchfire-sync-haproxy"
 UNITS = {
     "watchfire": "watchfire run",
-    "haproxy": "haproxy -W -db -f /etc/haproxy/haproxy.cfg",
     SYNC: f"watchfire sync haproxy {SOCKET} --state-file /run/servers --reports /run/watchfire/reports.sock",
 }
 # The rules see 15 minutes of scrapes, which is longer than every `for` clause.
@@ -213,8 +213,10 @@ class OnCall(unittest.TestCase):
         for server in cls.servers[1:]:
             network.run(["cp", "-a", str(first.etc / "watchfire"), str(server.etc)])
         for server in cls.servers:
-            for unit in UNITS:
-                server.start(unit)
+            server.start("watchfire")
+            socket = server.etc.parent / SOCKET.lstrip("/")
+            stack.enter_context(Haproxy(server.home, ["-f", "/etc/haproxy/haproxy.cfg"], enter=server.enter, socket_name=socket).run())
+            server.start(SYNC)
 
     def setUp(self):
         healthy = {

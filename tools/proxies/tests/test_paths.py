@@ -8,6 +8,7 @@ import unittest
 import urllib.error
 import urllib.request
 
+from proxies.drivers.haproxy import Haproxy
 from proxies.fixtures import (
     envoy_proxy,
     haproxy_proxy,
@@ -62,15 +63,14 @@ class PathTest(unittest.TestCase):
         home.mkdir()
         table, reports = self.pop.table_path, self.pop.reports_path
         if proxy == "HAProxy":
-            haproxy_proxy.Instance.configure(home, haproxy_proxy.backend(self.pool, "check inter 1s"))
-            stack.enter_context(haproxy_proxy.Instance.run(home))
+            stack.enter_context(haproxy_proxy.configure(home, haproxy_proxy.backend(self.pool, "check inter 1s")).run())
             stack.enter_context(SyncUnit(home, f"--table {table}").run())
         elif proxy == "nginx":
             http = f"watchfire; watchfire_reports {reports}; watchfire_report_statuses 403 500 502-504;"
             http += f"upstream shop {{ {nginx_proxy.servers(self.pool)} }} server {{ listen 8000; location / {{ proxy_pass http://shop; }} }}"
-            stack.enter_context(nginx_proxy.Server(home, table, http, main="").run())
+            stack.enter_context(nginx_proxy.configure(home, table, http, main="").run())
         elif proxy == "Envoy":
-            envoy = envoy_proxy.Envoy(reports=str(reports), **envoy_proxy.HOLDING)
+            envoy = envoy_proxy.Resources(reports=str(reports), **envoy_proxy.HOLDING)
             envoy.cluster.pop("outlier_detection")
             envoy.listener = envoy_proxy.listener(reports=True, retry_policy={"retry_on": "connect-failure"})
             stack.enter_context(envoy.run(self.pop, self.pool))
@@ -79,7 +79,7 @@ class PathTest(unittest.TestCase):
             backends = "".join(varnish_proxy.backend(f"shop{n}", origin, probe) for n, origin in enumerate(self.pool))
             init = f'watchfire.attach("{table}", "{reports}"); new shop = directors.round_robin();'
             init += "".join(f"shop.add_backend(shop{n});" for n in range(len(self.pool)))
-            stack.enter_context(varnish_proxy.Varnish().run_vcl(varnish_proxy.program(backends, init)))
+            stack.enter_context(varnish_proxy.configure().run_vcl(varnish_proxy.program(backends, init)))
         return home
 
     def verdicts(self, origin):
@@ -164,7 +164,7 @@ class LocalVerdicts(PathTest):
 class Uplinks(PathTest):
     def setUp(self):
         self.start_pop()
-        self.haproxy = haproxy_proxy.Instance(self.start_proxy(self.stack, "HAProxy"), None)
+        self.haproxy = Haproxy(self.start_proxy(self.stack, "HAProxy"))
         self.wait_for_servers("up", "disabled")
 
     def wait_for_servers(self, *state):

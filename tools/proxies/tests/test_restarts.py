@@ -17,8 +17,7 @@ EXPIRY_S = 10
 
 def have_checks_ended(haproxy):
     """Returns whether every check is configured, but neither enabled nor running."""
-    rows = haproxy.command("show servers state shop").strip().splitlines()[2:]
-    return {row.split()[13] for row in rows} == {"2"}
+    return {row[13] for row in haproxy.read_states("shop")} == {"2"}
 
 
 class RoleCheck(unittest.TestCase):
@@ -43,8 +42,7 @@ class RoleCheck(unittest.TestCase):
             f"    server s{n} {origin.address} check inter 200ms addr {self.checked.host}\n"
             for n, origin in enumerate(pool)
         )
-        haproxy_proxy.Instance.configure(home, backend)
-        haproxy = stack.enter_context(haproxy_proxy.Instance.run(home))
+        haproxy = stack.enter_context(haproxy_proxy.configure(home, backend).run())
         stack.enter_context(SyncUnit(home, f"--table {self.pop.table_path}").run())
         expected = [("up", "disabled")] + [("down", "disabled")] * len(self.replicas)
         # A check that is running when it is disabled can still mark its server up.

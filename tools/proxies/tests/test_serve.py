@@ -13,6 +13,7 @@ import urllib.parse
 from collections.abc import Iterator
 from typing import Any
 
+from proxies.drivers.caddy import Caddy
 from proxies.fixtures import contract
 from proxies.fixtures.contract import PORT, expect_only, set_health
 from proxies.fixtures.pop import DOWN, DRAINING, UP, Pop, origins_file
@@ -25,11 +26,11 @@ from proxies.fixtures.sandbox import (
     wait_until,
 )
 from proxies.fixtures.serve_proxy import (
+    GUIDE_FILES,
     GUIDE_HOSTS,
     SERVE_PORT,
-    Caddy,
-    Envoy,
-    GuideProxy,
+    configure,
+    create,
     serve,
 )
 from proxies.fixtures.traffic import Clients, Origin, addresses, clients
@@ -94,10 +95,10 @@ def share(load: Clients, origin: Origin) -> float:
 
 class Proxies(unittest.TestCase):
     def test_caddy_follows_verdicts(self) -> None:
-        contract.follows_verdicts(Caddy())
+        contract.follows_verdicts(create("Caddy"))
 
     def test_envoy_follows_verdicts(self) -> None:
-        contract.follows_verdicts(Envoy())
+        contract.follows_verdicts(create("Envoy"))
 
     def test_caddy_survives_disruptions(self) -> None:
         @contextlib.contextmanager
@@ -109,15 +110,15 @@ class Proxies(unittest.TestCase):
             load.failures = [it for it in load.failures if not it.startswith(closed)]
 
         with unittest.mock.patch("proxies.fixtures.contract.clients", counting_only_responses):
-            contract.survives_disruptions(Caddy("--when-stale=static"))
+            contract.survives_disruptions(create("Caddy", "--when-stale=static"))
 
     def test_caddy_starts_without_a_table(self) -> None:
-        contract.starts_without_a_table(Caddy())
+        contract.starts_without_a_table(create("Caddy"))
 
     def test_caddy_with_https_origins_as_printed(self) -> None:
         [commands] = (it for it in code_blocks("proxies/serve.md", "sh") if it.startswith("openssl"))
         [transport] = code_blocks("proxies/serve.md", "text")
-        with contract.shop(Caddy(), 2) as (pop, named):
+        with contract.shop(create("Caddy"), 2) as (pop, named):
             subprocess.run(["sh", "-c", commands], cwd=pop.home, capture_output=True, check=True)
             certificate, key = pop.home / "serve.crt", pop.home / "serve.key"
             (name, dead), (_, alive) = named.items()
@@ -137,29 +138,28 @@ class Proxies(unittest.TestCase):
             for settings, options in ((trusting, files), (insecure, [])):
                 text = "{\nauto_https off\n}\n" + site.replace("TRANSPORT", settings) + origin
                 (pop.home / "Caddyfile").write_text(text)
-                homes = dict.fromkeys(["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME"], str(pop.home))
-                caddy = running(Caddy().command(pop.home / "Caddyfile"), pop.home / "caddy.log", homes)
-                with serve(pop.table_path, *options), caddy, clients(PORT, rate=100) as load:
+                with serve(pop.table_path, *options), Caddy(pop.home).run(), clients(PORT, rate=100) as load:
                     wait_until("only the healthy origin", lambda it=load: it.sample() == {alive.host})
 
     def test_caddy_as_printed(self) -> None:
-        self.check_as_printed(Caddy())
+        self.check_as_printed("Caddy")
 
     def test_envoy_as_printed(self) -> None:
-        self.check_as_printed(Envoy())
+        self.check_as_printed("Envoy")
 
-    def check_as_printed(self, proxy: GuideProxy) -> None:
+    def check_as_printed(self, proxy: str) -> None:
         """The proxy avoids Down and degraded origins, and fails closed without the process."""
         with (
             guide_shop() as (pop, names, origins),
             serve(pop.table_path) as process,
-            proxy.run_alone(pop, origins),
+            configure(proxy, pop, origins).run(),
         ):
-            self.assertIn(proxy.configuration, code_blocks("proxies/serve.md", proxy.language))
+            language, name = GUIDE_FILES[proxy]
+            self.assertIn((pop.home / name).read_text(), code_blocks("proxies/serve.md", language))
             with clients(PORT) as load:
                 expect_only(load, origins, "at first")
                 degrade(names[0], origins[0])
-                if isinstance(proxy, Caddy):
+                if proxy == "Caddy":
                     expect_only(load, origins[1:], "with a degraded origin")
                 else:
                     # The overprovisioning factor of 1.4 leaves 7 % for the degraded origin.
@@ -226,7 +226,7 @@ class SocketActivation(unittest.TestCase):
         ):
             set_health(pop, names[0], origins[0], False)
             process = stack.enter_context(activated(pop, listener))
-            stack.enter_context(Envoy().run_alone(pop, origins))
+            stack.enter_context(configure("Envoy", pop, origins).run())
             with clients(PORT) as load:
                 expect_only(load, origins[1:], "at first")
             with (

@@ -9,6 +9,8 @@ import subprocess
 import tomllib
 from pathlib import Path
 
+from proxies.drivers.haproxy import Haproxy
+from proxies.drivers.nginx import Nginx
 from proxies.fixtures import nginx_proxy
 from proxies.fixtures.edge import TENANT_USER, Edge, as_user, replace_file
 from proxies.fixtures.operated_server import Case
@@ -30,7 +32,7 @@ class Setup(Case):
         self.edge = Edge(self.stack)
         self.files = self.edge.home / "proxy"
         self.files.mkdir()
-        self.haproxy = need("haproxy", "apt-get install haproxy")
+        self.haproxy = Haproxy.find_program()
 
     def start(self, command, env=None):
         self.proxy = self.edge.service("proxy", command, env)
@@ -49,12 +51,12 @@ class Setup(Case):
 
     def write_nginx(self, include):
         paths = "".join(f"{name}_temp_path /mnt/temp;" for name in nginx_proxy.TEMP_PATHS)
-        head = f"load_module {nginx_proxy.build()}/ngx_http_watchfire_module.so; user root; daemon off; pid /mnt/pid; error_log stderr;"
+        head = f"load_module {Nginx.build()}/ngx_http_watchfire_module.so; user root; daemon off; pid /mnt/pid; error_log stderr;"
         replace_file(self.files / "nginx.conf", f"{head} events {{}} http {{ access_log off; {paths} watchfire; server {{ listen 8000; }} {include} }}\n")
 
     def start_nginx(self, mounts):
-        command = [nginx_proxy.binary(), "-c", "/mnt/nginx/nginx.conf"]
-        self.start_container(mounts, command, {"LD_LIBRARY_PATH": str(nginx_proxy.build())})
+        command = [Nginx.find_program(), "-c", "/mnt/nginx/nginx.conf"]
+        self.start_container(mounts, command, Nginx.module_env())
 
     def section(self):
         return tomllib.loads(self.edge.config.read_text())["origins"]["follow"][0]
@@ -94,7 +96,7 @@ class Steps(Setup):
         file = self.files / "nginx.conf"
         for user in ("nobody", "www-data"):
             file.write_text(f"user {user};\nevents {{}}\nhttp {{\nupstream a {{ server 10.20.0.1:8080; }}\n}}\n")
-            report = self.edge.init("--from", file, "--proxy-program", nginx_proxy.binary(), "--proxy-unit", "lb")
+            report = self.edge.init("--from", file, "--proxy-program", Nginx.find_program(), "--proxy-unit", "lb")
             self.assertEqual("runs as `nobody`" in json.dumps(report["steps"]), user == "nobody")
 
     def test_an_unprivileged_nginx_is_tested_as_its_user_and_its_arguments_stay_text(self):
@@ -106,8 +108,8 @@ class Steps(Setup):
         paths = "".join(f"{name}_temp_path {own}/temp;" for name in nginx_proxy.TEMP_PATHS)
         upstream = "upstream a { server 10.20.0.1:8080; }"
         file.write_text(f"daemon off; pid {own}/pid;\nevents {{}}\nhttp {{\naccess_log off; {paths} {upstream} server {{ listen 8000; }}\n}}\n")
-        self.start([*as_user(TENANT_USER), nginx_proxy.binary(), "-p", prefix, "-e", prefix / "log", "-c", file])
-        options = ["--from", file, "--proxy-user", str(TENANT_USER), "--proxy-unit", "lb", "--proxy-program", nginx_proxy.binary()]
+        self.start([*as_user(TENANT_USER), Nginx.find_program(), "-p", prefix, "-e", prefix / "log", "-c", file])
+        options = ["--from", file, "--proxy-user", str(TENANT_USER), "--proxy-unit", "lb", "--proxy-program", Nginx.find_program()]
         printed = subprocess.run([self.edge.program, "init", "--dir", own / "etc", *options], capture_output=True, text=True, check=False)
         [command] = [line.strip() for line in printed.stdout.splitlines() if " -t && " in line]
         self.assertIn(command, list_commands(self.edge.init(*options)))
@@ -229,9 +231,8 @@ class Bridges(Setup):
         self.addCleanup(subprocess.run, ["ip", "link", "delete", name], check=True)
 
     def list_checked(self):
-        state = subprocess.check_output(["socat", "-", "/run/admin"], input="show servers state shop\n", text=True)
         # In the field srv_check_state, the bit 4 means that the check is enabled.
-        return {fields[3] for fields in map(str.split, state.splitlines()[2:]) if fields and int(fields[13]) & 4}
+        return {fields[3] for fields in Haproxy(Path("/run"), socket_name="admin").read_states("shop") if int(fields[13]) & 4}
 
     def test_haproxy_keeps_its_own_check_on_a_local_bridge_but_not_on_a_routed_network(self):
         hosts = {"docker": "10.20.1.2", "named": "10.20.1.3", "later": "10.20.2.2", "routed": "10.20.3.2"}

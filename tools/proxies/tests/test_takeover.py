@@ -7,7 +7,7 @@ import unittest
 
 from proxies.fixtures import traffic
 from proxies.fixtures.edge import Edge
-from proxies.fixtures.haproxy_proxy import Instance
+from proxies.fixtures.haproxy_proxy import configure
 from proxies.fixtures.nginx_proxy import get
 from proxies.fixtures.sandbox import has_other_users, wait_until
 
@@ -27,8 +27,8 @@ class Case(unittest.TestCase):
         self.origins = [traffic.Origin(f"10.20.0.{n}") for n in (1, 2)]
         self.addCleanup(lambda: [origin.close() for origin in self.origins])
         backend = f"backend shop\n balance roundrobin\n option httpchk GET /health\n default-server inter 200 {keywords}\n"
-        Instance.configure(edge.home, f"{backend} timeout check 1s\n server s0 {FIRST}\n server s1 {SECOND}\n", port=8000)
-        self.haproxy = self.enterContext(Instance.run(edge.home))
+        self.haproxy = configure(edge.home, f"{backend} timeout check 1s\n server s0 {FIRST}\n server s1 {SECOND}\n", port=8000)
+        self.enterContext(self.haproxy.run())
         if origins:
             edge.init()
             (edge.config.parent / "origins.d/own.toml").write_text(origins)
@@ -81,9 +81,9 @@ class Takeover(Case):
         self.origins[1].close()
         self.start()
         self.wait_for_states("up none", "down none")
-        self.haproxy.command("disable server shop/s1")
+        self.haproxy.admin("disable server shop/s1")
         time.sleep(2)
-        self.haproxy.command("enable server shop/s1")
+        self.haproxy.admin("enable server shop/s1")
         began = time.monotonic()
         time.sleep(2)
         self.assertEqual(self.states(), ["up none"] * 2)
@@ -98,7 +98,7 @@ class Takeover(Case):
         self.start()
 
         def is_reported():
-            self.haproxy.command("set server shop/s1 health up")
+            self.haproxy.admin("set server shop/s1 health up")
             return "no lasting effect" in " ".join(self.edge.command("status").split())
 
         wait_until("the problem", is_reported)
@@ -115,9 +115,9 @@ class InitState(Case):
     def test_an_earlier_hand_back_is_repaired_once_and_the_check_keeps_running(self):
         self.begin("check init-state fully-down")
         self.wait_for_states("up enabled", "up enabled")
-        self.haproxy.command("disable health shop/s1; enable health shop/s1; disable health shop/s1")
+        self.haproxy.admin("disable health shop/s1; enable health shop/s1; disable health shop/s1")
         self.reached()
-        self.haproxy.command("enable health shop/s1")
+        self.haproxy.admin("enable health shop/s1")
         time.sleep(1)
         self.assertEqual(self.reached(), {FIRST})
         self.start()
@@ -126,7 +126,7 @@ class InitState(Case):
         self.sync.restart()
         time.sleep(2)
         self.assertEqual(self.states(), ["up enabled"] * 2)
-        self.assertEqual((self.edge.home / "haproxy.log").read_text().count("shop/s1 is stopping"), 1)
+        self.assertEqual(self.haproxy.log().count("shop/s1 is stopping"), 1)
 
     def assert_survives_a_hand_back(self, state):
         self.begin(f"check init-state {state}", origins=ROLE_CHECKS)

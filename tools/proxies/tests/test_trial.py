@@ -11,7 +11,7 @@ from pathlib import Path
 
 from proxies.fixtures import haproxy_proxy
 from proxies.fixtures.edge import Edge
-from proxies.fixtures.followed_proxies import FOLLOWED_PROXIES, Version
+from proxies.fixtures.followed_proxies import FollowedProxy, Version
 from proxies.fixtures.operated_server import Case
 from proxies.fixtures.pop import Pop
 from proxies.fixtures.sandbox import running, wait_until
@@ -23,7 +23,7 @@ class Trial(Case):
         self.edge = Edge(self.enterContext(contextlib.ExitStack()))
         self.version = Version(hosts=tuple(f"10.20.{n}.1" for n in range(count)))
         self.origins = [self.enterContext(contextlib.closing(Origin(host))) for host in self.version.hosts]
-        self.proxy = FOLLOWED_PROXIES[proxy](self.edge, 8000, has_watchfire=False)
+        self.proxy = FollowedProxy(self.edge, proxy, 8000, has_watchfire=False)
         self.proxy.write(self.version)
 
     def summary(self):
@@ -33,7 +33,7 @@ class Trial(Case):
         wrong, *others = self.origins
         wrong.answer_probe = lambda head: 503 if b"user-agent" in head else None
         self.edge.start_agent()
-        self.proxy.start()
+        self.proxy.driver.start()
         wait_until("the disagreement", lambda: self.summary().get("disagreements"), 0.2)
         rng = random.Random(1)
         for failures, interrupt in ((7, self.edge.agent.stop), (14, restart), (20, restart)):
@@ -68,9 +68,9 @@ class Trial(Case):
         self.proxy.sync.command += ["--dry-run", "--reconcile-interval", "200ms"]
         self.proxy.adopt(self.version)
         self.assert_counts_and_steers_nothing(
-            self.proxy.sync.restart, lambda: self.proxy.instance.command("show stat shop 4 -1").count(",DOWN")
+            self.proxy.sync.restart, lambda: self.proxy.driver.admin("show stat shop 4 -1").count(",DOWN")
         )
-        self.assertNotIn("changed from CLI", self.proxy.service.log.read_text())
+        self.assertNotIn("changed from CLI", self.proxy.driver.log())
 
     def test_varnish(self):
         self.prepare("varnish", 12)
@@ -78,7 +78,7 @@ class Trial(Case):
         self.proxy.lines = self.proxy.lines.replace("attach()", "attach(dry_run = true)")
         self.proxy.write(self.version)
         self.assert_counts_and_steers_nothing(
-            self.proxy.reload, lambda: self.proxy.instance.admin("backend.list").count("sick")
+            self.proxy.driver.reload, lambda: self.proxy.driver.admin("backend.list").count("sick")
         )
 
     def test_an_upstream_that_only_redirects_or_rejects_its_probes_is_named(self):
@@ -105,7 +105,7 @@ class Trial(Case):
         self.proxy.write(self.version)
         self.wait_for("WatchfireIntegrationAbsent", "status")
         self.wait_for("the module does not report", "doctor")
-        self.proxy.start()
+        self.proxy.driver.start()
         self.wait_for("Watchfire covers 2 of 2 servers", "status")
         self.assertNotIn("WatchfireIntegrationAbsent", self.edge.command("status"))
 
@@ -124,9 +124,8 @@ class FourServers(unittest.TestCase):
         homes = [Path(self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm"))) for _ in range(4)]
         # Two servers keep their own check.
         backend = haproxy_proxy.backend(self.origins, "check inter 2s").replace("2s", "1s", 8)
-        for index, home in enumerate(homes):
-            haproxy_proxy.Instance.configure(home, backend.replace("1s", "1s observe layer4", 2), port=8000 + index)
-        proxies = [self.enterContext(haproxy_proxy.Instance.run(home)) for home in homes]
+        backend = backend.replace("1s", "1s observe layer4", 2)
+        proxies = [self.enterContext(haproxy_proxy.configure(home, backend, port=8000 + index).run()) for index, home in enumerate(homes)]
         alone = self.measure()
         pop = self.enterContext(Pop.run("", 4, f'[[origins.follow]]\nkind = "haproxy"\nfiles = ["{homes[0]}/haproxy.cfg"]\n'))
         for index, proxy in enumerate(proxies):

@@ -19,10 +19,11 @@ from proxies.fixtures.sandbox import INSIDE, WATCHFIRE, code_blocks, wait_until
 from proxies.fixtures.traffic import Origin, addresses, clients
 from proxies.fixtures.varnish_proxy import (
     DIRECTORS,
-    Varnish,
     backend,
+    configure,
+    create,
     program,
-    read_findings,
+    shop_vcl,
 )
 
 PROBE = '.probe = { .url = "/health"; .interval = 0.1s; .window = 1; .threshold = 1; }'
@@ -83,9 +84,9 @@ class Case(unittest.TestCase):
     def start(self, varnish):
         """Runs three origins, a POP and `varnish` until the test ends."""
         self.varnish = varnish
-        self.pop, named = self.enterContext(shop(varnish))
+        self.pop, named = self.enterContext(shop(create()))
         self.origins = list(named.values())
-        self.enterContext(varnish.run(self.pop, self.origins))
+        self.enterContext(varnish.run_vcl(shop_vcl(self.pop, self.origins)))
 
     def set_health(self, index, healthy):
         set_health(self.pop, f"shop{index}", self.origins[index], healthy)
@@ -122,27 +123,27 @@ class Case(unittest.TestCase):
 
 class Scenarios(unittest.TestCase):
     def test_follows_verdicts(self):
-        contract.follows_verdicts(Varnish())
+        contract.follows_verdicts(create())
 
     def test_survives_disruptions(self):
-        contract.survives_disruptions(Varnish())
+        contract.survives_disruptions(create())
 
     def test_starts_without_a_table(self):
-        contract.starts_without_a_table(Varnish())
+        contract.starts_without_a_table(create())
 
     def test_appears_in_doctor(self):
-        contract.appears_in_doctor(Varnish(), "Varnish (process ")
+        contract.appears_in_doctor(create(), "Varnish (process ")
 
     def test_a_stale_down_yields_with_and_without_a_probe(self):
-        contract.stale_down_yields(Varnish())
-        contract.stale_down_yields(Varnish(probe=PROBE))
+        contract.stale_down_yields(create())
+        contract.stale_down_yields(create(probe=PROBE))
 
     def test_uses_degraded_origins(self):
-        contract.uses_degraded_origins(Varnish(settings=", at_least = 0"))
+        contract.uses_degraded_origins(create(settings=", at_least = 0"))
 
     def test_the_guide_runs_as_printed(self):
         _, vcl = code_blocks("proxies/varnish.md", "vcl")
-        varnish = Varnish()
+        varnish = configure()
         subprocess.run(["ip", "address", "replace", "192.0.2.10/32", "dev", "lo"], check=True)
         origins = [Origin("192.0.2.10", port) for port in (7001, 7002, 7003)]
         for origin in origins:
@@ -173,7 +174,7 @@ class Scenarios(unittest.TestCase):
 
 class Routing(Case):
     def test_every_standard_director(self):
-        self.start(Varnish())
+        self.start(configure())
         init = f'new health = watchfire.pool("{self.pop.table_path}");\n'
         init += "new plain = directors.shard();\nnew renamed = directors.shard();\n"
         routes = {
@@ -218,7 +219,7 @@ class Routing(Case):
         self.assertGreater(remaining["shop0"], remaining["shop1"], "the recovery restarts rampup")
 
     def test_pool_settings(self):
-        self.start(Varnish())
+        self.start(configure())
         pools = {
             "standard": "",
             "two": ", at_least = 2",
@@ -263,7 +264,7 @@ class Routing(Case):
         self.assertEqual(self.varnish.status()["table"]["state"], "stale")
 
     def test_an_operator_overrides_the_verdict(self):
-        self.start(Varnish())
+        self.start(configure())
         self.set_health(0, False)
         for name in ("shop{}", "health:shop{}"):
             self.varnish.admin("backend.set_health", name.format(1), "sick")
@@ -289,9 +290,7 @@ class Routing(Case):
         self.assert_unavailable("/direct/")
 
     def test_a_probe_and_a_verdict_must_both_pass(self):
-        varnish = Varnish(
-            probe='.probe = { .url = "/health"; .interval = 50ms; .window = 1; .threshold = 1; }'
-        )
+        probe = '.probe = { .url = "/health"; .interval = 50ms; .window = 1; .threshold = 1; }'
         self.origins = [Origin(f"127.0.1.{n}") for n in (1, 2, 3)]
         # Watchfire probes other servers, so that the two can disagree.
         checked = [Origin(f"127.0.2.{n}") for n in (1, 2, 3)]
@@ -299,7 +298,7 @@ class Routing(Case):
             self.addCleanup(origin.close)
         named = {a.address: b.address for a, b in zip(self.origins, checked, strict=True)}
         pop = self.enterContext(Pop.run(origins_file(named), agents=1))
-        with varnish.run(pop, self.origins), clients(PORT) as load:
+        with configure().run_vcl(shop_vcl(pop, self.origins, probe=probe)), clients(PORT) as load:
             expect_only(load, self.origins, "at first")
             set_health(pop, self.origins[0].address, checked[0], False)
             self.origins[1].status = 503
@@ -310,12 +309,12 @@ class Routing(Case):
             expect_only(load, self.origins[1:2], "after the probe has recovered")
 
     def test_vcl_temperature_and_a_child_restart(self):
-        varnish = Varnish()
+        varnish = configure()
         # Idle workers would otherwise keep a discarded VCL for a minute.
-        varnish.parameters = ["debug=+vclrel"]
+        varnish.parameters += ["debug=+vclrel"]
         self.start(varnish)
         self.set_health(0, False)
-        varnish.admin("vcl.load", "spare", varnish.write("spare", varnish.vcl), "cold")
+        varnish.admin("vcl.load", "spare", varnish.write("spare", shop_vcl(self.pop, self.origins)), "cold")
         for dead in (1, 0):
             self.set_health(1 - dead, True)
             self.set_health(dead, False)
@@ -349,13 +348,13 @@ class Routing(Case):
 
 class Matching(Case):
     def test_a_verdict_applies_only_to_the_probed_address(self):
-        self.start(Varnish())
+        self.start(configure())
         # Nothing listens on port 1, so all three origins are Down.
         targets = {"shop0": "127.0.1.9:8080", "shop1": "127.0.1.2:1", "shop2": "127.0.1.3:1"}
         self.pop.write_origins(origins_file(targets))
         for name in targets:
             self.pop.table.wait_for(name, DOWN)
-        vcl = self.varnish.vcl.replace('"127.0.1.2"; .port = "8080";', f'"127.0.1.2:8080"; {PROBE}')
+        vcl = shop_vcl(self.pop, self.origins).replace('"127.0.1.2"; .port = "8080";', f'"127.0.1.2:8080"; {PROBE}')
         self.varnish.use(vcl)
         wait_until("the probe", lambda: column(self.varnish.status(), "used")["shop1"])
         self.assert_used(0, 1)
@@ -365,7 +364,7 @@ class Matching(Case):
         self.assertIn("shop0 (its origin probes another address)", self.varnish.log())
 
     def test_names_addresses_and_unmatched_backends(self):
-        varnish = self.varnish = Varnish()
+        varnish = self.varnish = configure()
         hosts = ["127.0.1.1", "127.0.1.2", "::1", "127.0.1.4", "127.0.1.5"]
         self.origins = origins = [Origin(host) for host in hosts]
         for origin in origins:
@@ -423,7 +422,7 @@ class Matching(Case):
             self.assertIn(unmatched, subprocess.check_output(raw, text=True))
 
     def test_many_unmatched_backends_have_a_bounded_log_and_a_complete_status(self):
-        varnish = Varnish()
+        varnish = configure()
         origin = self.enterContext(contextlib.closing(Origin("127.0.1.1")))
         pop = self.enterContext(Pop.run("", agents=1))
         # Without a limit, the log lines would fill the pipe to the manager.
@@ -443,7 +442,7 @@ class Matching(Case):
 
 class BadInput(Case):
     def test_an_invalid_vcl_is_rejected_and_the_active_one_continues(self):
-        self.start(Varnish())
+        self.start(configure())
         self.set_health(0, False)
         for statement, message in INVALID:
             self.assert_rejected(statement, message)
@@ -462,13 +461,13 @@ class BadInput(Case):
         # The inherited group stands for SupplementaryGroups=.
         os.setgroups([64321])
 
-        varnish = self.varnish = Varnish()
+        varnish = self.varnish = configure()
         varnish.jail = "unix,user=vcache"
-        self.pop, named = self.enterContext(shop(varnish))
+        self.pop, named = self.enterContext(shop(create()))
         self.origins = list(named.values())
         reconfigure(self.pop, 'mode = "0644"', 'mode = "0640"\ngroup = "watchfire-readers"')
         self.set_health(0, False)
-        self.enterContext(varnish.run(self.pop, self.origins))
+        self.enterContext(varnish.run_vcl(shop_vcl(self.pop, self.origins)))
         self.assert_used(0, 1, 2)
         # Covers at least one retry, which must not be logged.
         time.sleep(1.1)
@@ -487,12 +486,12 @@ class BadInput(Case):
 class Memory(Case):
     def test_clean_under_address_and_undefined_behavior_sanitizers(self):
         reports = Path(self.enterContext(tempfile.TemporaryDirectory(dir="/dev/shm")))
-        varnish = self.varnish = Varnish()
+        varnish = self.varnish = configure()
         varnish.sanitize(reports)
-        self.pop, named = self.enterContext(shop(varnish))
+        self.pop, named = self.enterContext(shop(create()))
         self.origins = origins = list(named.values())
-        with varnish.run(self.pop, origins):
-            original = varnish.vcl
+        original = shop_vcl(self.pop, origins)
+        with varnish.run_vcl(original):
             pool, director = re.findall(r"^new .*\n", original, re.MULTILINE)
             with clients(PORT, keep_alive=True) as load:
                 self.set_health(0, False)
@@ -519,4 +518,4 @@ class Memory(Case):
             self.assert_rejected(*INVALID[0])
             self.assert_rejected(*INVALID[-1])
             varnish.discard_all()
-        self.assertEqual(read_findings(reports), [])
+        self.assertEqual(varnish.read_findings(reports), [])

@@ -1,0 +1,1 @@
+"""The configuration that each proxy gets for a site."""
