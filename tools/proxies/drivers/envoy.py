@@ -10,7 +10,6 @@ from pathlib import Path
 
 from proxies.drivers.base import Driver, fetch
 from proxies.fixtures.builds import THIS, Build
-from proxies.fixtures.edge import replace_file
 from proxies.fixtures.sandbox import need
 
 # The methods that query Envoy need a configuration with an admin interface on this port.
@@ -53,8 +52,9 @@ class Envoy(Driver):
     def reload(self, is_invalid: bool = False) -> None:
         if not self.cds_file:
             return self.hot_restart()
-        status = self.cds_file.stat()
-        replace_file(self.cds_file, self.cds_file.read_text(), status.st_mode, status.st_uid)
+        draft = self.cds_file.with_suffix(".new")
+        subprocess.run(["cp", "-p", self.cds_file, draft], check=True)
+        draft.replace(self.cds_file)
         time.sleep(0.2)
 
     def wait_for_update(self, cause: Callable[[], object]) -> None:
