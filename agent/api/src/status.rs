@@ -203,7 +203,8 @@ pub struct IntegrationStatus {
     /// A limitation that the integration reports about itself, or null.
     #[serde(default)]
     pub notice: Option<String>,
-    /// The kind of proxy, such as `nginx`, or null if it is unknown.
+    /// The kind of proxy, such as `nginx`, or null if it is unknown. It is `own` for your own proxy, if that
+    /// announces addresses.
     #[serde(default)]
     pub kind: Option<String>,
     /// True if the integration only compares the verdicts with the proxy's own checks.

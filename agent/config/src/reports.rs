@@ -18,6 +18,8 @@ pub struct ReportsConfig {
     pub socket: PathBuf,
     /// The group that may write to the socket. `None` means the agent's primary group.
     pub group: Option<String>,
+    /// The name or the ID of the user whose own proxy may announce addresses.
+    pub announcer: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -38,6 +40,15 @@ pub(super) struct RawReports {
     /// - Resolves to: `"proxies"`
     /// - Example: `"www-data"`
     group: Option<String>,
+    /// The name or the ID of the user that runs [your own proxy](../proxies/own-proxy.md#host-names). That
+    /// user may announce the addresses of host names, and gains no other access. An announcement directs
+    /// the probes of an origin with `addresses = "announced"`, including their secrets, to any address
+    /// that the address policy permits. Root and the agent's user may always announce addresses.
+    ///
+    /// - Type: string
+    /// - Default: none
+    /// - Example: `"www-data"`
+    announcer: Option<String>,
 }
 
 impl RawReports {
@@ -46,6 +57,7 @@ impl RawReports {
         ReportsConfig {
             socket: base.join(self.socket),
             group: self.group.or_else(|| table.group.clone()),
+            announcer: self.announcer,
         }
     }
 }

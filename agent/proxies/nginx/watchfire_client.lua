@@ -106,6 +106,18 @@ local function find_outcome()
     return NO_RESPONSE
 end
 
+-- Stores the server of the next try in `picked`, and returns whether there is one.
+local function pick(pool, tried, order)
+    if not order then
+        return lib.watchfire_pool_pick(pool.handle, tried, picked) == 1
+    end
+    local indexes = ffi.new("uint32_t[?]", #order)
+    for position, index in ipairs(order) do
+        indexes[position - 1] = index - 1
+    end
+    return lib.watchfire_pool_pick_in_order(pool.handle, tried, indexes, #order, picked) == 1
+end
+
 local Pool = {}
 Pool.__index = Pool
 
@@ -122,25 +134,23 @@ end
 function Pool:balance(order)
     local balancer = require "ngx.balancer"
     local request = ngx.ctx.watchfire
+    local outcome = request and find_outcome()
     if request then
-        lib.watchfire_pool_record(request.pool.handle, request.tried, find_outcome())
+        lib.watchfire_pool_record(request.pool.handle, request.tried, outcome)
     end
     if not request or request.pool ~= self then
         request = { pool = self, tried = Tried() }
         ngx.ctx.watchfire = request
         balancer.set_more_tries(math.max(math.min(self.tries or #self.peers, #self.peers) - 1, 0))
     end
-    local has_server
-    if order then
-        local indexes = ffi.new("uint32_t[?]", #order)
-        for position, index in ipairs(order) do
-            indexes[position - 1] = index - 1
-        end
-        has_server = lib.watchfire_pool_pick_in_order(self.handle, request.tried, indexes, #order, picked)
-    else
-        has_server = lib.watchfire_pool_pick(self.handle, request.tried, picked)
+    local has_server = pick(self, request.tried, order)
+    if not has_server and outcome == CLOSED then
+        -- nginx does not reveal whether it was a kept-alive connection, after which the same server is fine.
+        -- Its own limit on tries ends this repetition.
+        request.tried = Tried()
+        has_server = pick(self, request.tried, order)
     end
-    if has_server == 0 then
+    if not has_server then
         -- nginx treats this value, NGX_BUSY, as "no live upstreams".
         return ngx.exit(-3)
     end

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use watchfire_config::followed::{AddressFamily, Proxy};
+use watchfire_config::followed::AddressFamily;
 use watchfire_host::Origins;
 use watchfire_host::per_address::AddressMode;
 use watchfire_wire::CheckId;
+
+use crate::links::ProxyKind;
 
 /// A server with a host name, and one of its templates.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,7 +16,7 @@ pub(crate) struct Subscription {
     pub(crate) template: CheckId,
     pub(crate) pool: Arc<str>,
     /// The proxy whose announcements apply, or `None` if its integration cannot announce the server.
-    pub(crate) proxy: Option<Proxy>,
+    pub(crate) proxy: Option<ProxyKind>,
     /// Whether the proxy checks an address itself if that has no entry.
     pub(crate) can_keep_own_check: bool,
     /// The server's port, or 0 if it is not fixed.
@@ -59,7 +61,7 @@ impl Subscriptions {
         for (name, checks) in &origins.names {
             for &template in checks.ids().iter().filter(|id| templates.contains(id)) {
                 let pool = Arc::<str>::from(name.split_once('/').map_or(&**name, |(pool, _)| pool));
-                let subscribe = |&proxy| Subscription {
+                let subscribe = |proxy| Subscription {
                     template,
                     pool: pool.clone(),
                     proxy: Some(proxy),
@@ -70,7 +72,7 @@ impl Subscriptions {
                 self.written
                     .entry(name.clone())
                     .or_default()
-                    .extend(Proxy::ALL.iter().map(subscribe));
+                    .extend(ProxyKind::all().map(subscribe));
                 has_changed = true;
             }
         }

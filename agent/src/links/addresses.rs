@@ -8,7 +8,7 @@ use watchfire_config::followed::Proxy;
 use watchfire_table::link::{append_record, parse_records};
 
 use super::peer::{Kind, Peer, parse_hosts};
-use super::{Links, State};
+use super::{Links, ProxyKind, State};
 use crate::limits::ANNOUNCEMENT_RETENTION;
 
 /// The hosts that one process of a proxy has in a pool.
@@ -21,20 +21,20 @@ pub(crate) struct PoolUse {
 #[derive(Default)]
 pub(super) struct Announcements {
     /// The records of closed connections by proxy and pool, each with its expiry.
-    retained: BTreeMap<(Proxy, Box<str>), (Box<str>, Instant)>,
+    retained: BTreeMap<(ProxyKind, Box<str>), (Box<str>, Instant)>,
     changed_pools: BTreeSet<Box<str>>,
     is_unsaved: bool,
 }
 
 impl Announcements {
     /// Records that a connected integration has announced or withdrawn `pool`.
-    pub(super) fn record_change(&mut self, proxy: Proxy, pool: &str) {
+    pub(super) fn record_change(&mut self, proxy: ProxyKind, pool: &str) {
         self.retained.remove(&(proxy, pool.into()));
         self.changed_pools.insert(pool.into());
         self.is_unsaved = true;
     }
 
-    fn retain(&mut self, proxy: Proxy, pool: &str, hosts: &str) {
+    fn retain(&mut self, proxy: ProxyKind, pool: &str, hosts: &str) {
         self.retained.insert(
             (proxy, pool.into()),
             (hosts.into(), Instant::now() + ANNOUNCEMENT_RETENTION),
@@ -43,7 +43,11 @@ impl Announcements {
 }
 
 impl State {
-    fn live_records<'a>(&'a self, proxy: Proxy, pool: &'a str) -> impl Iterator<Item = &'a str> {
+    fn live_records<'a>(
+        &'a self,
+        proxy: ProxyKind,
+        pool: &'a str,
+    ) -> impl Iterator<Item = &'a str> {
         let peers = self
             .peers
             .values()
@@ -68,7 +72,7 @@ impl Links {
     /// Returns the addresses that `proxy` uses for `host` in `pool`, or `None` without an announcement.
     pub(crate) fn announced_addresses(
         &self,
-        proxy: Proxy,
+        proxy: ProxyKind,
         pool: &str,
         host: &str,
     ) -> Option<Vec<SocketAddr>> {
@@ -96,7 +100,8 @@ impl Links {
     /// Returns the hosts of `pool` in each connected process of `proxy` that has it.
     pub(crate) fn find_pool_uses(&self, proxy: Proxy, pool: &str) -> Vec<PoolUse> {
         let state = self.lock();
-        let peers = state.peers.values().filter(|peer| peer.proxy == proxy);
+        let peers = state.peers.values();
+        let peers = peers.filter(|peer| peer.proxy.stock() == Some(proxy));
         let start_of = |peer: &Peer| peer.load().map(|load| load.began_ms);
         let last_start = peers.clone().filter_map(start_of).max();
         let uses = peers.filter_map(|peer| {
@@ -163,9 +168,8 @@ impl Links {
     pub(crate) fn import_announcements(&self, text: &str) {
         let mut state = self.lock();
         for [proxy, pool, hosts] in parse_records(text).flatten() {
-            if let Some(proxy) = Proxy::from_key(proxy) {
-                state.announcements.retain(proxy, pool, hosts);
-            }
+            let proxy = ProxyKind::from_key(proxy);
+            state.announcements.retain(proxy, pool, hosts);
         }
     }
 }

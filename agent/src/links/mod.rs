@@ -2,6 +2,7 @@
 
 mod addresses;
 mod connections;
+mod kind;
 mod peer;
 mod server;
 mod trials;
@@ -18,6 +19,7 @@ use watchfire_config::followed::Proxy;
 use watchfire_table::link::append_record;
 
 pub(crate) use self::addresses::PoolUse;
+pub(crate) use self::kind::ProxyKind;
 pub(crate) use self::peer::Load;
 use self::peer::{Kind, Peer};
 pub(crate) use self::server::LinkServer;
@@ -119,7 +121,7 @@ impl Links {
         if state
             .peers
             .values()
-            .any(|peer| peer.proxy == Proxy::Varnish)
+            .any(|peer| peer.proxy.stock() == Some(Proxy::Varnish))
         {
             statuses.iter_mut().for_each(|status| {
                 status.standby = status.kind.as_deref() == Some(Proxy::Varnish.key())

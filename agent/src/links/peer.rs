@@ -10,6 +10,7 @@ use watchfire_api::Dispute;
 use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_table::link::parse_records;
 
+use super::ProxyKind;
 use crate::limits::LINK_STATE_BYTES;
 
 /// A successful load of a proxy's configuration.
@@ -127,7 +128,7 @@ fn parse_dispute((server, value): (&str, &str)) -> Option<Dispute> {
 }
 
 pub(super) struct Peer {
-    pub(super) proxy: Proxy,
+    pub(super) proxy: ProxyKind,
     /// The name in the integration's heartbeats.
     pub(super) name: String,
     pub(super) untrusted_user: Option<u32>,
@@ -138,7 +139,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    pub(super) fn new(proxy: Proxy, name: &str, untrusted_user: Option<u32>) -> Self {
+    pub(super) fn new(proxy: ProxyKind, name: &str, untrusted_user: Option<u32>) -> Self {
         Self {
             proxy,
             name: name.to_owned(),
@@ -197,7 +198,7 @@ impl Peer {
             .records(Kind::Variable)
             .map(|(key, value)| (key.to_owned(), value == "true"));
         Some(Load {
-            proxy: self.proxy,
+            proxy: self.proxy.stock()?,
             instance: self
                 .record(Kind::Property, "file")
                 .unwrap_or(instance)

@@ -17,9 +17,9 @@ use watchfire_table::limits::LINK_MESSAGE_BYTES;
 use watchfire_table::link::{Channel, Message, append_record, parse_records, socket_path};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Links;
 use super::peer::{self, Kind, Peer};
 use super::users::TrustedUsers;
+use super::{Links, ProxyKind};
 use crate::limits::LINKS;
 use crate::state::write_atomically;
 use crate::unix_socket::{SocketFile, SocketSpec};
@@ -197,7 +197,7 @@ struct Connection {
     channel: Channel,
     since: Instant,
     /// The proxy, once the integration has sent `hello`.
-    proxy: Option<Proxy>,
+    proxy: Option<ProxyKind>,
     /// Whether a trusted user wrote the last message.
     is_trusted: bool,
     /// Whether a trusted user has opened the connection.
@@ -263,7 +263,8 @@ impl Connection {
         }
         self.channel.flush()?;
         // Only these proxies have checks of their own.
-        if self.channel.is_idle() && matches!(self.proxy, Some(Proxy::Haproxy | Proxy::Varnish)) {
+        let stock = self.proxy.and_then(ProxyKind::stock);
+        if self.channel.is_idle() && matches!(stock, Some(Proxy::Haproxy | Proxy::Varnish)) {
             let mut state = self.links.lock();
             if let Some(reply) = state.connection_tests.take_reply(self.id) {
                 self.channel.queue(reply.into());
@@ -290,9 +291,10 @@ impl Connection {
         let Some(Some(["hello", key, value])) = parse_records(&text).next() else {
             return Err(invalid());
         };
-        let (proxy, (name, instance)) = Proxy::from_key(key)
-            .zip(value.split_once('\t'))
-            .ok_or_else(invalid)?;
+        let (name, instance) = value.split_once('\t').ok_or_else(invalid)?;
+        let proxy = ProxyKind::from_key(key);
+        // The sender's own word must not become part of a file's name.
+        let key = proxy.key();
         self.proxy = Some(proxy);
         self.is_trusted = context.users.include(proxy, sender);
         self.is_opened_by_trusted = self.is_trusted;
@@ -322,7 +324,10 @@ impl Connection {
     /// Applies a trusted `message` completely. Returns `None` if it is invalid.
     fn apply(&mut self, message: Message, context: &Context) -> Option<()> {
         let text = message.into_text(LINK_MESSAGE_BYTES).ok()?;
-        let records = peer::parse(&text)?;
+        let mut records = peer::parse(&text)?;
+        if self.proxy == Some(ProxyKind::Own) {
+            records.retain(|record| record.0 == Kind::Addresses);
+        }
         let mut state = self.links.lock();
         let peer = state.peers.get_mut(&self.id)?;
         if !peer.apply(&records) {
@@ -347,7 +352,7 @@ impl Connection {
         // The hosts of Envoy's clusters show which versions it runs.
         let shows_load = |&(kind, ..): &peer::Record<'_>| match kind {
             Kind::Load | Kind::Variable | Kind::Property => true,
-            Kind::Addresses => self.proxy == Some(Proxy::Envoy),
+            Kind::Addresses => self.proxy == Some(ProxyKind::Stock(Proxy::Envoy)),
             _ => false,
         };
         if records.iter().any(shows_load) {

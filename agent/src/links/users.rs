@@ -9,37 +9,38 @@ use serde_json::{Value, json};
 use watchfire_config::AgentConfig;
 use watchfire_config::followed::Proxy;
 
+use super::ProxyKind;
+
 const DYNAMIC_USER_SERVICE: &str = "io.systemd.DynamicUser";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES: u64 = 16 << 10;
 
-/// The proxy and the `user` of each followed configuration.
+/// The proxy and the `user` of each followed configuration, and `reports.announcer`.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct TrustedUsers(Vec<(Proxy, Option<String>)>);
+pub(super) struct TrustedUsers(Vec<(ProxyKind, Option<String>)>);
 
 impl TrustedUsers {
     pub(super) fn new(agent: &AgentConfig) -> Self {
-        Self(
-            agent
-                .followed
-                .iter()
-                .map(|section| (section.proxy.kind, section.user.clone()))
-                .collect(),
-        )
+        let followed = agent.followed.iter();
+        let followed =
+            followed.map(|section| (ProxyKind::Stock(section.proxy.kind), section.user.clone()));
+        let announcer = agent.reports.as_ref().and_then(|it| it.announcer.clone());
+        Self(followed.chain([(ProxyKind::Own, announcer)]).collect())
     }
 
     /// Returns whether `uid` may report for `proxy`. The ID of a dynamic user changes, so each call
     /// looks the names up, which can block.
-    pub(super) fn include(&self, proxy: Proxy, uid: u32) -> bool {
+    pub(super) fn include(&self, proxy: ProxyKind, uid: u32) -> bool {
         let sections = self.0.iter().filter(|(kind, _)| *kind == proxy);
         let mut names = Vec::from_iter(sections.map(|(_, user)| user.as_deref()));
         if names.is_empty() {
             names.push(None);
         }
+        let usual = proxy.stock().map(Proxy::usual_user);
         let mut ids = names
             .into_iter()
-            .map(|name| look_up_user(name.unwrap_or(proxy.usual_user())));
-        uid == 0 || uid == geteuid().as_raw() || ids.any(|id| id == Some(uid))
+            .filter_map(|name| look_up_user(name.or(usual)?));
+        uid == 0 || uid == geteuid().as_raw() || ids.any(|id| id == uid)
     }
 }
 
@@ -71,4 +72,18 @@ fn look_up_dynamic(name: &str) -> Option<u32> {
         .as_u64()?
         .try_into()
         .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_announcer_is_trusted_for_no_stock_proxy() {
+        let users = TrustedUsers(vec![(ProxyKind::Own, Some("4242".to_owned()))]);
+        let trusted = ProxyKind::all().filter(|kind| users.include(*kind, 4242));
+        assert_eq!(Vec::from_iter(trusted), [ProxyKind::Own]);
+        assert!(!users.include(ProxyKind::Own, 4243));
+        assert!(!TrustedUsers::default().include(ProxyKind::Own, 4242));
+    }
 }

@@ -32,7 +32,8 @@ extern "C" {
  * fork. Open the client before you fork the workers, so that they count their tries
  * together and send one heartbeat. No other thread may be inside one of these
  * calls during the fork. A pool can be created before or after it. Each worker has
- * its own list of servers, and must tick the client.
+ * its own list of servers, and must tick the client. If a reload opens a client while
+ * the process still has one with the same name and options, the history continues.
  *
  * Lifetimes. The library copies every string. A pool keeps its client alive, so
  * they can be freed in any order. A watchfire_tried and a watchfire_picked are plain
@@ -66,6 +67,8 @@ typedef struct watchfire_picked {
 #define WATCHFIRE_TRY_CONNECT_FAILED 2 /* also a failed TLS handshake */
 #define WATCHFIRE_TRY_CLOSED 3         /* a new connection ended without a response */
 #define WATCHFIRE_TRY_NO_RESPONSE 4    /* the response timed out or is invalid */
+/* A kept-alive connection ended without a response. The server can be picked again. */
+#define WATCHFIRE_TRY_STALE_CONNECTION 5
 
 /* The ranks of a server, best first. */
 #define WATCHFIRE_RANK_PREFERRED 0
@@ -85,8 +88,9 @@ watchfire_client *watchfire_client_open(const char *name, const char *const *opt
                                         watchfire_error *error);
 
 /* Creates a pool, or returns NULL. Each server has the form
- * "192.0.2.10:80 weight=2 backup name=web1", of which only the address is required.
- * It matches the origin NAME/ADDRESS. The options are:
+ * "192.0.2.10:80 weight=2 backup name=web1 host=shop.example", of which only the
+ * address is required. It matches the origin NAME/ADDRESS. With a host name, the client
+ * announces the address to the agent. The options are:
  *
  *   at_least=NUMBER       fewer usable servers start panic mode; default 1
  *   share_percent=NUMBER  so does a smaller share of them; default 0
@@ -623,7 +627,8 @@ int watchfire_report_finding(const watchfire_reporter *reporter,
 typedef struct watchfire_link watchfire_link;
 
 /* Creates a link to the agent of `lazy`, which may be freed first. `proxy` is the
- * `kind` in [[origins.follow]], and `name` is the name in the heartbeats.
+ * `kind` in [[origins.follow]], or any other word for a proxy that only announces
+ * addresses. `name` is the name in the heartbeats.
  * `instance` is HAProxy's socket or nginx's main file, and otherwise "". */
 watchfire_link *watchfire_link_new(const watchfire_lazy *lazy, const char *proxy,
                                    const char *name, const char *instance);

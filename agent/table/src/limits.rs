@@ -132,3 +132,6 @@ pub(crate) const UNRECORDED_TRIES_NS: u64 = 10_000_000_000;
 
 /// Time for which a client's heartbeat repeats the error of its last failure report, in nanoseconds.
 pub(crate) const REPORT_ERROR_MEMORY_NS: u64 = 60_000_000_000;
+
+/// Time without a tick after which another worker of a client takes over its announcements, in nanoseconds.
+pub(crate) const LINK_LEASE_NS: u64 = 3_000_000_000;

@@ -5,6 +5,7 @@ use watchfire_api::{FollowedProxy, IntegrationStatus, Status};
 use super::finding::Finding;
 use crate::cli::text::{MANUAL_DIR, count_with_noun, runbook_reference};
 use crate::cli::transcript::escape_for_terminal;
+use crate::links::ProxyKind;
 use crate::overview::{LISTED, absent_proxies, coverage, describe_dispute};
 
 /// The maximum number of disputes that are listed for one integration.
@@ -105,7 +106,15 @@ pub(super) fn diagnose_integrations(status: &Status) -> Vec<Finding> {
                 format!("see the proxy's page in {MANUAL_DIR}/proxies"),
             ));
         }
-        if let Some(user) = integration.untrusted_user {
+        if let Some(user) = integration.untrusted_user
+            && integration.kind.as_deref() == Some(ProxyKind::Own.key())
+        {
+            findings.push(Finding::problem(
+                "proxy",
+                format!("{name} runs as user {user}, whose announcements the agent does not accept"),
+                format!("if you trust that user, set `announcer = \"{user}\"` in [reports], and restart the agent"),
+            ));
+        } else if let Some(user) = integration.untrusted_user {
             let found =
                 format!("{name} runs as user {user}, whose reports the agent does not accept");
             let next =

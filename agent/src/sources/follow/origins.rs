@@ -18,6 +18,7 @@ use super::memo::{Memo, Outcome};
 use super::pools::PoolIndex;
 use crate::bridges::Bridges;
 use crate::dns::Subscription;
+use crate::links::ProxyKind;
 use crate::sources::briefing::{describe_check, find_effective_defaults};
 use crate::sources::notices::Notices;
 
@@ -311,7 +312,7 @@ fn subscribe(
         Some(Subscription {
             template,
             pool: server.pool.as_str().into(),
-            proxy: resolution.is_announced.then_some(proxy),
+            proxy: resolution.is_announced.then_some(ProxyKind::Stock(proxy)),
             can_keep_own_check: server.can_keep_own_check(proxy),
             port: resolution.port,
             family: AddressFamily::from_key(&resolution.family),

@@ -247,6 +247,7 @@ pub extern "C" fn watchfire_pool_record(pool: &Pool, tried: &mut Tried, outcome:
         2 => Try::ConnectFailed,
         3 => Try::Closed,
         4 => Try::NoResponse,
+        5 => Try::StaleConnection,
         100..1_000 => Try::Status(outcome as u16),
         _ => Try::Cancelled,
     };

@@ -1,6 +1,7 @@
 //! The interface for a proxy that selects its own servers. A [`Client`] creates [pools](Pool), which
 //! apply every routing rule and report failed tries to the agent.
 
+mod announcer;
 mod options;
 mod pool;
 mod ranks;
@@ -36,6 +37,9 @@ struct Manual;
 /// It works before the agent runs, and uses every server until then. A proxy with several worker
 /// processes must open it **before it forks them**, so that they count their tries together. No other
 /// thread may be inside a call of the client or its pools during the fork.
+///
+/// If the process still has a client with the same name and options, as during a reload, the new one
+/// continues the history of its tries.
 #[derive(Clone, Debug)]
 pub struct Client(Arc<ClientState>);
 
@@ -44,7 +48,7 @@ struct ClientState {
     name: Box<str>,
     table: LazyReader,
     reporter: Option<Reporter>,
-    shared: SharedMemory,
+    shared: Arc<SharedMemory>,
     /// The table's change stamp at the last poll.
     polled: AtomicU64,
     /// Increases whenever every pool must be evaluated again.
@@ -76,12 +80,13 @@ impl Client {
         let reporter = reporter.map_err(|error| {
             io::Error::new(io::Error::from_raw_os_error(error.errno()).kind(), error)
         })?;
+        // A proxy may change its directory when it becomes a daemon.
+        let table = std::path::absolute(&options.table)?;
         let state = ClientState {
             name: name.into(),
-            // A proxy may change its directory when it becomes a daemon.
-            table: LazyReader::new(std::path::absolute(&options.table)?),
+            shared: SharedMemory::find_or_create(name, &table, options.max_servers)?,
+            table: LazyReader::new(table),
             reporter,
-            shared: SharedMemory::new(options.max_servers)?,
             polled: AtomicU64::new(0),
             epoch: AtomicU64::new(1),
             registry: Mutex::default(),
@@ -111,8 +116,8 @@ impl Client {
         pool
     }
 
-    /// Opens the table if necessary, notices that it is stale, and sends a heartbeat to the agent. Call
-    /// it once a second in every process that picks servers. It never waits for the agent or for a lock.
+    /// Opens the table if necessary, notices that it is stale, and sends a heartbeat and any announcements.
+    /// Call it once a second in every process that picks servers. It never waits for the agent or for a lock.
     pub fn tick(&self) {
         let client = &*self.0;
         let Some(mut registry) = client.try_lock_registry() else {
@@ -123,6 +128,7 @@ impl Client {
             client.poll_table(&mut registry, now_ns);
         }
         registry.evaluate_pending(client, now_ns);
+        registry.announcer.tick(client, now_ns);
         if client.shared.claim_heartbeat(now_ns) {
             client.send_heartbeat(&registry, now_ns);
         }

@@ -53,6 +53,8 @@ pub(super) struct Servers {
     /// The step of the rotation. It is coprime to the total weight and near its golden section, so a
     /// server gets exactly its share of each cycle, spread evenly.
     stride: AtomicU64,
+    /// The best rank among the members.
+    best_rank: AtomicU8,
 }
 
 impl Pool {
@@ -119,7 +121,7 @@ impl Pool {
     ///
     /// `order` has indexes into the list of servers, in the order of the proxy's preference, such as that of
     /// a consistent hash. The result is the first of them with the best rank. Omit a server that is full.
-    /// The iteration stops at the first untried server that is preferred, so `order` must be finite.
+    /// The iteration stops early only at an untried server with the pool's best rank, so `order` must be finite.
     pub fn pick_in_order(
         &self,
         tried: &mut Tried,
@@ -140,7 +142,7 @@ impl Pool {
             if best.is_none_or(|(best, _)| rank < best) {
                 best = Some((rank, index));
             }
-            if rank == Rank::Preferred {
+            if rank as u8 <= servers.best_rank.load(Relaxed) {
                 break;
             }
         }
@@ -169,7 +171,7 @@ impl Pool {
             self.state.mark_outdated();
         }
         match outcome {
-            Try::Cancelled => return,
+            Try::Cancelled | Try::StaleConnection => return,
             Try::Status(status) if self.state.rules.is_failure(status) => {
                 self.record_failure(key, Tries::new(0, 1, 0));
             }
@@ -306,6 +308,8 @@ impl Servers {
     /// Rebuilds the rotation from the ranks.
     pub(super) fn update_schedule(&self) {
         let best = self.members.iter().map(Member::rank).min();
+        self.best_rank
+            .store(best.unwrap_or(Rank::Unused) as u8, Relaxed);
         let mut total = 0;
         for member in &self.members {
             if Some(member.rank()) == best && member.rank() < Rank::LastResort {

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::ClientState;
+use super::announcer::Announcer;
 use super::pool::{PoolState, Servers};
 use super::ranks::Scratch;
 use super::server::AddressText;
@@ -23,6 +24,7 @@ pub(super) struct Registry {
     /// The number of IDs that no tick has visited since all pools became outdated.
     unvisited: usize,
     scratch: Scratch,
+    pub(super) announcer: Announcer,
     /// The number of servers in all pools, and of those that match an origin.
     pub(super) servers: usize,
     pub(super) matched: usize,
@@ -62,6 +64,7 @@ impl Registry {
             return;
         };
         self.tracker.watch(id, []);
+        self.announcer.update(&entry.pool, &[]);
         if entry.is_pending {
             self.pending.retain(|pending| *pending != id);
         }
@@ -83,6 +86,7 @@ impl Registry {
             .map(|(member, text)| member.describe(&pool.name, text));
         self.tracker.watch(pool.id, names);
         self.scratch.reserve(servers.members.len());
+        self.announcer.update(pool, &servers.members);
     }
 
     /// Marks the pools that have changed in `table`, or increases `epoch` if any may have.

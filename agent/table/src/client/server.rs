@@ -14,7 +14,7 @@ use crate::{AddressMatch, Lookup, Reader, Server, ServerMatch};
 /// One server of a [`Pool`](super::Pool). Its address identifies it.
 ///
 /// It can be created from an address, or parsed from text like nginx's `server` directive:
-/// `192.0.2.10:80 weight=2 backup name=web1`.
+/// `192.0.2.10:80 weight=2 backup name=web1 host=shop.example`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PoolServer {
@@ -24,8 +24,11 @@ pub struct PoolServer {
     pub weight: u32,
     /// Whether the server is used only if no primary one is left.
     pub is_backup: bool,
-    /// The name with which the server also matches the origin `POOL/NAME`, such as its host name and port.
+    /// The name with which the server also matches the origin `POOL/NAME`.
     pub name: Option<Box<str>>,
+    /// The host name from which the proxy has resolved the address. The client announces it to the agent,
+    /// which then checks the address for an origin with `addresses = "announced"`.
+    pub host: Option<Box<str>>,
 }
 
 impl From<SocketAddr> for PoolServer {
@@ -35,6 +38,7 @@ impl From<SocketAddr> for PoolServer {
             weight: 1,
             is_backup: false,
             name: None,
+            host: None,
         }
     }
 }
@@ -51,15 +55,21 @@ impl FromStr for PoolServer {
             match word.split_once('=') {
                 Some(("weight", weight)) => server.weight = parse(weight, text, "a whole weight")?,
                 Some(("name", name)) if !name.is_empty() => server.name = Some(name.into()),
+                Some(("host", host)) if is_host_name(host) => server.host = Some(host.into()),
                 None if word == "backup" => server.is_backup = true,
                 _ => {
-                    let expected = "only weight=NUMBER, backup and name=NAME after the address";
+                    let expected = "only weight=NUMBER, backup, name=NAME and host=HOST_NAME after the address";
                     return Err(InvalidSetting::new(text, expected));
                 }
             }
         }
         Ok(server)
     }
+}
+
+fn is_host_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 /// The state of a server, for a proxy's status page or log.

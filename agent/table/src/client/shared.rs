@@ -4,12 +4,14 @@
 //! therefore neither block the others nor corrupt their state.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use crate::ReportError;
 use crate::connection::outcome_table::{OutcomeSlot, OutcomeTable};
-use crate::limits::{REPORT_ERROR_MEMORY_NS, TICK_INTERVAL, UNRECORDED_TRIES_NS};
+use crate::limits::{LINK_LEASE_NS, REPORT_ERROR_MEMORY_NS, TICK_INTERVAL, UNRECORDED_TRIES_NS};
 use crate::routing::missing_path::PathMemory;
 use crate::storage::layout::WORD;
 use crate::storage::mapping::Mapping;
@@ -24,6 +26,14 @@ const NEXT_HEARTBEAT_NS: usize = 8;
 const FIRST_PICK_NS: usize = 9;
 const REPORT_ERRNO: usize = 10;
 const REPORT_FAILED_NS: usize = 11;
+const LINK_HOLDER: usize = 12;
+const LINK_EXPIRY_NS: usize = 13;
+
+/// The name, the table and the capacity of a client.
+type Identity = (Box<str>, PathBuf, usize);
+
+/// The mappings of this process's clients.
+static MAPPINGS: Mutex<Vec<(Identity, Weak<SharedMemory>)>> = Mutex::new(Vec::new());
 
 #[derive(Debug)]
 pub(super) struct SharedMemory {
@@ -32,8 +42,26 @@ pub(super) struct SharedMemory {
 }
 
 impl SharedMemory {
+    /// Returns the memory of the client with these arguments that the process already has, or new memory.
+    pub(super) fn find_or_create(
+        name: &str,
+        table: &Path,
+        servers: usize,
+    ) -> io::Result<Arc<Self>> {
+        let identity = (name.into(), table.to_owned(), servers);
+        let mut mappings = MAPPINGS.lock().unwrap_or_else(PoisonError::into_inner);
+        mappings.retain(|(_, memory)| memory.strong_count() > 0);
+        let mut known = mappings.iter().filter(|(other, _)| *other == identity);
+        if let Some(memory) = known.find_map(|(_, memory)| memory.upgrade()) {
+            return Ok(memory);
+        }
+        let memory = Arc::new(Self::new(servers)?);
+        mappings.push((identity, Arc::downgrade(&memory)));
+        Ok(memory)
+    }
+
     /// Maps room for `servers`. A page needs memory only once it is used.
-    pub(super) fn new(servers: usize) -> io::Result<Self> {
+    fn new(servers: usize) -> io::Result<Self> {
         // A hash table with a short search needs a quarter of its slots to stay empty.
         let slots = servers.saturating_add(servers / 3).max(1);
         let words = slots.saturating_add(1).saturating_mul(SLOT_WORDS + 1);
@@ -97,6 +125,18 @@ impl SharedMemory {
             return None;
         }
         Some(ReportError::from_send_errno(errno as i32))
+    }
+
+    /// Returns whether `worker` is the one that keeps the link to the agent. If two hold the lease for a
+    /// moment, the agent merges their announcements.
+    pub(super) fn renew_link_lease(&self, worker: u64, now_ns: u64) -> bool {
+        let is_taken = self.words[LINK_HOLDER].load(Relaxed) != worker
+            && now_ns < self.words[LINK_EXPIRY_NS].load(Relaxed);
+        if !is_taken {
+            self.words[LINK_HOLDER].store(worker, Relaxed);
+            self.words[LINK_EXPIRY_NS].store(now_ns + LINK_LEASE_NS, Relaxed);
+        }
+        !is_taken
     }
 
     /// Returns whether the caller is the one worker that sends the heartbeat that is due.

@@ -18,9 +18,11 @@ pub enum Try {
     Closed,
     /// The response has timed out, or is invalid.
     NoResponse,
-    /// The try says nothing about the server, for example because the client has aborted the request or
-    /// because a kept-alive connection was closed.
+    /// The try says nothing about the server, for example because the client has aborted the request.
     Cancelled,
+    /// A kept-alive connection has ended without a response. The try does not count, so the request can
+    /// pick the same server again.
+    StaleConnection,
 }
 
 /// The server of a try. It stays valid if the pool's servers are replaced.
@@ -57,6 +59,12 @@ impl Tried {
         self.count as usize
     }
 
+    /// Returns whether the last try has no recorded outcome yet.
+    #[must_use]
+    pub const fn is_running(&self) -> bool {
+        self.state == RUNNING
+    }
+
     pub(super) const fn is_exhausted(&self) -> bool {
         self.count() >= TRIES_PER_REQUEST
     }
@@ -83,13 +91,15 @@ impl Tried {
     /// Ends the running try, if there is one, and returns the key of its server.
     #[inline]
     pub(super) fn finish(&mut self, outcome: Try) -> Option<u64> {
-        if self.state != RUNNING {
+        if !self.is_running() {
             return None;
         }
+        let key = *self.keys.get(self.count().checked_sub(1)?)?;
+        self.count -= u32::from(outcome == Try::StaleConnection);
         self.state = match outcome {
             Try::ConnectFailed | Try::Closed => UNANSWERED,
             _ => ENDED,
         };
-        self.keys.get(self.count().checked_sub(1)?).copied()
+        Some(key)
     }
 }

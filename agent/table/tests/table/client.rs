@@ -3,7 +3,7 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::net::SocketAddr;
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tempfile::TempDir;
@@ -436,4 +436,36 @@ fn an_invalid_setting_is_named_with_the_valid_values() {
         assert!(server.parse::<PoolServer>().is_err(), "{server}");
     }
     assert!(ClientOptions::default().apply("tabel=/run/table").is_err());
+}
+
+#[test]
+fn only_a_stale_connection_lets_a_request_pick_its_server_again() {
+    let site = Site::new();
+    let pool = site.client.pool("shop", [address_of(0)]);
+    let mut tried = Tried::default();
+    for outcome in [Try::StaleConnection, Try::Closed] {
+        assert!(pool.pick(&mut tried).is_some());
+        pool.record(&mut tried, outcome);
+    }
+    assert_eq!((tried.count(), pool.pick(&mut tried)), (1, None));
+}
+
+#[test]
+fn a_reloaded_client_continues_the_history_and_leaves_the_link_to_its_predecessor() {
+    let mut site = Site::new();
+    site.agent.set(&origin_of(0), TestState::Up).unwrap();
+    let links = UnixListener::bind(site.directory.path().join("table.link")).unwrap();
+    links.set_nonblocking(true).unwrap();
+    let successor = Client::with_options("edge", site.agent.client_options()).unwrap();
+
+    let mut counts = Vec::new();
+    for client in [&site.client, &successor] {
+        let pool = client.pool("shop", list_servers(&["host=shop.test"]));
+        let mut tried = Tried::default();
+        pool.pick(&mut tried);
+        pool.record(&mut tried, Try::Status(503));
+        client.tick();
+        counts.push((site.agent.take_report().is_some(), links.accept().is_ok()));
+    }
+    assert_eq!(counts, [(true, true), (false, false)]);
 }

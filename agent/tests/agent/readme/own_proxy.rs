@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use watchfire_table::{Client, PoolServer};
 use watchfire_testkit::{ProxyProcess, has_nginx_with_lua, in_sandbox, program, run_ok};
 
 use super::markdown::{blocks_in, in_repository};
@@ -81,13 +82,9 @@ fn assert_uses_the_agent(name: &str, prepare: impl FnOnce(&Path) -> Command) {
 #[test]
 fn the_hyper_proxy_uses_the_agent() {
     in_sandbox(|| {
-        assert_uses_the_agent("hyper_proxy", |home| {
-            let lines = SERVERS.map(|server| format!("shop {server}\n"));
-            fs::write(home.join("pools"), lines.concat()).unwrap();
+        assert_uses_the_agent("hyper_proxy", |_| {
             let mut command = Command::new(build_library_dir().join("hyper_proxy"));
-            command
-                .args(["127.0.0.1:8080", "pools", "1"])
-                .current_dir(home);
+            command.args(["8080", "1", "shop"]).args(SERVERS);
             command
         });
     });
@@ -131,5 +128,42 @@ fn the_nginx_configuration_uses_the_agent() {
             command.env("LD_LIBRARY_PATH", build_library_dir());
             command
         });
+    });
+}
+
+#[test]
+fn the_agent_checks_the_addresses_that_a_client_announces() {
+    in_sandbox(|| {
+        let home = tempfile::tempdir().unwrap();
+        let mut shell = Shell::start("bash", home.path());
+        shell.succeed("mount -t tmpfs none /run; ip address add 192.0.2.10/32 dev lo");
+        serve(0);
+        let origin = "[[origin]]\nname = 'shop'\naddress = 'shop.test:7001'\naddresses = 'announced'\n\
+                      interval = '200ms'\ntimeout = '200ms'\n";
+        let agent = AGENT.to_owned() + "resolver = { nameservers = ['127.0.0.1'] }\n";
+        fs::write(home.path().join("origins.toml"), origin).unwrap();
+        fs::write(home.path().join("agent.toml"), agent).unwrap();
+        shell.succeed("watchfire run --config agent.toml 2> agent.log &");
+
+        let client = Client::open("edge").unwrap();
+        client.tick_in_background().unwrap();
+        let at = |address| {
+            [format!("{address} host=shop.test")
+                .parse::<PoolServer>()
+                .unwrap()]
+        };
+        let pool = client.pool("shop", at(SERVERS[0]));
+        shell.wait_for(
+            "watchfire table get shop/192.0.2.10:7001 --json",
+            r#""verdict":"up""#,
+        );
+
+        shell.succeed("ip address add 192.0.2.11/32 dev lo");
+        pool.set_servers(at("192.0.2.11:7001"));
+        shell.wait_for(
+            "watchfire table get shop/192.0.2.11:7001 --json",
+            r#""verdict":"down""#,
+        );
+        assert!(!shell.succeed("watchfire table dump").contains("192.0.2.10"));
     });
 }

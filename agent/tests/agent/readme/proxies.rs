@@ -65,8 +65,7 @@ fn start_pop(home: &Path) -> Shell {
 /// Waits until the proxy sends 40 consecutive requests to exactly the origins in `expected`.
 pub(super) fn wait_for_traffic(shell: &mut Shell, expected: &[&str]) {
     wait_until(|| {
-        let output =
-            shell.succeed("curl -sS --noproxy '*' -H 'Host: shop' 'http://127.0.0.1:8080/[1-40]'");
+        let output = shell.succeed("curl -sS --noproxy '*' 'http://127.0.0.1:8080/[1-40]'");
         let used: BTreeSet<_> = output.lines().collect();
         let matches = used.iter().eq(expected);
         matches

@@ -62,8 +62,9 @@ fn without_controls(text: &str) -> String {
 
 impl Link {
     /// Creates a link to the agent of `table`, without connecting. `proxy` is the `kind` in
-    /// `[[origins.follow]]`, and `name` is the name in the integration's heartbeats. `instance` is
-    /// HAProxy's socket or nginx's main file, and is empty for other proxies.
+    /// `[[origins.follow]]`, or any other word for a proxy that only announces addresses. `name` is the
+    /// name in the integration's heartbeats. `instance` is HAProxy's socket or nginx's main file, and is
+    /// empty for other proxies.
     #[must_use]
     pub fn new(table: &Path, proxy: &str, name: &str, instance: &str) -> Self {
         let [proxy, name, instance] = [proxy, name, instance].map(without_controls);
