@@ -1,0 +1,91 @@
+//! A Pingora load balancer that selects its servers with Watchfire.
+//!
+//! usage: `watchfire-pingora-example TABLE LISTEN_ADDRESS SERVER...`
+//!
+//! The environment variables `POOL` and `TRIES` set the pool's name, which is `shop` by default, and the
+//! tries of one request.
+
+use std::env;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use pingora::http::ResponseHeader;
+use pingora::prelude::*;
+use watchfire_pingora::{Balancer, Client, ClientOptions, Tries};
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+struct Proxy(Balancer<RoundRobin>);
+
+#[async_trait]
+impl ProxyHttp for Proxy {
+    type CTX = Tries;
+
+    fn new_ctx(&self) -> Tries {
+        Tries::default()
+    }
+
+    async fn upstream_peer(&self, _: &mut Session, tries: &mut Tries) -> Result<Box<HttpPeer>> {
+        let server = self.0.select(tries, b"")?;
+        let mut peer = HttpPeer::new(server.address, false, String::new());
+        peer.options.connection_timeout = Some(TIMEOUT);
+        peer.options.read_timeout = Some(TIMEOUT);
+        Ok(Box::new(peer))
+    }
+
+    async fn upstream_response_filter(
+        &self,
+        _: &mut Session,
+        response: &mut ResponseHeader,
+        tries: &mut Tries,
+    ) -> Result<()> {
+        self.0.record_status(tries, response.status.as_u16());
+        Ok(())
+    }
+
+    fn fail_to_connect(
+        &self,
+        _: &mut Session,
+        _: &HttpPeer,
+        tries: &mut Tries,
+        error: Box<Error>,
+    ) -> Box<Error> {
+        self.0.fail_to_connect(tries, error)
+    }
+
+    fn error_while_proxy(
+        &self,
+        _: &HttpPeer,
+        session: &mut Session,
+        error: Box<Error>,
+        tries: &mut Tries,
+        is_reused: bool,
+    ) -> Box<Error> {
+        self.0.error_while_proxy(tries, session, error, is_reused)
+    }
+}
+
+fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
+    let arguments = Vec::from_iter(env::args().skip(1));
+    let [table, listen, servers @ ..] = &arguments[..] else {
+        return Err("usage: watchfire-pingora-example TABLE LISTEN_ADDRESS SERVER...".into());
+    };
+    let servers = servers.iter().map(|server| server.parse());
+    let servers = servers.collect::<std::result::Result<_, _>>()?;
+    let name = env::var("POOL").unwrap_or_else(|_| "shop".to_owned());
+    let tries = env::var("TRIES").map_or(Ok(3), |tries| tries.parse())?;
+
+    let mut options = ClientOptions::default();
+    options.table = table.into();
+    let client = Client::with_options("pingora", &options)?;
+    // A proxy that runs as a daemon must start this thread after its fork, such as in a background service.
+    client.tick_in_background()?;
+    let balancer = Balancer::new(&client, &name, servers).with_max_tries(tries);
+
+    let mut server = Server::new(None)?;
+    server.bootstrap();
+    let mut service = http_proxy_service(&server.configuration, Proxy(balancer));
+    service.add_tcp(listen);
+    server.add_service(service);
+    server.run_forever()
+}

@@ -1,0 +1,127 @@
+//! Selects a Pingora proxy's upstream servers with Watchfire's verdicts, and reports their failed tries.
+//!
+//! A [`Balancer`] replaces Pingora's `LoadBalancer` and its health check. Keep a [`Tries`] in the context
+//! of each request, and call the balancer from four methods of `ProxyHttp`:
+//!
+//! | Method of `ProxyHttp` | Call |
+//! | --- | --- |
+//! | `upstream_peer` | [`Balancer::select`] |
+//! | `upstream_response_filter` | [`Balancer::record_status`] |
+//! | `fail_to_connect` | [`Balancer::fail_to_connect`] |
+//! | `error_while_proxy` | [`Balancer::error_while_proxy`] |
+//!
+//! `example/` is a complete proxy.
+
+mod outcome;
+mod selection;
+
+use arc_swap::ArcSwap;
+use pingora_core::protocols::http::ServerSession;
+use pingora_core::{Error, ErrorType, Result};
+use pingora_load_balancing::selection::{BackendIter, BackendSelection};
+pub use watchfire_table::{
+    Client, ClientOptions, Picked, Pool, PoolOptions, PoolServer, TestAgent, TestState,
+};
+use watchfire_table::{Tried, Try};
+
+use self::selection::Selection;
+
+/// The default number of tries of one request.
+const MAX_TRIES: usize = 3;
+
+/// The tries of one request. Start each request with the default value.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tries(Tried);
+
+/// A pool whose servers are ordered by Pingora's selection algorithm `S`, such as `RoundRobin` or
+/// `Consistent`.
+pub struct Balancer<S> {
+    pool: Pool,
+    selection: ArcSwap<Selection<S>>,
+    max_tries: usize,
+}
+
+impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
+    /// Creates the pool `name` with the default options.
+    pub fn new(client: &Client, name: &str, servers: Vec<PoolServer>) -> Self {
+        Self::with_options(client, name, servers, &PoolOptions::default())
+    }
+
+    /// Creates the pool `name` with `options`.
+    pub fn with_options(
+        client: &Client,
+        name: &str,
+        servers: Vec<PoolServer>,
+        options: &PoolOptions,
+    ) -> Self {
+        Self {
+            selection: ArcSwap::from_pointee(Selection::new(&servers)),
+            pool: client.pool_with_options(name, servers, options),
+            max_tries: MAX_TRIES,
+        }
+    }
+
+    /// Limits the tries of one request. The default is 3, and 1 disables retries.
+    #[must_use]
+    pub fn with_max_tries(self, max_tries: usize) -> Self {
+        Self { max_tries, ..self }
+    }
+
+    /// Replaces the servers. Those that keep their address keep the history of their tries.
+    pub fn set_servers(&self, servers: Vec<PoolServer>) {
+        self.selection.store(Selection::new(&servers).into());
+        self.pool.set_servers(servers);
+    }
+
+    /// Returns the pool, which has the state of each server. Replace its servers only with
+    /// [`set_servers`](Self::set_servers).
+    pub fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// Returns the server of the next try. It is the first with the best rank, in the algorithm's order
+    /// for `key`.
+    ///
+    /// # Errors
+    /// Fails with the status 502 if no server is left.
+    pub fn select(&self, tries: &mut Tries, key: &[u8]) -> Result<Picked> {
+        let order = self.selection.load().order(key);
+        self.pool.pick_in_order(&mut tries.0, order).ok_or_else(|| {
+            let text = format!("the pool {} has no server left", self.pool.name());
+            Error::explain(ErrorType::HTTPStatus(502), text)
+        })
+    }
+
+    /// Records the `status` of the server's response.
+    pub fn record_status(&self, tries: &mut Tries, status: u16) {
+        self.pool.record(&mut tries.0, Try::Status(status));
+    }
+
+    /// Records a failed connection, and makes Pingora try another server if the limit allows that.
+    pub fn fail_to_connect(&self, tries: &mut Tries, mut error: Box<Error>) -> Box<Error> {
+        self.pool.record(&mut tries.0, outcome::of_connect(&error));
+        error.set_retry(tries.0.count() < self.max_tries);
+        error
+    }
+
+    /// Records an `error` on an established connection. If no response has arrived, makes Pingora repeat
+    /// an idempotent request. `is_reused` is the argument `client_reused` of `ProxyHttp`.
+    pub fn error_while_proxy(
+        &self,
+        tries: &mut Tries,
+        session: &ServerSession,
+        mut error: Box<Error>,
+        is_reused: bool,
+    ) -> Box<Error> {
+        error.retry.decide_reuse(is_reused);
+        let outcome = outcome::of_exchange(&error, is_reused);
+        let is_unanswered = tries.0.is_running() && outcome != Try::Cancelled;
+        self.pool.record(&mut tries.0, outcome);
+        // Pingora and the proxy's own filters can also ask for a retry.
+        let is_wanted = error.retry() || is_unanswered && tries.0.count() < self.max_tries;
+        let is_safe =
+            session.req_header().method.is_idempotent() && !session.retry_buffer_truncated();
+        error.set_retry(is_wanted && is_safe);
+        error
+    }
+}

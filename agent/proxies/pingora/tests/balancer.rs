@@ -1,0 +1,73 @@
+//! Tests a balancer as a proxy uses it.
+
+use std::collections::BTreeSet;
+
+use pingora_core::{Error, ErrorType};
+use pingora_load_balancing::selection::{Consistent, RoundRobin};
+use watchfire_pingora::{Balancer, Client, PoolServer, TestAgent, TestState, Tries};
+
+const SERVERS: [&str; 3] = ["192.0.2.1:80", "192.0.2.2:80", "192.0.2.3:80"];
+
+fn start() -> (tempfile::TempDir, TestAgent, Client, Vec<PoolServer>) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut agent = TestAgent::start(directory.path()).unwrap();
+    for server in SERVERS {
+        agent.set(&format!("shop/{server}"), TestState::Up).unwrap();
+    }
+    let client = Client::with_options("edge", agent.client_options()).unwrap();
+    let servers = SERVERS.map(|server| server.parse().unwrap()).into();
+    (directory, agent, client, servers)
+}
+
+#[test]
+fn a_consistent_hash_moves_only_the_keys_of_a_down_server() {
+    let (_directory, mut agent, client, servers) = start();
+    let balancer = Balancer::<Consistent>::new(&client, "shop", servers);
+    let select = |key: u8| {
+        balancer
+            .select(&mut Tries::default(), &[key])
+            .unwrap()
+            .index
+    };
+    let before = Vec::from_iter((0..100).map(select));
+    assert_eq!(BTreeSet::from_iter(&before).len(), 3);
+
+    agent.set("shop/192.0.2.1:80", TestState::Down).unwrap();
+    for (before, after) in before.into_iter().zip((0..100).map(select)) {
+        assert!(after != 0 && (before == 0 || before == after));
+    }
+}
+
+#[test]
+fn round_robin_also_rotates_among_backups() {
+    let (_directory, mut agent, client, mut servers) = start();
+    servers[0].weight = 0;
+    servers[1].is_backup = true;
+    servers[2].is_backup = true;
+    let balancer = Balancer::<RoundRobin>::new(&client, "shop", servers);
+    let select = |_| balancer.select(&mut Tries::default(), b"").unwrap().index;
+    assert_eq!(BTreeSet::from_iter((0..4).map(select)), [1, 2].into());
+
+    for server in SERVERS {
+        agent
+            .set(&format!("shop/{server}"), TestState::Draining)
+            .unwrap();
+    }
+    assert!(balancer.select(&mut Tries::default(), b"").is_err());
+}
+
+#[test]
+fn a_failed_connection_is_reported_and_retried_up_to_the_limit() {
+    let (_directory, agent, client, servers) = start();
+    let balancer = Balancer::<RoundRobin>::new(&client, "shop", servers).with_max_tries(2);
+    let mut tries = Tries::default();
+    for (index, is_retried) in [(0, true), (1, false)] {
+        assert_eq!(balancer.select(&mut tries, b"").unwrap().index, index);
+        let error = balancer.fail_to_connect(&mut tries, Error::new(ErrorType::ConnectRefused));
+        assert_eq!(error.retry(), is_retried);
+        assert_eq!(
+            agent.take_report(),
+            Some(format!("shop/{}", SERVERS[index]))
+        );
+    }
+}
