@@ -22,6 +22,9 @@ from proxies.harness.server import AGENT_RESOLVER
 
 SHIMS = 'apt-get() { :; }; usermod() { :; }; systemctl() { echo "$*" >> /run/requests; }\n'
 HAND_WRITTEN = "/etc/watchfire/origins.d/own.toml"
+JOIN_NAME = "watchfire.pop1.example.net"
+# The keys that the quick start gives a check of nginx, whose path is a guess.
+GUESSED_PATH = {"expect": "200-399", "degraded_status": "400-499"}
 SYNC_UNIT = "watchfire-sync-haproxy"
 REPORTS_SOCKET = "/run/watchfire/reports.sock"
 
@@ -78,10 +81,7 @@ class Installation:
         """Follows the quick start. The first of `peers` has already done so, unless it is this server."""
         install, init, *commands = read_commands(self.site.proxy)
         assert install.startswith("apt-get") and init.startswith("watchfire init")
-        seeds = "".join(f"{peer.server.host.gossip.split(':')[0]} watchfire.pop1.example.net\n" for peer in peers[:3])
-        self.server.path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{seeds}")
-        if self is not peers[0]:
-            self.server.run(f"cp -p {peers[0].server.path('/etc/watchfire/pop.key')} /etc/watchfire")
+        self.prepare_joining(peers)
         self.report = self.init(init)
         self.configure()
         # A module's first load must be later than the files' last change.
@@ -91,6 +91,12 @@ class Installation:
         for line in commands:
             self.run(line)
         self.proxy.integrate(self.report["steps"], self.run)
+
+    def prepare_joining(self, peers: "list[Installation]") -> None:
+        seeds = "".join(f"{peer.server.host.gossip.split(':')[0]} {JOIN_NAME}\n" for peer in peers[:3])
+        self.server.path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{seeds}")
+        if self is not peers[0]:
+            self.server.run(f"cp -p {peers[0].server.path('/etc/watchfire/pop.key')} /etc/watchfire")
 
     def init(self, line: str) -> Any:
         unwanted = ["--avoid"] * (not self.site.avoids) + ["--follow"] * (self.site.source != "followed")
@@ -116,7 +122,7 @@ class Installation:
         head, _, tail = file.read_text().partition("\n[defaults]\n")
         resolver = f'[resolver]\nnameservers = ["{AGENT_RESOLVER}"]\n' + 'ttl_min = "1s"\n' * (self.site.source == "hand-written")
         # The first table that matches a pool applies, and `init` has written some for Envoy.
-        adjusted = (pool for pool in self.site.pools if pool.keys and not pool.is_hand_written)
+        adjusted = (pool for pool in self.site.pools if pool.keys and pool not in self.list_hand_written())
         table = "[[origins.follow.pool]]\n"
         tables = "".join(table + render_keys({"match": self.proxy.match_pool(pool)} | pool.keys) for pool in adjusted)
         text = f"{head}\n[defaults]\n{render_keys(self.site.defaults)}{tail}\n"
@@ -142,8 +148,11 @@ class Installation:
             keys |= {"interval": f"{check.interval_s * 1000:.0f}ms", "timeout": f"{(check.timeout_s or check.interval_s) * 1000:.0f}ms"}
             keys |= {"addresses": "each"} if host.endswith(".test") else {}
             avoid = {"avoid": True} if self.site.avoids else {}
-            text += "[[origin]]\n" + render_keys(keys | {"rise": check.rise, "fall": check.fall} | avoid | self.site.defaults | pool.keys)
+            text += "[[origin]]\n" + render_keys(keys | {"rise": check.rise, "fall": check.fall} | avoid | self.site.defaults | self.keys_of(pool))
         replace_file(self.server.path(HAND_WRITTEN), text)
+
+    def keys_of(self, pool: Pool) -> Json:
+        return pool.keys
 
     def run(self, line: str) -> None:
         """Runs a command of the manual, and then the requests that it has made to systemd."""
@@ -193,6 +202,22 @@ class Installation:
         followed = status.get("local", {}).get("followed", []) if self.proxy.driver.processes else []
         steers = all(proxy["state"] == "steering" for proxy in followed)
         return bool(steers and len(status["members"]) == self.site.servers and status["up"] + status["down"] >= status["origins"])
+
+
+class ExampleInstallation(Installation):
+    """The agent beside a proxy that uses the library. Its origins file has the checks of the site's own proxy."""
+
+    def adopt(self, peers: list[Installation]) -> None:
+        self.prepare_joining(peers)
+        self.server.run(f"watchfire init --join {JOIN_NAME} --interface gossip {'--avoid' * self.site.avoids}")
+        self.configure()
+        self.start_agent()
+
+    def list_hand_written(self) -> list[Pool]:
+        return self.proxy.pools
+
+    def keys_of(self, pool: Pool) -> Json:
+        return GUESSED_PATH | pool.keys if self.site.proxy == "nginx" and not pool.is_hand_written else pool.keys
 
 
 class InstalledSync(SyncUnit):

@@ -102,6 +102,8 @@ class Site:
     unused_hosts: list[str] = field(default_factory=list)
     # The settings that each proxy's module in `configs` documents. Events can change them.
     options: Json = field(default_factory=dict)
+    # The further sides from `configs/examples.py`, which run other proxies for the same pools.
+    examples: list[str] = field(default_factory=list)
 
 
 @dataclass

@@ -5,6 +5,7 @@ import contextlib
 import copy
 import functools
 import json
+import operator
 import os
 import subprocess
 import time
@@ -21,7 +22,8 @@ from proxies.fixtures.traffic import zone_server
 from proxies.fixtures.zone import HeldAnswer, Zone
 from proxies.harness.configs import envoy, haproxy, nginx, varnish
 from proxies.harness.configs.base import Config
-from proxies.harness.installation import Installation
+from proxies.harness.configs.examples import CONTROLS, EXAMPLES
+from proxies.harness.installation import ExampleInstallation, Installation
 from proxies.harness.judge import Record
 from proxies.harness.scenario import ALONE, Json, Pool, Scenario
 from proxies.harness.server import AGENT_RESOLVER, PROXY_RESOLVER, Server
@@ -48,11 +50,13 @@ class Side:
         self.name = name
         self.build = build
         hosts = network.create(site.servers if build else site.proxied or site.servers, number)
-        self.configs = [CONFIGS[site.proxy](Server(host, number, index), site, bool(build)) for index, host in enumerate(hosts)]
+        config_class = (EXAMPLES | CONTROLS).get(name, CONFIGS[site.proxy])
+        self.configs = [config_class(Server(host, number, index), site, bool(build)) for index, host in enumerate(hosts)]
         self.proxies = self.configs[: site.proxied]
         if build and site.upgrades_from and not build.precedes(site.upgrades_from):
             build = of_commit(site.upgrades_from)
-        self.installations = [Installation(build, config) for config in self.configs] if build else []
+        installation_class = ExampleInstallation if name in EXAMPLES else Installation
+        self.installations = [installation_class(build, config) for config in self.configs] if build else []
 
 
 class Testbed:
@@ -60,7 +64,8 @@ class Testbed:
         self.scenario = scenario
         # The operator's events change this copy.
         self.site = copy.deepcopy(scenario.site)
-        self.sides = [Side(self, number, *side) for number, side in enumerate({**builds, ALONE: None}.items())]
+        examples = {name: THIS if name in EXAMPLES else None for name in self.site.examples}
+        self.sides = [Side(self, number, *side) for number, side in enumerate({**builds, **examples, ALONE: None}.items())]
         self.behaviours: dict[str, Json] = collections.defaultdict(self.default_behaviour)
         self.filters: list[str] = []
         self.added_records: list[Record] = []
@@ -110,7 +115,7 @@ class Testbed:
         for_each(self.proxies, lambda proxy: proxy.start())
         for peers in (side.installations for side in self.sides if side.installations):
             peers[0].adopt(peers)
-            for_each(peers[1:], functools.partial(Installation.adopt, peers=peers))
+            for_each(peers[1:], operator.methodcaller("adopt", peers))
         for installation in self.installations():
             wait_until("the adoption", installation.is_ready, 0.3)
 

@@ -14,10 +14,17 @@ from proxies.routing.record import (
     Result,
     classify,
 )
-from proxies.routing.row import RELEASES, Definition, Row, arrange, create_scenario
+from proxies.routing.row import (
+    EXAMPLE_COLUMNS,
+    RELEASES,
+    Definition,
+    Row,
+    arrange,
+    create_scenario,
+)
 
 # The column of each side.
-SIDES = {ALONE: ALONE_COLUMN, OURS: THIS_COLUMN} | {commit: name for name, commit in RELEASES.items()}
+SIDES = {ALONE: ALONE_COLUMN, OURS: THIS_COLUMN} | {commit: name for name, commit in RELEASES.items()} | {name: name for name in EXAMPLE_COLUMNS}
 
 
 def list_definitions() -> list[Definition]:
@@ -44,6 +51,7 @@ def read_results(rows: Sequence[Row], outcome: Outcome, columns: dict[str, str])
         (row, columns[side], classify(row, figures), figures[row.bound.name] if row.bound else None)
         for row in rows
         for side, figures in sides.items()
+        if side not in EXAMPLE_COLUMNS or side in row.examples
     ]
 
 
@@ -69,8 +77,9 @@ def main() -> int:
         parser.error(f"no play has '{args.only}' in its name; use a part of one of {', '.join(play.name for play in arrange(selected))}")
     campaign = Campaign(args)
     outcomes: dict[str, Outcome] = {}
+    with_examples = not args.gate and not args.build
     for is_large in (False, True):
-        scenarios = [create_scenario(play, rows) for play, rows in plays.items() if (play == named.LARGE_POP) == is_large]
+        scenarios = [create_scenario(play, rows, with_examples) for play, rows in plays.items() if (play == named.LARGE_POP) == is_large]
         outcomes |= {outcome.scenario.name: outcome for outcome in campaign.run(scenarios)}
     # The build of a release is compared with its own column.
     columns = SIDES | {OURS: SIDES.get(args.build, THIS_COLUMN)}

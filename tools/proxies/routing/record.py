@@ -6,11 +6,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from proxies.routing.row import END_S, RELEASES, SETTLED_S, Row
+from proxies.routing.row import END_S, EXAMPLE_COLUMNS, RELEASES, SETTLED_S, Row
 
 FILE = Path(__file__).with_name("RECORD.md")
 ALONE_COLUMN, THIS_COLUMN = "alone", "this build"
 COLUMNS = (ALONE_COLUMN, *RELEASES, THIS_COLUMN)
+ALL_COLUMNS = (*COLUMNS, *EXAMPLE_COLUMNS)
 # The classes of a result, from the best to the worst.
 CLASSES = ("ok", "recovers", "never")
 # A server is in use if it has requests in this share of the last seconds. nginx also tries a failed server every 10 s.
@@ -66,13 +67,21 @@ def rank(row: Row, result: Result) -> tuple[int, bool, int]:
 class Entry:
     """One line of the record. A cell has several results if the phases of the probes decide between them."""
 
-    cells: dict[str, list[Result]] = dataclasses.field(default_factory=lambda: {column: [] for column in COLUMNS})
+    cells: dict[str, list[Result]] = dataclasses.field(default_factory=lambda: {column: [] for column in ALL_COLUMNS})
     reason: str = ""
 
     def list_better_controls(self, row: Row) -> list[str]:
         """Returns the columns whose worst result is better than this build's."""
-        worst = {column: max(rank(row, result) for result in results) for column, results in self.cells.items() if results}
-        return [column for column in worst if THIS_COLUMN in worst and worst[column] < worst[THIS_COLUMN]]
+        worst = self.find_worst(row)
+        return [column for column in worst if column in COLUMNS and THIS_COLUMN in worst and worst[column] < worst[THIS_COLUMN]]
+
+    def list_worse_examples(self, row: Row) -> list[str]:
+        """Returns the examples whose worst result is worse than that of this build's module."""
+        worst = self.find_worst(row)
+        return [column for column in worst if column in EXAMPLE_COLUMNS and worst[column] > worst[THIS_COLUMN]]
+
+    def find_worst(self, row: Row) -> dict[str, tuple[int, bool, int]]:
+        return {column: max(rank(row, result) for result in results) for column, results in self.cells.items() if results}
 
 
 class Record:
@@ -86,7 +95,7 @@ class Record:
             title, _, header, _, *lines = section.strip().splitlines()
             for line in lines:
                 cells = dict(zip(*([cell.strip() for cell in text.split("|")[1:-1]] for text in (header, line)), strict=True))
-                results = {column: [*map(Result.parse, filter(None, cells.get(column, "").split(" / ")))] for column in COLUMNS}
+                results = {column: [*map(Result.parse, filter(None, cells.get(column, "").split(" / ")))] for column in ALL_COLUMNS}
                 self.entries[title.partition(":")[0], cells["situation"].partition(": ")[0]] = Entry(results, cells["reason"])
 
     @staticmethod
@@ -105,13 +114,14 @@ class Record:
         for proxy in dict.fromkeys(row.proxy for row in rows):
             for is_named in (True, False):
                 selected = [row for row in rows if row.proxy == proxy and row.definition.is_named == is_named]
-                text += f"\n## {proxy}: {'named' if is_named else 'generated'} rows\n\n{render_line(['situation', *COLUMNS, 'reason'])}"
-                text += render_line(["---"] * (len(COLUMNS) + 2)) + "".join(map(self.render_row, selected))
+                columns = ALL_COLUMNS if any(row.examples for row in selected) else COLUMNS
+                text += f"\n## {proxy}: {'named' if is_named else 'generated'} rows\n\n{render_line(['situation', *columns, 'reason'])}"
+                text += render_line(["---"] * (len(columns) + 2)) + "".join(self.render_row(row, columns) for row in selected)
         return text
 
-    def render_row(self, row: Row) -> str:
+    def render_row(self, row: Row, columns: Sequence[str]) -> str:
         entry = self.find(row)
-        cells = (" / ".join(map(str, sorted(entry.cells[column], key=lambda result: (rank(row, result), result)))) for column in COLUMNS)
+        cells = (" / ".join(map(str, sorted(entry.cells[column], key=lambda result: (rank(row, result), result)))) for column in columns)
         return render_line([": ".join(filter(None, [self.key_of(row)[1], row.bound_text])), *cells, entry.reason])
 
     def list_problems(self, rows: Iterable[Row]) -> list[str]:
@@ -119,8 +129,10 @@ class Record:
         for row in rows:
             entry = self.find(row)
             name = ", ".join(self.key_of(row))
-            if missing := [column for column in COLUMNS if not entry.cells[column]]:
+            if missing := [column for column in (*COLUMNS, *row.examples) if not entry.cells[column]]:
                 problems.append(f"{name}: no result for {' and '.join(missing)}; play it with --releases --record")
+            elif worse := entry.list_worse_examples(row):
+                problems.append(f"{name}: {' and '.join(worse)} must be as good as the module; repair that")
             elif (better := entry.list_better_controls(row)) and not entry.reason:
                 problems.append(f"{name}: worse than {' and '.join(better)}; repair that, or give a reason in {FILE.name}")
             elif entry.reason and not better:

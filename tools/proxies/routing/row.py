@@ -21,6 +21,9 @@ from proxies.harness.scenario import (
 RELEASES = {"0.5.0": "c3f790ae", "0.6.0": "289023b6"}
 LAST_RELEASE = [*RELEASES.values()][-1]
 
+# The proxies of docs/proxies/own-proxy.md that have a column beside nginx's module.
+EXAMPLE_COLUMNS = ("hyper", "lua")
+
 # More rows would compete for the agents' limits on early probes.
 ROWS_PER_PLAY = 50
 # The requests per second of a pool.
@@ -63,6 +66,11 @@ class Play(NamedTuple):
     upgrades_from: str = ""
     servers: int = 3
     proxied: int = 1
+
+    @property
+    def has_examples(self) -> bool:
+        """No release has the client that the examples use."""
+        return self.proxy == "nginx" and not self.upgrades_from
 
     @property
     def name(self) -> str:
@@ -110,6 +118,12 @@ class Row:
         """The letter of each host. A backup has a capital one."""
         members = [member for pool in self.pools for member in pool.members]
         return {member.host: chr(ord("A" if member.is_backup else "a") + index) for index, member in enumerate(members)}
+
+    @property
+    def examples(self) -> tuple[str, ...]:
+        """The example columns that apply. They have no limit on connections, and always send reports."""
+        needs_module = self.pool.options.get("no_reports") or any(member.options for member in self.pool.members)
+        return EXAMPLE_COLUMNS if self.definition.play.has_examples and not needs_module else ()
 
     def add_pool(self, primaries: int = 2, has_backup: bool = False, rate: float = RATE, **check: Any) -> Pool:
         """Adds the first pool of this row, or a second one that gets no requests of its own."""
@@ -163,10 +177,11 @@ def arrange(definitions: Sequence[Definition]) -> dict[Play, list[Row]]:
     return plays
 
 
-def create_scenario(play: Play, rows: Sequence[Row]) -> Scenario:
+def create_scenario(play: Play, rows: Sequence[Row], with_examples: bool = False) -> Scenario:
     # HAProxy spreads its first checks in the order of its file, so a named row has a later one than any other row.
     pools = [pool for row in sorted(rows, key=lambda row: row.definition.is_named) for pool in row.pools]
     site = Site(play.proxy, pools, play.servers, play.proxied, upgrades_from=play.upgrades_from)
+    site.examples = [*EXAMPLE_COLUMNS] if with_examples and play.has_examples else []
     events = [dataclasses.replace(event) for row in rows for event in row.events + row.list_observations()]
     if play.action != "nothing":
         events.append(Event(ACTION_S, play.action))

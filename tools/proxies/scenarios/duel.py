@@ -10,6 +10,7 @@ import random
 from typing import Any
 
 from proxies.harness.campaign import Campaign, create_parser, print_table
+from proxies.harness.configs.examples import CONTROLS, EXAMPLES
 from proxies.harness.scenario import (
     ALONE,
     OURS,
@@ -49,6 +50,8 @@ OPTIONS: dict[str, Json] = {
     },
     "varnish": {"attributes": ".connect_timeout = 1s;"},
 }
+# The examples and their controls have no retries. Their programs end a try after 1 s.
+EXAMPLE_OPTIONS = {"lines": ["retries 0"], "location": "proxy_connect_timeout 1s; proxy_read_timeout 1000ms; proxy_next_upstream off;"}
 CONDITIONS = ("long-tail", "pauses", "distant", "loaded")
 LOADED_RATE = 60
 STEADY_S = 16
@@ -108,7 +111,8 @@ def set_conditions(pools: list[Pool], rng: random.Random, seconds: int) -> list[
 
 def create(args: argparse.Namespace) -> Scenario:
     site = Site(args.proxy, [], args.servers or (16 if args.proxy == "haproxy" else 4), workers=args.workers)
-    tunings = TUNINGS if args.proxy == "haproxy" and not (args.harmless or args.pair) else {}
+    tunings = TUNINGS if args.proxy == "haproxy" and not (args.harmless or args.pair or args.examples) else {}
+    site.examples = [*EXAMPLES, *CONTROLS] if args.examples else []
     if tunings:
         site.settings = '[[origins.follow.pool]]\nmatch = "watchfire*"\navoid = false\n'
     lines = ["timeout connect 1s", "option redispatch 1"] if args.redispatch or args.retry_on else []
@@ -117,6 +121,7 @@ def create(args: argparse.Namespace) -> Scenario:
     for number in range(args.pools):
         for name, keywords in {"plain": "", **tunings}.items():
             options = OPTIONS[args.proxy] | {"lines": lines, "keywords": keywords.format(interval=2 * site.servers)}
+            options |= EXAMPLE_OPTIONS if args.examples else {}
             only = "" if name == "plain" else OURS if name.startswith("watchfire") else ALONE
             members = members_of(len(site.pools), 3)
             site.pools.append(Pool(f"{name}_{number}", members, Check(interval_s=args.interval), options, only=only, twin=str(number)))
@@ -145,9 +150,10 @@ def main() -> int:
     parser.add_argument("--redispatch", action="store_true", help="set `option redispatch 1` and `timeout connect 1s`")
     parser.add_argument("--retry-on", action="store_true", help="also set `retry-on all-retryable-errors`")
     parser.add_argument("--harmless", action="store_true", help="measure the harmless conditions in place of faults")
+    parser.add_argument("--examples", action="store_true", help="add the proxies of docs/proxies/own-proxy.md, and Pingora's own checks")
     args = parser.parse_args()
-    if args.proxy != "haproxy" and (args.harmless or args.redispatch or args.retry_on):
-        parser.error("--harmless, --redispatch and --retry-on apply only to haproxy")
+    if args.proxy != "haproxy" and (args.harmless or args.redispatch or args.retry_on or args.examples):
+        parser.error("--harmless, --redispatch, --retry-on and --examples apply only to haproxy")
     if args.harmless and args.pools < len(CONDITIONS):
         parser.error(f"--harmless needs at least {len(CONDITIONS)} pools")
     campaign = Campaign(args)

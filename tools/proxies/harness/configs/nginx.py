@@ -17,10 +17,7 @@ class NginxConfig(Config):
     file = "/etc/nginx/nginx.conf"
 
     def render(self) -> str:
-        locations = "".join(
-            f"location /{pool.name}/ {{ proxy_pass http://{pool.replaced_by or pool.name}; {pool.options.get('location', '')} }}\n"
-            for pool in self.pools
-        )
+        locations = "".join(map(self.render_location, self.pools))
         return (
             f"user root; daemon off; pid /run/nginx.pid; error_log stderr notice; worker_processes {self.site.workers};\n"
             "include /etc/nginx/modules-enabled/*.conf;\nevents { worker_connections 8000; }\n"
@@ -31,6 +28,9 @@ class NginxConfig(Config):
             + ("server { listen 192.0.2.99:80; }\n" if self.is_invalid else "")
             + "}\n"
         )
+
+    def render_location(self, pool: Pool) -> str:
+        return f"location /{pool.name}/ {{ proxy_pass http://{pool.replaced_by or pool.name}; {pool.options.get('location', '')} }}\n"
 
     def render_upstream(self, pool: Pool) -> str:
         spares = [member for other in self.pools if other.name == pool.fallback for member in other.members]

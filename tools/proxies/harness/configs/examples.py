@@ -1,0 +1,117 @@
+"""The proxies of docs/proxies/own-proxy.md, and Pingora with its own checks.
+
+They take their timeouts and retries from the `location` option of nginx, and have no limit on connections. A
+program serves one pool on a TCP port, so an nginx without retries passes the clients' requests to it.
+"""
+
+import abc
+import os
+import re
+import subprocess
+from pathlib import Path
+
+from proxies.fixtures.builds import THIS, Build, build_once
+from proxies.fixtures.network import ORIGIN_PORT
+from proxies.fixtures.sandbox import REPOSITORY, need, wait_until
+from proxies.harness.configs.base import Config
+from proxies.harness.configs.nginx import NginxConfig
+from proxies.harness.scenario import Pool
+
+FIRST_PORT = 9000
+TABLE = "/run/watchfire/table"
+MODULES = "".join(f"load_module /usr/lib/nginx/modules/{name}_module.so;\n" for name in ("ndk_http", "ngx_http_lua"))
+
+
+def list_servers(pool: Pool) -> list[str]:
+    return [f"{member.host}:{ORIGIN_PORT} weight={member.weight} {'backup' * member.is_backup}" for member in pool.members]
+
+
+def count_tries(pool: Pool) -> str:
+    return "1" if "proxy_next_upstream off" in pool.options.get("location", "") else str(len(pool.members))
+
+
+def find_pingora(name: str) -> str:
+    directory = Path(os.environ.get("PINGORA_DIR", REPOSITORY / "agent/proxies/pingora/target/release"))
+    return need(str(directory / name), "cargo build --release --manifest-path agent/proxies/pingora/Cargo.toml")
+
+
+class LuaConfig(NginxConfig):
+    def install_module(self, build: Build) -> None:
+        need("/usr/lib/nginx/modules/ngx_http_lua_module.so", "apt-get install libnginx-mod-http-lua")
+        self.server.path("/etc/nginx/modules-enabled/lua.conf").write_text(MODULES)
+        pools = "".join(f'pools.{pool.name} = client:pool("{pool.name}", {{ {str(list_servers(pool))[1:-1]} }})\n' for pool in self.pools)
+        self.server.path("/etc/nginx/conf.d/lua.conf").write_text(
+            f'lua_package_path "{build.source_dir}/agent/proxies/nginx/?.lua;;";\n'
+            f'init_by_lua_block {{\nwatchfire = require "watchfire_client"\nclient = watchfire.open("lua")\npools = {{}}\n{pools}}}\n'
+            "init_worker_by_lua_block { client:start() }\nlog_by_lua_block { watchfire.record() }\n"
+        )
+
+    def render_upstream(self, pool: Pool) -> str:
+        return f"upstream {pool.name} {{ server 0.0.0.1; balancer_by_lua_block {{ pools.{pool.name}:balance() }} }}\n"
+
+
+class ProgramConfig(NginxConfig):
+    @abc.abstractmethod
+    def command(self, pool: Pool, port: int) -> list[str]:
+        """Returns the command that serves `pool` on this port of 127.0.0.1."""
+
+    def install_module(self, build: Build) -> None:
+        pass
+
+    def render_location(self, pool: Pool) -> str:
+        return f"location /{pool.name}/ {{ proxy_pass http://127.0.0.1:{FIRST_PORT + self.pools.index(pool)}; }}\n"
+
+    def render_upstream(self, pool: Pool) -> str:
+        return ""
+
+    def start(self) -> None:
+        if not self.driver.processes:
+            ports = range(FIRST_PORT, FIRST_PORT + len(self.pools))
+            for pool, port in zip(self.pools, ports, strict=True):
+                self.server.spawn("example", self.command(pool, port))
+            wait_until("the example", lambda: {*map(str, ports)} <= {*re.findall(r":(\d+) ", self.server.run("ss -ltn"))}, 0.1)
+        super().start()
+
+
+class HyperConfig(ProgramConfig):
+    def command(self, pool: Pool, port: int) -> list[str]:
+        program = need(str(THIS.program.parent / "examples/hyper_proxy"), "cargo build -p watchfire-table --example hyper_proxy")
+        location = pool.options.get("location", "")
+        timeout = re.search(r"proxy_read_timeout (\d+)ms", location)
+        variables = [f"TIMEOUT_MS={timeout[1] if timeout else 60_000}", f"RETRY_STATUS={503 * ('http_503' in location)}"]
+        return ["env", *variables, program, str(port), count_tries(pool), pool.name, *list_servers(pool)]
+
+
+class CConfig(ProgramConfig):
+    def command(self, pool: Pool, port: int) -> list[str]:
+        source = THIS.source_dir / "agent/table/c/examples/proxy.c"
+
+        def compile_proxy(output: Path) -> None:
+            subprocess.run(["cc", "-O2", "-pthread", "-I", THIS.include_dir, source, THIS.library, "-o", output / "proxy"], check=True)
+
+        inputs = str([file.stat().st_mtime_ns for file in (source, THIS.library)])
+        program = build_once(REPOSITORY / "target/proxy-modules/c-example", compile_proxy, inputs) / "proxy"
+        return [str(program), str(port), count_tries(pool), pool.name, *list_servers(pool)]
+
+
+class PingoraConfig(ProgramConfig):
+    def command(self, pool: Pool, port: int) -> list[str]:
+        program = find_pingora("watchfire-pingora-example")
+        return ["env", f"POOL={pool.name}", f"TRIES={count_tries(pool)}", program, TABLE, f"127.0.0.1:{port}", *list_servers(pool)]
+
+
+class PingoraFall3Config(ProgramConfig):
+    fall = 3
+
+    def command(self, pool: Pool, port: int) -> list[str]:
+        servers = [f"{host}:{ORIGIN_PORT}" for host in pool.hosts]
+        return [find_pingora("pingora-own-checks"), str(self.fall), f"127.0.0.1:{port}", *servers]
+
+
+class PingoraFall1Config(PingoraFall3Config):
+    fall = 1
+
+
+# The sides that `Site.examples` can name, with and without Watchfire.
+EXAMPLES: dict[str, type[Config]] = {"hyper": HyperConfig, "c": CConfig, "lua": LuaConfig, "pingora": PingoraConfig}
+CONTROLS: dict[str, type[Config]] = {"pingora-3": PingoraFall3Config, "pingora-1": PingoraFall1Config}
