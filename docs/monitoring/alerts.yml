@@ -17,9 +17,11 @@ groups:
         annotations:
           summary: "Origin {{ $labels.origin }} is Down in POP {{ $labels.pop }} (reason: {{ $labels.reason }})."
       # Only its owner exports a Down origin, but every agent counts it, together with its own local Downs.
+      # A group of service discovery has a series like an origin, but its own counter.
       - alert: WatchfireOriginDownUnscraped
         expr: |
-          min by (pop) (sum by (pop, instance) (watchfire_origins_by_verdict{verdict="down"} or -watchfire_origin_local_down))
+          min by (pop) (sum by (pop, instance) (watchfire_origins_by_verdict{verdict="down"} or -watchfire_origin_local_down
+            or label_replace(watchfire_origin_groups_by_verdict{verdict="down"}, "of", "groups", "", "")))
             > (count by (pop) (group by (pop, origin) (watchfire_origin_verdict{verdict="down"})) or 0 * count by (pop) (watchfire_checks))
           and max by (pop) (watchfire_members{state="alive"}) > count by (pop) (watchfire_checks)
         for: 1m

@@ -431,10 +431,18 @@ tests:
       - { series: 'watchfire_origins_by_verdict{pop="local",instance="1",verdict="up"}', values: "8x10" }
       - { series: 'watchfire_origins_by_verdict{pop="local",instance="1",verdict="down"}', values: "1x10" }
       - { series: 'watchfire_origin_local_down{pop="local",instance="1",origin="l"}', values: "1x10" }
+      - { series: 'watchfire_checks{pop="group",instance="1"}', values: "2x10" }
+      - { series: 'watchfire_members{pop="group",instance="1",state="alive"}', values: "2x10" }
+      - { series: 'watchfire_origins_by_verdict{pop="group",instance="1",verdict="down"}', values: "2x10" }
+      - { series: 'watchfire_origin_groups_by_verdict{pop="group",instance="1",verdict="down"}', values: "1x10" }
+      - { series: 'watchfire_origin_verdict{pop="group",instance="1",origin="g",verdict="down",reason="bad_status"}', values: "1x10" }
+      - { series: 'watchfire_origin_verdict{pop="group",instance="1",origin="g/a",verdict="down",reason="bad_status"}', values: "1x10" }
     promql_expr_test:
       - expr: count by (alertname, pop) (ALERTS{alertstate="firing"})
         eval_time: 10m
         exp_samples:
+          - { labels: '{alertname="WatchfireOriginDownUnscraped",pop="group"}', value: 1 }
+          - { labels: '{alertname="WatchfireOriginDown",pop="group"}', value: 2 }
           - { labels: '{alertname="WatchfireOriginDownUnscraped",pop="missing"}', value: 1 }
           - { labels: '{alertname="WatchfireOriginDown",pop="exported"}', value: 1 }
           - { labels: '{alertname="WatchfireOriginDownLocally",pop="local"}', value: 1 }

@@ -27,6 +27,10 @@ pub struct LocalStatus {
     /// The origins of those checks. The list has the same limits as `down`.
     #[serde(default)]
     pub avoided: Vec<AvoidedOrigin>,
+    /// The names in `origins` that belong to groups of service discovery, if there are any. They do not count as
+    /// origins. Only `/v1/screen` has this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
     /// True if the origin has early avoidance. Only an explanation has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub has_avoidance: Option<bool>,

@@ -30,7 +30,8 @@ pub struct Status {
     pub braked: Option<Braked>,
     /// The members of the POP, including this agent, sorted by name.
     pub members: Vec<MemberStatus>,
-    /// The number of origins that are configured on this agent.
+    /// The number of origins that are configured on this agent. A group of service discovery is not
+    /// counted in addition to its targets.
     pub origins: usize,
     /// The number of distinct checks that are configured on this agent. Origins with identical
     /// definitions share one check.

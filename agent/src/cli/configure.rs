@@ -40,7 +40,7 @@ pub(super) enum ConfigCommand {
     /// The output marks added origins with +, changed origins with ~ and removed origins with -. A
     /// setting that takes effect only after a restart is marked with !.
     Diff(DiffOptions),
-    /// Convert HAProxy, nginx, Envoy or Varnish health checks to an origins file.
+    /// Convert HAProxy, nginx, Envoy or Varnish health checks, or a list of targets, to an origins file.
     ///
     /// The origins file is written to standard output. If a setting cannot be converted exactly, a
     /// warning with the line number and a suggested remedy is written to standard error.
@@ -122,7 +122,7 @@ fn validate_origins_file(source: &Source, format: Format) -> Result<(), Failure>
     let file = watchfire_config::parse(source, &OriginDefaults::default()).map_err(ConfigErrors)?;
     let set = watchfire_config::merge(&[&file], &|_| None);
     let set = set.map_err(|conflict| conflict.errors[0].clone())?;
-    let (origins, checks) = (set.origins.names.len(), set.origins.checks.len());
+    let (origins, checks) = (set.origin_count(), set.origins.checks.len());
     let cost = Cost::estimate(&set.origins, SwimConfig::default().period);
     if format.json {
         return print_json(&serde_json::json!({
@@ -170,7 +170,7 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
     if options.format.json {
         return print_json(&serde_json::json!({
             "node": config.name,
-            "origins": origins.origins.names.len(),
+            "origins": origins.origin_count(),
             "checks": origins.origins.checks.len(),
             "not_probed": origins.denied.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "files": origins.files,
@@ -186,7 +186,7 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
         "{} is valid: node {}, {} and {} in {}, {} gossip on {}",
         options.config.display(),
         config.name,
-        count_with_noun(origins.origins.names.len(), "origin"),
+        count_with_noun(origins.origin_count(), "origin"),
         count_with_noun(origins.origins.checks.len(), "check"),
         count_with_noun(origins.files.len(), "file"),
         if sealed { "encrypted" } else { "unencrypted" },

@@ -279,7 +279,7 @@ fn format_stat_rows(stat: &Stat, owner: &str, pop: PopState) -> [(&'static str, 
         heartbeat_age_ms(stat).map_or_else(|| "never".to_owned(), |age| format!("{age} ms ago"));
     [
         (
-            "origins",
+            "entries",
             format!("{} (capacity {})", stat.live, stat.capacity),
         ),
         (
@@ -361,8 +361,8 @@ fn verify_table(options: &Options) -> Result<(), Failure> {
         }))?;
     } else {
         outln!(
-            "{}, {} removed, {} being written, {}",
-            count_with_noun(found.live, "origin"),
+            "{} live, {} removed, {} being written, {}",
+            found.live,
             found.removed,
             found.busy,
             count_with_noun(found.problems.len(), "problem")

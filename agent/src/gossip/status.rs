@@ -1,6 +1,6 @@
 //! Collects the gossip thread's state and counters for `watchfire status` and the metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hdrhistogram::Histogram;
@@ -9,7 +9,7 @@ use watchfire_core::counters::Counter;
 use watchfire_core::gate::Sealing;
 use watchfire_core::node::Node;
 use watchfire_core::swim::{Member, State};
-use watchfire_host::Host;
+use watchfire_host::{Host, VerdictCounts};
 use watchfire_probe::{KIND_KEYS, Stats};
 use watchfire_table::{Entry, FileStorage};
 use watchfire_wire::{CheckId, NodeId, Reason, Unmeasured};
@@ -27,6 +27,9 @@ pub(crate) struct Snapshot {
     pub(crate) counters: Vec<Counter>,
     /// The local entry and the POP's entry of each origin that is Down on this server alone.
     pub(crate) local_entries: BTreeMap<Vec<u8>, (Entry, Entry)>,
+    /// The table entries of the groups of service discovery, which `status` does not count.
+    pub(crate) groups: BTreeSet<Arc<str>>,
+    pub(crate) group_counts: VerdictCounts,
 }
 
 /// Builds the part of the status that the gossip thread knows. The control thread adds the rest.
@@ -44,6 +47,10 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         host.catalogue(),
         host.publisher().verdict_counts(),
     );
+    let groups = catalogue.group_entries();
+    let group_counts = host
+        .publisher()
+        .verdict_counts_of(groups.iter().map(|name| &**name));
     let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
     let mut local = local::describe(driver, ORIGIN_SERIES, |_| true);
     local.scheduled_probes_per_hour = Some(catalogue.scheduled_probes_per_hour());
@@ -59,16 +66,18 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         draining: driver.draining,
         braked: brake_status(node),
         members: member_statuses(node),
-        origins: catalogue.origin_count(),
+        origins: catalogue.origin_count().saturating_sub(groups.len()),
         checks: catalogue.check_count(),
         checks_refused: catalogue.refused_check_count(),
         checks_probed: node.probed_checks().count(),
-        up: tally.up,
-        down: tally.down,
-        unknown: tally.unknown,
-        origins_draining: tally.draining,
-        origins_forced: tally.forced,
-        origins_forced_over_down: tally.forced_over_down,
+        up: tally.up.saturating_sub(group_counts.up),
+        down: tally.down.saturating_sub(group_counts.down),
+        unknown: tally.unknown.saturating_sub(group_counts.unknown),
+        origins_draining: tally.draining.saturating_sub(group_counts.draining),
+        origins_forced: tally.forced.saturating_sub(group_counts.forced),
+        origins_forced_over_down: tally
+            .forced_over_down
+            .saturating_sub(group_counts.forced_over_down),
         joins_others: driver.expects_peers,
         references: catalogue
             .reference_names()
@@ -105,6 +114,8 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         status,
         counters,
         local_entries: local_entries.collect(),
+        groups,
+        group_counts,
     }
 }
 

@@ -31,6 +31,7 @@ const MEMBER_STATES: [&str; 4] = ["alive", "suspect", "dead", "left"];
 #[derive(Debug)]
 pub(super) struct Page {
     status: Status,
+    group_counts: watchfire_host::VerdictCounts,
     counters: Vec<Counter>,
     stats: Stats,
     cpu_us: u64,
@@ -52,11 +53,14 @@ impl Page {
             status,
             counters,
             local_entries,
+            group_counts,
+            ..
         } = snapshot;
         let (history_entries_lost, unwritten) = inspector.recorder.dropped_counts();
         let posts = inspector.recorder.delivery_queues().iter();
         let events = posts.map(|post| (post.name, post.event_counts()));
         Self {
+            group_counts,
             stats: inspector.statistics.sum(),
             cpu_us: inspector.statistics.cpu_us(),
             timings: inspector.timings.clone(),

@@ -1,6 +1,6 @@
 //! Groups the table's entries into origins and pools.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use watchfire_api::{RowRef, Rows};
 use watchfire_table::{EntryName, TableVerdict};
@@ -16,11 +16,14 @@ pub(super) struct Census<'a> {
 }
 
 impl<'a> Census<'a> {
-    pub(super) fn new(rows: &'a Rows) -> Self {
-        let verdicts: HashMap<_, _> = rows.iter().map(|row| (row.name, row.verdict)).collect();
+    /// Ignores the rows of `groups`, whose targets would otherwise pass for the addresses of one origin.
+    pub(super) fn new(rows: &'a Rows, groups: &[String]) -> Self {
+        let groups: HashSet<_> = groups.iter().map(String::as_str).collect();
+        let rows = || rows.iter().filter(|row| !groups.contains(row.name));
+        let verdicts: HashMap<_, _> = rows().map(|row| (row.name, row.verdict)).collect();
         let mut is_usable = HashMap::<&str, bool>::new();
         let mut census = Self::default();
-        for row in rows.iter() {
+        for row in rows() {
             let of_origin = EntryName::parse(row.name).and_then(|name| verdicts.get(name.origin));
             census.counts[row.verdict as usize] += usize::from(of_origin.is_none());
             if row.verdict != TableVerdict::Up && of_origin != Some(&row.verdict) {
@@ -68,7 +71,7 @@ mod tests {
             reasons: vec![String::new()],
             owners: vec![String::new()],
         };
-        let census = Census::new(&rows);
+        let census = Census::new(&rows, &[]);
         assert_eq!(census.counts, [1, 1, 2, 1]);
         assert_eq!(census.empty_pools, ["b"]);
         assert_eq!(

@@ -18,8 +18,14 @@ pub(crate) const LISTED: usize = 5;
 const FIRST_HEARTBEAT_S: u64 = 5;
 
 /// Summarizes `status` and the table's entries `origins`, with at most `limit` items in each list.
-pub(crate) fn summarize(status: &Status, origins: &Rows, limit: usize) -> Overview {
-    let census = Census::new(origins);
+/// `groups` names the entries that belong to groups of service discovery.
+pub(crate) fn summarize(
+    status: &Status,
+    origins: &Rows,
+    groups: &[String],
+    limit: usize,
+) -> Overview {
+    let census = Census::new(origins, groups);
     let mut overview = Overview::default();
     overview.problems = problems::find(status, &census, limit);
     overview.proxies = proxies::describe(status, limit);

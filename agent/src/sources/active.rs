@@ -81,7 +81,7 @@ impl ActiveOrigins {
     fn replace_part(&mut self, mut old: OriginSet, mut new: OriginSet) -> bool {
         let is_same = old.origins.checks.len() == new.origins.checks.len()
             && sorted_demands(&old.origins) == sorted_demands(&new.origins);
-        self.origin_count = self.origin_count + new.origins.names.len() - old.origins.names.len();
+        self.origin_count = self.origin_count + new.origin_count() - old.origin_count();
         self.check_count = self.check_count + new.origins.checks.len() - old.origins.checks.len();
         let added = new.take_fixed();
         self.set.replace_part(&old.origins, new);

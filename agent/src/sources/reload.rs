@@ -434,7 +434,10 @@ impl Configuration {
             &self.agent.refusal_checker(),
         );
         let change = OriginChange::between(Some(&previous.origins), &origins.origins);
-        let (set, removed) = (change.names_set.len(), change.names_removed.len());
+        let set = change.names_set.iter();
+        let set = set.filter(|(name, _)| !origins.is_group(name)).count();
+        let removed = change.names_removed.iter();
+        let removed = removed.filter(|name| !previous.is_group(name)).count();
         let examined = previous.origins.names.len() + origins.origins.names.len();
         origins.log_denied(Some(&previous), |line| tracing::warn!("{line}"));
         self.send_template_marks(gossip).await;

@@ -25,7 +25,8 @@ groups:
       # While a live member is not scraped: the origins that are not Up, but have no series.
       - record: pop:watchfire_origins_unscraped
         expr: |
-          min by (pop) (sum by (pop, instance) (instance:watchfire_origins_by_shared_verdict{verdict!="up"}))
+          min by (pop) (sum by (pop, instance) (instance:watchfire_origins_by_shared_verdict{verdict!="up"}
+            or label_replace(watchfire_origin_groups_by_verdict{verdict!="up"}, "of", "groups", "", "")))
             - (count by (pop) (pop:watchfire_origin_not_up) or 0 * count by (pop) (watchfire_origins)) > 0
           and max by (pop) (sum by (pop, instance) (watchfire_members{state=~"alive|suspect"}))
             > count by (pop) (watchfire_origins)

@@ -4,7 +4,7 @@
 //! groups of a service discovery response. These names have the lowest precedence. If such a name
 //! is in use by the operator, only that name is omitted, and no file is rejected.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -54,8 +54,12 @@ pub(super) fn shadowed_servers<'a>(files: &[&'a FileOrigins]) -> HashSet<(usize,
 }
 
 /// Adds the service discovery target groups in `files` to `origins`, each under its own name.
-/// Returns the names that could not be added.
-pub(super) fn add_groups(origins: &mut Origins, files: &[&FileOrigins]) -> Vec<ShadowedName> {
+/// Returns the names of the added groups, and the names that could not be added.
+pub(super) fn add_groups(
+    origins: &mut Origins,
+    files: &[&FileOrigins],
+) -> (BTreeSet<String>, Vec<ShadowedName>) {
+    let mut added = BTreeSet::new();
     let mut shadowed = Vec::new();
     for file in files.iter().filter(|it| !it.annotations.groups.is_empty()) {
         let own: HashMap<_, _> = file.origins.iter().map(|it| (&*it.name, it)).collect();
@@ -67,13 +71,16 @@ pub(super) fn add_groups(origins: &mut Origins, files: &[&FileOrigins]) -> Vec<S
                     add_group(origins, name, members.copied().collect())
                 }
             };
-            shadowed.extend(result.err().map(|name| ShadowedName {
-                file: file.path.clone(),
-                name,
-            }));
+            match result {
+                Ok(()) => drop(added.insert(name.clone())),
+                Err(name) => shadowed.push(ShadowedName {
+                    file: file.path.clone(),
+                    name,
+                }),
+            }
         }
     }
-    shadowed
+    (added, shadowed)
 }
 
 /// Adds `origin` to `origins` under the second name `alias`. The original name becomes a group

@@ -66,6 +66,8 @@ pub struct OriginSet {
     /// The fixed-address checks that have egress settings or use ICMP. This host can gain or lose
     /// the ability to probe them at run time.
     host_dependent: Vec<CheckId>,
+    /// The names in `origins` that stand for a target group of service discovery.
+    groups: BTreeSet<String>,
 }
 
 /// An origin that this agent does not probe, with its location and the reason.
@@ -103,6 +105,18 @@ fn merge_densely<K: Ord, V>(all: &mut BTreeMap<K, V>, mut part: BTreeMap<K, V>) 
 }
 
 impl OriginSet {
+    /// Returns the number of origins. A group of service discovery has a name, but is no origin.
+    #[must_use]
+    pub fn origin_count(&self) -> usize {
+        self.origins.names.len().saturating_sub(self.groups.len())
+    }
+
+    /// Returns whether `name` stands for a group of service discovery.
+    #[must_use]
+    pub fn is_group(&self, name: &str) -> bool {
+        self.groups.contains(name)
+    }
+
     /// Evaluates again whether this host can probe the checks that have egress settings or use
     /// ICMP. `find_refusal` returns the reason why a check cannot be probed. Returns the updated
     /// origins and log lines about the changes, or `None` if nothing has changed.
@@ -177,6 +191,7 @@ impl OriginSet {
             names.filter(|(_, checks)| checks.ids().iter().any(|id| host_dependent.contains(id)));
         origins.names = names.collect();
         self.denied = Vec::new();
+        self.groups = BTreeSet::new();
         fixed
     }
 
@@ -207,7 +222,9 @@ impl OriginSet {
         let all = &mut self.origins;
         for name in old.names.keys() {
             all.names.remove(name);
+            self.groups.remove(&**name);
         }
+        self.groups.extend(new.groups);
         for id in old.checks.keys() {
             // An unchanged check keeps its `Arc`, which the gossip thread shares.
             if let Some((before, after)) = all.checks.remove(id).zip(new.origins.checks.get_mut(id))
@@ -359,7 +376,8 @@ pub fn merge(
     let host_dependent = checks.filter(|(_, spec)| depends_on_host(spec) && spec.name.is_none());
     set.host_dependent = host_dependent.map(|(id, _)| *id).collect();
     record_denied_origins(&mut set, find_refusal, places);
-    let shadowed = derived::add_groups(&mut set.origins, files);
+    let (groups, shadowed) = derived::add_groups(&mut set.origins, files);
+    set.groups = groups;
     set.shadowed.extend(shadowed);
     Ok(set)
 }

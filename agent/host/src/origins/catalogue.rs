@@ -176,6 +176,20 @@ impl Catalogue {
         self.records.origin_count()
     }
 
+    /// Returns those [names](Self::origin_names) whose table entries belong to a [`group`], and so
+    /// describe servers that have other entries too.
+    #[must_use]
+    pub fn group_entries(&self) -> BTreeSet<Arc<str>> {
+        let groups = self.multi_check_origins();
+        let groups = groups.filter(|(name, several)| group::is_group(name, several));
+        let mut names = BTreeSet::from_iter(groups.map(|(name, _)| Arc::clone(name)));
+        for name in self.expansion.single_member_groups() {
+            names.insert(Arc::clone(name));
+            names.extend(self.address_entries_of(name).cloned());
+        }
+        names
+    }
+
     /// Returns the names of all origins, in arbitrary order.
     pub fn origin_names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.records.origin_names()

@@ -321,6 +321,12 @@ impl<H: Storage> Publisher<H> {
         VerdictCounts::count_origins(&self.catalogue, &self.writer, self.me)
     }
 
+    /// Counts the configured origins that are called `names` by verdict.
+    #[must_use]
+    pub fn verdict_counts_of<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> VerdictCounts {
+        VerdictCounts::count_named(&self.catalogue, &self.writer, self.me, names)
+    }
+
     /// Returns the entry that the origin `name` carries over from a previous run or check
     /// definition, while its current checks have no verdict.
     #[must_use]

@@ -76,6 +76,33 @@ impl VerdictCounts {
         counts
     }
 
+    /// Counts like [`count_origins`](Self::count_origins), but only the origins called `names`.
+    pub(crate) fn count_named<'a, H: Storage>(
+        catalogue: &Catalogue,
+        writer: &TableWriter<H>,
+        me: NodeId,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> Self {
+        let mut counts = Self::default();
+        let is_frozen = writer.overrides.active_freeze().is_some();
+        for name in names {
+            let counted = verdict_without_override(catalogue, writer, me, name);
+            let decision = writer.overrides.forced.get(name);
+            let forced = decision.map(|decision| forced_verdict(decision.op));
+            let shown = if is_frozen {
+                let current = writer.table.get(name.as_bytes());
+                current.map_or(TableVerdict::Unknown, |entry| entry.verdict)
+            } else {
+                forced.unwrap_or(counted)
+            };
+            *counts.counter_mut(shown) += 1;
+            counts.forced += usize::from(forced.is_some());
+            let hides = counted == TableVerdict::Down && forced == Some(TableVerdict::Up);
+            counts.forced_over_down += usize::from(hides);
+        }
+        counts
+    }
+
     const fn counter_mut(&mut self, verdict: TableVerdict) -> &mut usize {
         match verdict {
             TableVerdict::Up => &mut self.up,

@@ -115,9 +115,10 @@ function take(screen) {
     if (seen.life !== screen.life) seen.events = [];
   }
   const rows = screen.origins;
+  const groups = new Set(screen.pop.local.groups);
   rows.name.forEach((name, at) => {
     seen.origins.set(name, {
-      name, verdict: rows.verdict[at], flags: rows.flags[at],
+      name, verdict: rows.verdict[at], flags: rows.flags[at], isGroup: groups.has(name),
       reason: rows.reasons[rows.reason[at]], owner: rows.owners[rows.owner[at]],
       since: rows.since_ms[at], latency: rows.latency_us[at],
     });
@@ -164,15 +165,15 @@ const by = (it) => it.op + " by " + it.who + ", " + span(seen.now - it.at_ms) + 
   + (it.until_ms ? ", until " + new Date(it.until_ms).toISOString().slice(0, 19) + "Z" : "")
   + (it.why ? " (" + it.why + ")" : "");
 
-// Returns whether the entry describes one address of another entry.
-const isAddress = (name) => seen.origins.has(/^(.*)\/(?:[\d.]+|\[[^/]+\]):\d+$/s.exec(name)?.[1]);
+// Returns whether the entry describes one address of another entry. The targets of a group are origins.
+const isAddress = (name) => seen.origins.get(/^(.*)\/(?:[\d.]+|\[[^/]+\]):\d+$/s.exec(name)?.[1])?.isGroup === false;
 
 function head() {
   const pop = seen.pop;
   $("node").textContent = pop.node;
   document.title = pop.node + " - Watchfire";
   const counts = [0, 0, 0, 0];
-  for (const origin of seen.origins.values()) if (!isAddress(origin.name)) counts[origin.verdict]++;
+  for (const origin of seen.origins.values()) if (!origin.isGroup && !isAddress(origin.name)) counts[origin.verdict]++;
   const total = counts.reduce((sum, count) => sum + count);
   const count = total + (seen.left ? " of " + (total + seen.left) : "");
   $("about").textContent = count + " origins, " + pop.checks + " checks, " + pop.members.length
@@ -227,7 +228,7 @@ function mark(member) {
 function members() {
   const all = seen.pop.members;
   const load = new Map();
-  for (const origin of seen.origins.values()) load.set(origin.owner, (load.get(origin.owner) || 0) + 1);
+  for (const origin of seen.origins.values()) if (!origin.isGroup) load.set(origin.owner, (load.get(origin.owner) || 0) + 1);
   const most = Math.max(1, ...all.map((it) => load.get(it.name) || 0));
   const ring = [make("circle", { class: "round", r: 90 })];
   all.forEach((member, at) => {
@@ -322,8 +323,8 @@ function choose() {
   view.cursor = view.cursor > 0 ? Math.max(0, kept) : 0;
   draw();
   const worst = view.query ? view.cells : view.cells.filter((it) => it.verdict !== 1 || it.flags);
-  $("shown").textContent = view.cells.length + " of " + seen.origins.size + " origins are shown in the map. The list shows "
-    + Math.min(worst.length, LISTED) + " of " + worst.length + (view.query ? " matching origins." : " origins that are flagged or not Up.");
+  $("shown").textContent = view.cells.length + " of " + seen.origins.size + " table entries are shown in the map. The list shows "
+    + Math.min(worst.length, LISTED) + " of " + worst.length + (view.query ? " matching entries." : " entries that are flagged or not Up.");
   swap($("list").tBodies[0], worst.slice(0, LISTED).map((it) =>
     row(opener(it.name), make("span", null, badge(word(it)), flags(it)), held(it), it.reason, it.owner)));
 }

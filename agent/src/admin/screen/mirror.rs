@@ -1,7 +1,7 @@
 //! Keeps a versioned copy of the table, so that a client receives only the origins that changed
 //! since the version that it last saw.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use watchfire_table::{Entry, TableVerdict};
@@ -23,6 +23,8 @@ pub(super) struct TableMirror {
     oldest_valid_version: u64,
     /// The number of origins in the table that are omitted because they exceed [`SCREEN_ORIGINS`].
     omitted_count: usize,
+    /// The names of the entries that belong to groups, which the table does not mark.
+    groups: BTreeSet<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -96,6 +98,26 @@ impl TableMirror {
         if has_changed {
             self.version = changed_version;
         }
+    }
+
+    /// Replaces the names of the groups. A row that becomes or ceases to be a group counts as changed,
+    /// so that clients receive it again.
+    pub(super) fn set_groups(&mut self, groups: BTreeSet<Arc<str>>) {
+        let changed_version = self.version + 1;
+        for name in self.groups.symmetric_difference(&groups) {
+            if let Some(row) = self.rows.get_mut(name) {
+                row.changed_version = changed_version;
+                self.version = changed_version;
+            }
+        }
+        self.groups = groups;
+    }
+
+    /// Returns the names of those `rows` that belong to groups.
+    pub(super) fn find_groups(&self, rows: &[(&str, &Entry)]) -> Vec<String> {
+        let names = rows.iter().map(|(name, _)| *name);
+        let groups = names.filter(|name| self.groups.contains(*name));
+        groups.map(str::to_owned).collect()
     }
 
     /// Frees all rows and invalidates all earlier versions, so that every client next receives a

@@ -93,11 +93,11 @@ impl ScreenService {
             sleep(LONG_POLL_CHECK_INTERVAL).await;
         }
         let pop_summary = self.cached_pop_summary(status).await?;
-        let mut screen = self
-            .lock_state()
-            .build_screen(request, is_same_instance, &self.inspector);
+        let pop = (*pop_summary).clone();
+        let mut screen =
+            self.lock_state()
+                .build_screen(request, is_same_instance, pop, &self.inspector);
         screen.life.clone_from(&self.instance_id);
-        screen.pop = (*pop_summary).clone();
         if request.follow && !has_permit {
             screen.again_ms = u64::try_from(LONG_POLL_RETRY_DELAY.as_millis()).unwrap_or(u64::MAX);
         }
@@ -164,11 +164,14 @@ impl ScreenService {
         }
         let mut pop_summary = self.gossip.send_and_await_reply(Command::Summary).await?;
         let snapshot = status.await?;
-        let rows = rows_to_columns(
-            &self.lock_state().mirror.changes_since(None).rows,
-            &self.inspector.table,
-        );
-        pop_summary.local.overview = Some(summarize(&snapshot.status, &rows, LISTED));
+        let (rows, groups) = {
+            let mirror = &mut self.lock_state().mirror;
+            mirror.set_groups(snapshot.groups);
+            let rows = mirror.changes_since(None).rows;
+            let columns = rows_to_columns(&rows, &self.inspector.table);
+            (columns, mirror.find_groups(&rows))
+        };
+        pop_summary.local.overview = Some(summarize(&snapshot.status, &rows, &groups, LISTED));
         let pop_summary: Arc<AgentSummary> = pop_summary.into();
         *cached = Some((Instant::now(), Arc::clone(&pop_summary)));
         self.lock_state().lateness =
@@ -200,10 +203,12 @@ impl MirrorState {
         &self,
         request: &ScreenQuery,
         is_same_instance: bool,
+        pop: AgentSummary,
         inspector: &Inspector,
     ) -> Screen {
         let table = &inspector.table;
         let mut screen = Screen {
+            pop,
             lateness: self.lateness,
             fresh: table.freshness(clock::now_ns()).fresh,
             now_ms: clock::wall_ms(),
@@ -216,6 +221,7 @@ impl MirrorState {
         screen.left_out = self.mirror.omitted_count();
         screen.whole = changes.is_full_snapshot;
         screen.origins = rows_to_columns(&changes.rows, table);
+        screen.pop.local.groups = self.mirror.find_groups(&changes.rows);
         screen.gone = changes.removed.into_iter().map(str::to_owned).collect();
         let journal = inspector.recorder.lock_journal();
         (screen.events, screen.last) = journal.find_records(&Query {

@@ -72,7 +72,7 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
     match check_config(file) {
         Ok(reading) if reading.read.as_ref().is_none_or(|it| it.held.is_empty()) => {
             let origins = reading.read.map(|it| it.origins).unwrap_or_default();
-            let names = origins.origins.names.len();
+            let count = origins.origin_count();
             findings.extend(check_bridges(&origins.origins, agent.as_ref().ok()));
             let warnings = origins.warnings.iter().take(WARNINGS_SHOWN);
             findings.extend(warnings.map(|it| Finding {
@@ -84,7 +84,7 @@ pub(super) fn diagnose_host(config: Option<&Path>, running: Option<&Status>) -> 
                 format!(
                     "{} is valid and defines {}",
                     file.display(),
-                    count_with_noun(names, "origin")
+                    count_with_noun(count, "origin")
                 ),
             ));
         }

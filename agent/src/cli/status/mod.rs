@@ -34,13 +34,15 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
     }
     let status: Status = serde_json::from_value(answer)?;
     let screen: Screen = client.fetch(&AdminCall::Screen(ScreenQuery::default()))?;
+    let groups = &screen.pop.local.groups;
     let mut overview = summarize(
         &status,
         &screen.origins,
+        groups,
         if *all { usize::MAX } else { LISTED },
     );
     // Without host names, the agent's counts mean the same, and are more recent than the rows.
-    if overview.origins.iter().sum::<usize>() == screen.origins.name.len() {
+    if overview.origins.iter().sum::<usize>() + groups.len() == screen.origins.name.len() {
         overview.origins = [
             status.unknown,
             status.up,

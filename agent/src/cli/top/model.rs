@@ -1,6 +1,6 @@
 //! The state of `watchfire top` and its transitions. This module performs no I/O.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use watchfire_api::{AgentSummary, Latency, MemberStatus, Overview, Record, Rows, Screen, Status};
 use watchfire_table::EntryName;
@@ -113,6 +113,8 @@ pub(super) struct Model {
     pub(super) fresh: bool,
     pub(super) left_out: usize,
     pub(super) origins: BTreeMap<String, OriginDetail>,
+    /// The names in `origins` that belong to groups of service discovery.
+    pub(super) groups: HashSet<String>,
     pub(super) events: VecDeque<Record>,
     life: String,
     pub(super) sort: Sort,
@@ -200,6 +202,7 @@ impl Model {
         self.link = ConnectionState::Live;
         if screen.whole {
             self.origins.clear();
+            self.groups.clear();
         }
         if screen.life != self.life {
             self.events.clear();
@@ -215,9 +218,12 @@ impl Model {
                 latency_us: row.latency_us,
             };
             self.origins.insert(row.name.to_owned(), origin);
+            self.groups.remove(row.name);
         }
+        self.groups.extend(screen.pop.local.groups.iter().cloned());
         for name in &screen.gone {
             self.origins.remove(name);
+            self.groups.remove(name);
         }
         // If the user has scrolled to an older transition, keep the cursor on that transition.
         if self.pane == Pane::Events && self.cursor > 0 {
@@ -258,7 +264,7 @@ impl Model {
                 prober_ailment,
                 ..Status::default()
             };
-            summarize(&status, &Rows::default(), LISTED)
+            summarize(&status, &Rows::default(), &[], LISTED)
         });
         // The rows are more recent than the overview.
         self.overview.origins = self.verdict_counts();
@@ -422,12 +428,18 @@ impl Model {
         Some(UiAction::Details(name))
     }
 
+    fn origins_without_groups(&self) -> impl Iterator<Item = (&String, &OriginDetail)> {
+        let origins = self.origins.iter();
+        origins.filter(|(name, _)| !self.groups.contains(*name))
+    }
+
     /// Returns the numbers of origins that are Unknown, Up, Down and Draining, in that order.
     pub(super) fn verdict_counts(&self) -> [usize; 4] {
         let mut counts = [0; 4];
-        for (name, origin) in &self.origins {
-            let is_address = EntryName::parse(name.as_bytes())
-                .is_some_and(|name| self.origins.contains_key(name.origin));
+        for (name, origin) in self.origins_without_groups() {
+            let is_address = EntryName::parse(name.as_bytes()).is_some_and(|name| {
+                self.origins.contains_key(name.origin) && !self.groups.contains(name.origin)
+            });
             counts[origin.verdict as usize] += usize::from(!is_address);
         }
         counts
@@ -436,7 +448,7 @@ impl Model {
     /// Returns the number of origins whose verdict each member decided, keyed by member name.
     pub(super) fn origin_counts_by_owner(&self) -> HashMap<&str, usize> {
         let mut load = HashMap::new();
-        for origin in self.origins.values() {
+        for (_, origin) in self.origins_without_groups() {
             *load.entry(origin.owner.as_str()).or_default() += 1;
         }
         load

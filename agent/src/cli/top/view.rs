@@ -236,7 +236,18 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         (true, true) => "All origins",
         (false, true) => "Origins that need attention",
     };
-    let title = format!("{which}: {} ({})", model.shown.len(), model.sort.label());
+    let groups = model
+        .shown
+        .iter()
+        .filter(|name| model.groups.contains(*name));
+    let count = match groups.count() {
+        0 => model.shown.len().to_string(),
+        groups => {
+            let origins = model.shown.len() - groups;
+            format!("{origins}, and {}", count_with_noun(groups, "group"))
+        }
+    };
+    let title = format!("{which}: {count} ({})", model.sort.label());
     let [above, area] = Layout::vertical([Constraint::Length(1), Constraint::Fill(1)]).areas(area);
     frame.render_widget(Line::raw(title), above);
     let visible = usize::from(area.height.max(1) - 1);

@@ -76,6 +76,11 @@ impl Page {
                 self.origins.not_up_left_out,
             ),
         ])?;
+        self.encode_verdict_counts(writer)
+    }
+
+    fn encode_verdict_counts(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+        let status = &self.status;
         let verdicts = [
             ("up", status.up),
             ("down", status.down),
@@ -88,6 +93,19 @@ impl Page {
              `up`, `down`, `unknown` or `draining`.",
             "verdict",
             &verdicts,
+        )?;
+        let groups = &self.group_counts;
+        writer.write_gauge_by_label(
+            "origin_groups_by_verdict",
+            "Number of table entries of service discovery groups with each `verdict`. A group can \
+             have a series in `watchfire_origin_verdict`, but does not count as an origin.",
+            "verdict",
+            &[
+                ("up", groups.up),
+                ("down", groups.down),
+                ("unknown", groups.unknown),
+                ("draining", groups.draining),
+            ],
         )
     }
 

@@ -384,6 +384,17 @@ impl Expansion {
         self.origins.get(origin).map(|it| &it.templates)
     }
 
+    /// Returns each origin `NAME` that only repeats an origin `NAME/...`. Service discovery defines
+    /// such an origin in place of a group, if the only member has `addresses = "each"`.
+    pub(crate) fn single_member_groups(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.origins.iter().filter_map(|(member, expanded)| {
+            member.match_indices('/').find_map(|(end, _)| {
+                let (name, group) = self.origins.get_key_value(&member[..end])?;
+                (group.templates == expanded.templates).then_some(name)
+            })
+        })
+    }
+
     /// Returns the name and the checks of each per-address table entry of `origin`.
     pub(crate) fn address_entries_of(&self, origin: &str) -> &[(Arc<str>, OriginChecks)] {
         self.origins.get(origin).map_or(&[], |it| &it.entries)

@@ -115,7 +115,7 @@ fn a_trials_result_is_visible_on_an_80_by_24_terminal() {
     status.local.scheduled_probes_per_hour = Some(3_600);
     status.integrations.resize_with(2, Default::default);
     let mut model = model_with_three_origins();
-    model.overview = crate::overview::summarize(&status, &Default::default(), 5);
+    model.overview = crate::overview::summarize(&status, &Default::default(), &[], 5);
     let text = render_to_string(&model, 80, 24);
     for part in [
         "21 servers compared",

@@ -146,6 +146,7 @@ proptest! {
             if expected.held.is_empty() {
                 prop_assert_eq!(&poll(&mut new_reader(), agent).origins, &expected.origins);
             }
+            let origin_count = expected.origins.origin_count();
             let after = expected.origins.origins;
             // A start in parts gives the same result, with and without last valid contents.
             for state in [format!("new-{step}"), "kept".to_owned()] {
@@ -153,7 +154,7 @@ proptest! {
                 prop_assert_eq!(in_parts, at_once);
             }
             prop_assert_eq!(apply_read(&mut active, read), OriginChange::between(Some(&before), &after));
-            prop_assert_eq!((active.origin_count, active.check_count), (after.names.len(), after.checks.len()));
+            prop_assert_eq!((active.origin_count, active.check_count), (origin_count, after.checks.len()));
             prop_assert_eq!(&active.set.origins.refused, &after.refused);
             prop_assert_eq!(active.rate_limited_destinations(&limits), after.destination_limits(&limits));
             before = after;
