@@ -7,7 +7,14 @@ use toml::{Table, Value as Toml};
 const NUMBERS: [&str; 6] = ["dscp", "fall", "mark", "rise", "threshold", "window"];
 
 /// The origin keys whose value is a boolean.
-const FLAGS: [&str; 4] = ["half_open", "tls_resumption", "verify", "verify_name"];
+const FLAGS: [&str; 6] = [
+    "avoid",
+    "half_open",
+    "starttls",
+    "tls_resumption",
+    "verify",
+    "verify_name",
+];
 
 /// Converts `text` to the TOML type that `key` expects, because service discovery labels are always
 /// strings. If the conversion fails, the value stays a string, and the origin parser rejects it.
