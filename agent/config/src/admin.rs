@@ -27,7 +27,7 @@ pub(super) struct RawAdmin {
     /// - Example: `"/run/watchfire/admin-2.sock"`
     pub(super) socket: Option<PathBuf>,
     /// The group whose members have read-only access to the admin socket. Root and the agent's user
-    /// always have full access.
+    /// always have full access. If the value is an empty string, no group has access.
     ///
     /// - Type: string
     /// - Default: the value of `table.group`

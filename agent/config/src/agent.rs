@@ -312,6 +312,15 @@ impl AgentConfig {
         Self::parse(&Source::read(path)?, None, None)
     }
 
+    /// Parses `source` as `agent.toml`. The file does not have to exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`load`](Self::load).
+    pub fn from_source(source: &Source) -> Result<Self, ConfigErrors> {
+        Self::parse(source, None, None)
+    }
+
     /// Loads `agent.toml` like [`load`](Self::load), but detects a gossip address of `version` if
     /// the host has one and the file specifies no other version.
     ///
@@ -415,7 +424,8 @@ impl AgentConfig {
             local_verdicts: raw.probe.local_verdicts.unwrap_or(true),
             reports: raw.reports.map(|it| it.resolve(base, &table)),
             // By default, the group that may read the table may also query the admin API.
-            admin_group: admin.group.or_else(|| table.group.clone()),
+            admin_group: (admin.group.or_else(|| table.group.clone()))
+                .filter(|name| !name.is_empty()),
             table,
             admin_socket: path_or(admin.socket, "/run/watchfire/admin.sock"),
             admin_tcp,
