@@ -154,7 +154,8 @@ pub struct NameTemplate {
 }
 
 impl NameTemplate {
-    fn parse(text: &str) -> Option<Self> {
+    /// Parses `text`. Returns `None` if it is empty, or if a pair of braces does not enclose a label.
+    pub fn parse(text: &str) -> Option<Self> {
         let mut pieces = text.split('{');
         let prefix = pieces.next().filter(|it| !it.contains('}'))?.to_owned();
         let parts = pieces.map(|piece| {
@@ -191,6 +192,11 @@ impl Remote {
     /// so that it must not set an origin key.
     pub fn ignores(&self, label: &str) -> bool {
         self.ignore_labels.iter().any(|ignored| ignored == label)
+    }
+
+    /// Returns the value of `origins.remote.ignore_labels`.
+    pub fn ignored_labels(&self) -> &[String] {
+        &self.ignore_labels
     }
 
     /// Loads the root certificates for verifying the control plane. They are the same roots that

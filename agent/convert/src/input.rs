@@ -76,6 +76,20 @@ impl Input {
         Self { text, positions }
     }
 
+    /// Returns the path and the decoded text of each file.
+    pub fn files(&self) -> Vec<(&Path, &str)> {
+        let (files, mut rest) = (&self.positions.files, self.text.as_str());
+        let ends = files.iter().skip(1).map(|(_, before)| *before);
+        let ranges = files.iter().zip(ends.chain([self.positions.lines]));
+        let split = ranges.map(|((path, start), end)| {
+            let lines = rest.split_inclusive('\n').take(end - start);
+            let (text, after) = rest.split_at(lines.map(str::len).sum());
+            rest = after;
+            (path.as_path(), text)
+        });
+        split.collect()
+    }
+
     /// Returns the path of the first file.
     pub fn path(&self) -> &Path {
         self.positions.first_file()

@@ -39,6 +39,7 @@ pub use self::converted::{
 };
 #[allow(deprecated)]
 pub use self::deprecated::Remark;
+pub use self::envoy::json::yaml_to_json;
 pub use self::input::Input;
 pub use self::keys::KeyValues;
 pub use self::layout::{AdminSocket, EnvoyCluster, Layout, NginxBlock, NginxLayout};

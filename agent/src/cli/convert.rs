@@ -3,12 +3,17 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::builder::PossibleValue;
+use clap::{Args, ValueEnum};
+use serde_json::json;
+use watchfire_config::OriginDefaults;
 use watchfire_convert::remark::{Remark, Severity};
 use watchfire_convert::{ConvertedOrigin, Input, Program, Uncovered};
 
 use super::output::{Failure, Format, print_json};
+use super::target_list;
 use crate::sources::follow::snapshot;
+use crate::sources::remote::list::TargetList;
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -20,16 +25,48 @@ use crate::sources::follow::snapshot;
                         2  the input is unreadable or invalid or has no checks, and nothing was written")]
 pub(super) struct Options {
     /// Program that the configuration file belongs to
-    program: Program,
+    program: Syntax,
     /// Path of the configuration file to convert, or - to read standard input; for HAProxy, also
-    /// several files or a directory, as in `haproxy -f`
+    /// several files or a directory, as in `haproxy -f`; for Prometheus, also several files
     #[arg(required = true)]
     file: Vec<PathBuf>,
     /// Enable early avoidance for the pools that it suits, and disable it for the others
     #[arg(long)]
     avoid: bool,
     #[command(flatten)]
+    list: target_list::Flags,
+    #[command(flatten)]
     format: Format,
+}
+
+/// The kind of input.
+#[derive(Clone, Copy)]
+enum Syntax {
+    Proxy(Program),
+    TargetList,
+}
+
+impl ValueEnum for Syntax {
+    fn value_variants<'a>() -> &'a [Self] {
+        &[
+            Self::Proxy(Program::Haproxy),
+            Self::Proxy(Program::Envoy),
+            Self::Proxy(Program::Varnish),
+            Self::Proxy(Program::Nginx),
+            Self::TargetList,
+        ]
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        match self {
+            Self::Proxy(program) => program.to_possible_value(),
+            Self::TargetList => Some(
+                PossibleValue::new("prometheus")
+                    .aliases(["file_sd", "file-sd"])
+                    .help("Prometheus: a list of targets as in `file_sd`, in JSON or YAML"),
+            ),
+        }
+    }
 }
 
 /// The JSON object that `watchfire config convert --json` prints.
@@ -43,7 +80,20 @@ struct Output<'a> {
 
 pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
     let input = Input::read(&options.file)?;
-    let mut converted = input.convert(options.program)?;
+    let Syntax::Proxy(program) = options.program else {
+        return convert_target_list(options, &input);
+    };
+    options.list.reject()?;
+    let mut converted = input.convert(program).map_err(|mut error| {
+        if TargetList::is_in(&input) {
+            error.what = format!(
+                "the file is a list of targets, and no configuration of {}",
+                program.name()
+            );
+            error.hint = "use `watchfire config convert prometheus`".to_owned();
+        }
+        error
+    })?;
     if options.avoid {
         converted.enable_avoidance();
     }
@@ -52,10 +102,10 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
         return Err(Failure::Error(format!(
             "{}: found no {} health check to convert, so nothing was written",
             input.path().display(),
-            options.program.name()
+            program.name()
         )));
     }
-    let toml = snapshot::render(&converted, options.program, &options.file, input.path());
+    let toml = snapshot::render(&converted, program, &options.file, input.path());
     if options.format.json {
         print_json(&Output {
             origins: &converted.origins,
@@ -71,6 +121,42 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
         Err(Failure::Negative)
     } else {
         Ok(())
+    }
+}
+
+fn convert_target_list(options: &Options, input: &Input) -> Result<(), Failure> {
+    let listed = options.list.convert_files(
+        TargetList::parse(input)?,
+        &options.file,
+        input.path(),
+        &OriginDefaults::default(),
+    )?;
+    let toml = target_list::render_snapshot(&listed, &options.file, options.avoid);
+    let warnings = target_list::describe_notices(&listed);
+    if options.format.json {
+        let mut origins = Vec::new();
+        for origin in &listed.origins {
+            let keys: toml::Table = origin.definition.text().parse()?;
+            origins.push(json!({ "name": origin.name, "pool": origin.pool, "keys": keys }));
+        }
+        print_json(&json!({
+            "origins": origins,
+            "remarks": [],
+            "uncovered": [],
+            "skipped": listed.skipped,
+            "warnings": warnings,
+            "toml": toml,
+        }))?;
+    } else {
+        for warning in &warnings {
+            errln!("warning: {warning}");
+        }
+        outln!("{}", toml.trim_end());
+    }
+    if warnings.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Negative)
     }
 }
 

@@ -35,6 +35,7 @@ mod status;
 mod sync;
 mod table;
 mod target;
+mod target_list;
 mod top;
 mod transcript;
 mod why;
@@ -82,11 +83,14 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum CliCommand {
-    /// Create the configuration for a POP, optionally from a proxy's configuration.
+    /// Create the configuration for a POP, optionally from a proxy's configuration or a control plane.
     ///
     /// This subcommand creates agent.toml, a gossip key and the directory origins.d. The same files
     /// work on every server of the POP. Existing files are never overwritten. With --from, it also
     /// converts the proxy's health checks to origins, and prints the lines to add to the proxy.
+    ///
+    /// For your own proxy, --from takes a URL or a file in the format of Prometheus service discovery.
+    /// The subcommand then turns on early avoidance, and prints the probes and the names of the pools.
     Init(init::Options),
     /// Run the agent in the foreground.
     ///

@@ -22,7 +22,7 @@ mod read;
 mod read_scheduler;
 mod registry;
 pub(crate) mod reload;
-mod remote;
+pub(crate) mod remote;
 pub(crate) mod request;
 mod restart;
 mod source;

@@ -10,7 +10,7 @@ use crate::support::WATCHFIRE;
 const HAPROXY: &str = "backend shop\n  option httpchk\n  server one 192.0.2.10:80 check\n";
 
 /// Runs `line` in `dir`. Returns the exit status, and standard output followed by standard error.
-fn run(dir: &Path, line: &str) -> (i32, String) {
+pub(crate) fn run(dir: &Path, line: &str) -> (i32, String) {
     let mut command = Command::new(WATCHFIRE);
     let output = command
         .current_dir(dir)

@@ -41,6 +41,7 @@ mod herd;
 mod history;
 mod hysteresis;
 mod init;
+mod init_discovery;
 mod join_by_name;
 mod mass;
 mod memory;

@@ -24,7 +24,7 @@ const HOSTILE: [&str; 4] = [
 ];
 
 /// Enables the admin API's TCP listener on each agent.
-fn open(pop: &Pop) {
+pub(crate) fn open(pop: &Pop) {
     let token = "0123456789abcdef0123456789abcdef\n";
     write_secret(&pop.path().join("token"), token);
     for agent in &pop.agents {

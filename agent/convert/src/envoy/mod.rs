@@ -8,6 +8,7 @@ mod check;
 mod cluster;
 mod field;
 mod http;
+pub(super) mod json;
 mod layout;
 mod resources;
 #[cfg(test)]

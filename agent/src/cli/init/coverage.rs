@@ -12,7 +12,7 @@ use watchfire_convert::{Converted, Program};
 use watchfire_host::Origins;
 use watchfire_host::dns::Hosts;
 use watchfire_probe::CheckSpec;
-use watchfire_table::HeapReader;
+use watchfire_table::{HeapReader, Server};
 
 use crate::bridges::{self, Bridges};
 use crate::cli::text::count_with_noun;
@@ -22,9 +22,10 @@ use crate::overview::coverage::{format_count, group_by_cause};
 use crate::sources::follow::conversion::proxy_of;
 use crate::sources::follow::coverage::{Agent, Inventory, placeholder_address};
 use crate::sources::loader::Sources;
+use crate::sources::remote::list::ListedOrigin;
 
 /// The maximum number of names that the text lists for one cause. `--json` lists all of them.
-const NAMES_SHOWN: usize = 20;
+pub(super) const NAMES_SHOWN: usize = 20;
 
 #[derive(Serialize)]
 pub(super) struct Coverage {
@@ -84,6 +85,62 @@ impl Coverage {
         Self {
             servers: evaluation.coverage,
             pools_without_module: converted.pools_without_module.clone(),
+        }
+    }
+
+    /// Matches each of `origins` to the `loaded` ones, as a proxy does that knows its pool and its address.
+    /// Appends a warning if one is not covered.
+    pub(super) fn of_targets(
+        origins: &[ListedOrigin],
+        loaded: Option<&Loaded>,
+        warnings: &mut Vec<String>,
+    ) -> Self {
+        let find_obstacle = |origin: &ListedOrigin| {
+            let Some(loaded) = loaded else {
+                return Some("the agent cannot load its configuration");
+            };
+            if origin.target.contains("://") {
+                return Some(
+                    "a proxy cannot find a URL; list HOST:PORT, with the labels `kind` and `path`",
+                );
+            }
+            let address = origin
+                .target
+                .parse::<SocketAddr>()
+                .map(|address| address.to_string());
+            if address.is_ok_and(|address| address != origin.target) {
+                return Some(
+                    "a proxy spells the address differently; use its shortest form, in lower case",
+                );
+            }
+            let pool = origin.pool.as_deref().unwrap_or_default();
+            let server = Server::new(pool.as_bytes(), &[], origin.target.as_bytes());
+            if loaded.table.match_server(&server, 0).is_none() {
+                Some("the agent has no origin of that name")
+            } else if loaded.denied.contains(&origin.name) {
+                Some("the agent may not probe the address")
+            } else {
+                None
+            }
+        };
+        let mut servers = watchfire_api::Coverage::default();
+        for origin in origins {
+            match find_obstacle(origin) {
+                Some(cause) => servers
+                    .uncovered
+                    .push(UncoveredServer::new(&origin.name, cause)),
+                None => servers.covered += 1,
+            }
+        }
+        if !servers.uncovered.is_empty() {
+            let count = count_with_noun(servers.uncovered.len(), "server");
+            warnings.push(format!(
+                "the proxy will not get verdicts for {count}\n  help: the summary lists the causes"
+            ));
+        }
+        Self {
+            servers,
+            pools_without_module: Vec::new(),
         }
     }
 

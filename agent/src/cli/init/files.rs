@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -25,6 +25,15 @@ pub(super) enum Outcome {
     Identical,
     /// The path already existed, and was left unchanged.
     Kept,
+}
+
+/// The users that may read a new file, apart from the packaged service.
+#[derive(Clone, Copy)]
+pub(super) enum Access {
+    /// The umask decides.
+    Usual,
+    /// Only the owner may, because the file holds a secret.
+    Private,
 }
 
 pub(super) fn create_dir(path: &Path) -> Result<Entry, String> {
@@ -54,6 +63,7 @@ pub(super) fn create_gossip_key_file(path: &Path) -> Result<Entry, String> {
 pub(super) fn create_validated_file(
     path: &Path,
     text: &str,
+    access: Access,
     validate: impl FnOnce(&Path) -> Result<(), String>,
 ) -> Result<Entry, String> {
     if path.symlink_metadata().is_ok() {
@@ -67,7 +77,7 @@ pub(super) fn create_validated_file(
     }
     // The draft is a hidden file, so that a running agent does not load it.
     let draft = path.with_file_name(format!(".init-{}", std::process::id()));
-    let result = match write_new_file(&draft, text) {
+    let result = match write_new_file(&draft, text, access) {
         // Unlike a rename, a link fails if `path` has appeared in the meantime.
         Ok(()) => validate(&draft)
             .and_then(|()| to_entry_or_error(path, classify_creation(fs::hard_link(&draft, path)))),
@@ -78,8 +88,16 @@ pub(super) fn create_validated_file(
     result
 }
 
-fn write_new_file(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
+fn write_new_file(path: &Path, text: &str, access: Access) -> io::Result<()> {
+    let mode = match access {
+        Access::Usual => 0o666,
+        Access::Private => 0o600,
+    };
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)?;
     gossip_key::share_with_service(&file, path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()

@@ -2,8 +2,10 @@
 
 mod avoidance;
 mod coverage;
+mod discovery;
 mod files;
 mod follow;
+mod pools;
 mod probes;
 mod proxy;
 mod setup;
@@ -15,29 +17,33 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
-use watchfire_config::AgentConfig;
+use watchfire_config::{AgentConfig, ConfigErrors};
 use watchfire_convert::remark::{Remark, Severity};
 use watchfire_convert::{Converted, Input, OwnCheck, Program};
 
 use self::coverage::Coverage;
-use self::files::{Entry, Outcome};
+use self::files::{Access, Entry, Outcome};
 use self::setup::Setup;
 use self::steps::Step;
 use super::convert::print_remarks;
 use super::output::{Failure, Format, print_json};
+use super::target_list;
 use super::text::count_with_noun;
 use crate::credentials::service_user::PACKAGED_DIR;
 use crate::sources::follow::snapshot;
+use crate::sources::remote::list::TargetList;
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  \
+#[command(after_help = "Examples:\n  \
                         watchfire init --join watchfire.pop1.example.net --follow --from \
-                        /etc/haproxy/haproxy.cfg\n\n\
+                        /etc/haproxy/haproxy.cfg\n  \
+                        watchfire init --join watchfire.pop1.example.net --from \
+                        https://control.example/pops/ams1\n\n\
                         Exit status:\n  \
                         0  the configuration is complete\n  \
                         1  the files were written, but there are warnings to review\n  \
-                        2  an option or the proxy's configuration is invalid, or a file could not \
-                        be written")]
+                        2  an option or the proxy's configuration is invalid, the URL could not \
+                        be fetched, or a file could not be written")]
 pub(super) struct Options {
     /// Directory in which to create the files
     #[arg(long, default_value = PACKAGED_DIR)]
@@ -54,7 +60,8 @@ pub(super) struct Options {
     #[arg(long, value_name = "NAME_OR_CIDR")]
     interface: Option<String>,
     /// Convert the health checks in this configuration file of HAProxy, nginx, Envoy or Varnish, or
-    /// in standard input if FILE is -; for HAProxy, also several files or a directory
+    /// in standard input if FILE is -; for HAProxy, also several files or a directory. Or take the
+    /// origins from a URL, or from JSON or YAML files, in the format of Prometheus service discovery
     #[arg(long, value_name = "FILE", num_args = 1..)]
     from: Vec<PathBuf>,
     /// Make the agent follow the file given with --from, instead of writing a snapshot of its checks
@@ -64,7 +71,7 @@ pub(super) struct Options {
     #[arg(long, requires = "from")]
     proxy: Option<Program>,
     /// Request this path from each nginx upstream that uses HTTP or HTTPS and has no check, instead of
-    /// only connecting to it
+    /// only connecting to it; for a list of targets, from each target without the label `path`
     #[arg(long, value_name = "PATH", requires = "from")]
     health_path: Option<String>,
     /// Confirm failures and notice recoveries within about a second, by setting `fast_interval` and
@@ -75,6 +82,11 @@ pub(super) struct Options {
     /// for all origins
     #[arg(long)]
     avoid: bool,
+    /// Send the headers in this file, one `Name: value` per line, to the URL given with --from
+    #[arg(long, value_name = "FILE", requires = "from")]
+    headers_file: Option<PathBuf>,
+    #[command(flatten)]
+    list: target_list::Flags,
     #[command(flatten)]
     setup: setup::Flags,
     #[command(flatten)]
@@ -105,6 +117,9 @@ struct Report<'a> {
     lost_signals: &'static [signals::Signal],
     /// The way in which the proxy runs on this server.
     proxy: Option<&'a Setup>,
+    /// The pools of a list of targets, and their probes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    discovery: Option<pools::Summary>,
     /// The remaining steps for this server, in order.
     steps: Vec<Step>,
 }
@@ -120,11 +135,29 @@ struct Import {
 }
 
 pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
+    if let Some(url) = discovery::find_url(&options.from)? {
+        return discovery::init_from_url(options, url);
+    }
+    if options.headers_file.is_some() {
+        return Err("--headers-file applies only to a URL\n  help: omit it".into());
+    }
+    if options.from.is_empty() {
+        return init_for_proxy(options, None);
+    }
+    let input = Input::read(&options.from)?;
+    if TargetList::is_in(&input) {
+        discovery::init_from_files(options, &input)
+    } else {
+        init_for_proxy(options, Some(&input))
+    }
+}
+
+fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failure> {
     // Convert the input first, so that an invalid input leaves no files behind.
     let mut report = Report::default();
-    let import =
-        (!options.from.is_empty()).then(|| import_proxy_config(options, &mut report.warnings));
+    let import = input.map(|input| import_proxy_config(options, input, &mut report.warnings));
     let mut import = import.transpose()?;
+    options.list.reject()?;
     let (config, origins_dir) = (
         options.dir.join("agent.toml"),
         options.dir.join("origins.d"),
@@ -143,11 +176,9 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
         ));
         None
     });
-    let text = render_agent_toml(options) + plan.as_ref().map_or("", |it| &it.section);
-    let agent = write_agent_toml(options, &config, &text, &mut report.warnings)?;
-    let key = files::create_gossip_key_file(&options.dir.join("pop.key"))?;
-    let is_key_new = key.outcome == Outcome::Created;
-    report.files = vec![agent, key, files::create_dir(&origins_dir)?];
+    let text = render_agent_toml(options, options.avoid, None)
+        + plan.as_ref().map_or("", |it| &it.section);
+    let is_key_new = write_common_files(options, &text, Access::Usual, &mut report)?;
     let (followed, pools) = plan.as_ref().and_then(|it| it.preview(&config)).unzip();
     report.follows = followed.is_some();
     report.origins = followed
@@ -219,6 +250,10 @@ fn conclude(options: &Options, report: &Report, import: Option<&Import>) -> Resu
         steps::print(&report.steps);
         signals::print(report.lost_signals);
         probes::print(&report.probes);
+        report
+            .discovery
+            .iter()
+            .for_each(pools::Summary::print_pools);
         report.coverage.iter().for_each(Coverage::print);
         avoidance::print(&report.avoidance);
     }
@@ -234,30 +269,43 @@ fn conclude(options: &Options, report: &Report, import: Option<&Import>) -> Resu
     }
 }
 
-/// Creates the file `config` with `text`. Appends a warning if an existing file overrules `options`.
-fn write_agent_toml(
+/// Creates `agent.toml` with `text`, the gossip key and the directory of origins. Appends a warning if an
+/// existing file overrules `options`. Returns whether the key is new.
+fn write_common_files(
     options: &Options,
-    config: &Path,
     text: &str,
-    warnings: &mut Vec<String>,
-) -> Result<Entry, Failure> {
-    let agent = files::create_validated_file(config, text, |draft| {
-        let errors = AgentConfig::load(draft).err().map(|errors| errors.0);
-        errors.into_iter().flatten().next().map_or(Ok(()), |error| {
-            Err(format!(
-                "invalid option: {}\n  help: {}",
-                error.what, error.hint
-            ))
-        })
+    access: Access,
+    report: &mut Report<'_>,
+) -> Result<bool, Failure> {
+    let config = options.dir.join("agent.toml");
+    let agent = files::create_validated_file(&config, text, access, |draft| {
+        AgentConfig::load(draft)
+            .map(drop)
+            .map_err(describe_invalid_option)
     })?;
     if agent.outcome == Outcome::Kept && has_settings(options) {
-        warnings.push(format!(
+        report.warnings.push(format!(
             "{} already exists, so --join, --interface, --pop, --fast and --avoid were not applied\n  \
              help: set gossip.join, gossip.interface, node.pop and [defaults] in that file",
             config.display()
         ));
     }
-    Ok(agent)
+    let key = files::create_gossip_key_file(&options.dir.join("pop.key"))?;
+    let is_key_new = key.outcome == Outcome::Created;
+    report.files = vec![
+        agent,
+        key,
+        files::create_dir(&options.dir.join("origins.d"))?,
+    ];
+    Ok(is_key_new)
+}
+
+/// Returns the message for the `errors` of an `agent.toml` that was generated from the options.
+fn describe_invalid_option(errors: ConfigErrors) -> String {
+    let first = errors.0.into_iter().next();
+    let message =
+        first.map(|error| format!("invalid option: {}\n  help: {}", error.what, error.hint));
+    message.unwrap_or_default()
 }
 
 /// Returns whether any option affects `agent.toml`, apart from `--follow`.
@@ -269,16 +317,27 @@ fn has_settings(options: &Options) -> bool {
         || options.avoid
 }
 
-fn import_proxy_config(options: &Options, warnings: &mut Vec<String>) -> Result<Import, Failure> {
+fn import_proxy_config(
+    options: &Options,
+    input: &Input,
+    warnings: &mut Vec<String>,
+) -> Result<Import, Failure> {
     const HELP: &str = "add --proxy haproxy, --proxy nginx, --proxy envoy or --proxy varnish";
-    let input = Input::read(&options.from)?;
     let from = input.path().to_owned();
-    let program = options.proxy.or_else(|| input.detect_program());
-    let program = program.or_else(|| proxy::guess_from_name(&from));
-    let program = program.ok_or_else(|| {
+    let known = options.proxy.or_else(|| input.detect_program());
+    let Some(program) = known.or_else(|| proxy::guess_from_name(&from)) else {
+        if discovery::resembles_list(input) {
+            return Err(discovery::explain_unknown_document(input).into());
+        }
         let from = from.display();
-        format!("failed to determine which program {from} belongs to\n  help: {HELP}")
-    })?;
+        return Err(
+            format!("failed to determine which program {from} belongs to\n  help: {HELP}").into(),
+        );
+    };
+    // The name of a JSON or YAML file does not prove that it is Envoy's.
+    if known.is_none() && program == Program::Envoy && input.convert(program).is_err() {
+        return Err(discovery::explain_unknown_document(input).into());
+    }
     if options.health_path.is_some() && program != Program::Nginx {
         let name = program.name();
         return Err(format!("--health-path applies only to nginx\n  help: omit it, and set the path in {name}'s own check").into());
@@ -307,7 +366,8 @@ fn import_proxy_config(options: &Options, warnings: &mut Vec<String>) -> Result<
     })
 }
 
-fn render_agent_toml(options: &Options) -> String {
+/// `avoid` and `path` are the defaults of all origins.
+fn render_agent_toml(options: &Options, avoid: bool, path: Option<&str>) -> String {
     let join = toml::Value::from(options.join.clone());
     let mut text = format!("[gossip]\njoin = {join}\nkey_file = \"pop.key\"\n");
     if let Some(interface) = options.interface.as_deref().map(toml::Value::from) {
@@ -316,11 +376,14 @@ fn render_agent_toml(options: &Options) -> String {
     if let Some(pop) = options.pop.as_deref().map(toml::Value::from) {
         writeln!(text, "\n[node]\npop = {pop}").expect("writing to a string does not fail");
     }
-    if options.fast || options.avoid {
+    if options.fast || avoid || path.is_some() {
         text.push_str("\n[defaults]\n");
     }
-    if options.avoid {
+    if avoid {
         text.push_str("avoid = true\n");
+    }
+    if let Some(path) = path.map(toml::Value::from) {
+        writeln!(text, "path = {path}").expect("writing to a string does not fail");
     }
     if options.fast {
         text.push_str("fast_interval = \"200ms\"\ndown_interval = \"500ms\"\n");
@@ -353,7 +416,10 @@ fn write_converted_origins<'a>(
     }
     let name = program.name().to_lowercase();
     let text = snapshot::render(converted, program, &options.from, &import.from);
-    let file = files::create_validated_file(&snapshot_path(program, dir), &text, |_| Ok(()))?;
+    let file =
+        files::create_validated_file(&snapshot_path(program, dir), &text, Access::Usual, |_| {
+            Ok(())
+        })?;
     if file.outcome == Outcome::Kept {
         report.warnings.push(format!(
             "{} already exists, so the converted origins were not written\n  \
@@ -391,6 +457,9 @@ fn print_report(options: &Options, report: &Report<'_>, import: Option<&Import>)
         for line in proxy::describe_own_checks(import.program, report.own_checks) {
             outln!("{line}");
         }
+    }
+    if let Some(summary) = &report.discovery {
+        summary.print_source(report.origins);
     }
     for warning in &report.warnings {
         errln!("warning: {warning}");

@@ -76,11 +76,7 @@ impl Fetcher for RemoteFetcher {
             }
         }
         let tag = response.headers().get(header::ETAG).cloned();
-        let body = response.body_mut().with_config().limit(BODY_BYTES);
-        let body = body.read_to_vec().map_err(|error| {
-            let what = format!("failed to read the response: {error}");
-            FetchError::new(what, hint_for_transport_error(&error))
-        })?;
+        let body = read_body(&mut response)?;
         let body_hash = Some(xxhash_rust::xxh3::xxh3_128(&body));
         let convert = |file: &mut GeneratedFile<'_>| groups::convert_response(&body, remote, file);
         let is_new = self.body_hash != body_hash;
@@ -123,6 +119,23 @@ impl RemoteFetcher {
             FetchError::new(error.to_string(), hint)
         })
     }
+}
+
+/// Sends one request to the control plane, and returns the body of its response.
+pub(super) fn fetch_once(remote: &Remote) -> Result<Vec<u8>, FetchError> {
+    let mut response = RemoteFetcher::default().send_request(remote)?;
+    match response.status().as_u16() {
+        200 => read_body(&mut response),
+        status => Err(status_error(status)),
+    }
+}
+
+fn read_body(response: &mut Response<ureq::Body>) -> Result<Vec<u8>, FetchError> {
+    let body = response.body_mut().with_config().limit(BODY_BYTES);
+    body.read_to_vec().map_err(|error| {
+        let what = format!("failed to read the response: {error}");
+        FetchError::new(what, hint_for_transport_error(&error))
+    })
 }
 
 fn status_error(status: u16) -> FetchError {

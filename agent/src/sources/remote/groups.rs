@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value as Json};
 use toml::Table;
 use watchfire_config::generated::{GeneratedFile, ValidOrigin, origin_keys};
-use watchfire_config::{Remote, untyped};
+use watchfire_config::{NameTemplate, Remote, untyped};
 
-use super::response::{self, CORRECT_RESPONSE};
+use super::response::{self, CORRECT_RESPONSE, TargetGroup};
 use super::target::Converter;
 use crate::sources::notices::Notices;
 
@@ -17,6 +17,35 @@ const RESERVED_KEYS: [&str; 4] = ["name", "address", "url", "use"];
 /// The minimum length of an origin key, in bytes, for which a label at edit distance 2 is reported
 /// as a misspelling. For shorter keys, the limit is edit distance 1.
 const LONG_KEY_BYTES: usize = 8;
+
+/// The settings that decide which origins a list of target groups becomes. They are named like the keys of
+/// `[origins.remote]`.
+#[derive(Clone, Copy)]
+pub(crate) struct Rules<'a> {
+    pub(crate) name: Option<&'a NameTemplate>,
+    pub(crate) default_port: Option<u16>,
+    pub(crate) ignore_labels: &'a [String],
+}
+
+impl<'a> Rules<'a> {
+    pub(crate) fn of(remote: &'a Remote) -> Self {
+        Self {
+            name: remote.name.as_ref(),
+            default_port: remote.default_port,
+            ignore_labels: remote.ignored_labels(),
+        }
+    }
+
+    fn ignores(&self, label: &str) -> bool {
+        self.ignore_labels.iter().any(|ignored| ignored == label)
+    }
+}
+
+/// The valid targets of one group name, each with its origin, sorted and without duplicates.
+type Targets = Vec<(String, ValidOrigin)>;
+
+/// The remedy for a target whose origin's name is invalid or in use.
+pub(super) const RENAME_GROUP: &str = "change the name of the target's group";
 
 /// Adds the origins in the response `body` to `file`.
 ///
@@ -29,19 +58,33 @@ pub(super) fn convert_response(
     file: &mut GeneratedFile<'_>,
 ) -> Result<Notices, String> {
     let mut notices = Notices::default();
+    let groups = response::parse_target_groups(body, &mut notices)?;
+    for (name, targets) in convert_groups(groups, Rules::of(remote), file, &mut notices) {
+        add_group(name.as_deref(), targets, file, &mut notices);
+    }
+    Ok(notices)
+}
+
+/// Validates the targets of `groups` as origins of `file`, and returns them by the name of their group.
+pub(super) fn convert_groups(
+    groups: Vec<TargetGroup>,
+    rules: Rules<'_>,
+    file: &GeneratedFile<'_>,
+    notices: &mut Notices,
+) -> BTreeMap<Option<String>, Targets> {
     let known_keys = origin_keys();
     // Groups with the same name are merged.
-    let mut by_name = BTreeMap::<Option<String>, Vec<_>>::new();
-    for group in response::parse_target_groups(body, &mut notices)? {
+    let mut by_name = BTreeMap::<_, Targets>::new();
+    for group in groups {
         if group.targets.is_empty() {
             continue;
         }
-        let name = group_name(&group.labels, remote, &mut notices);
-        let keys = labels_to_origin_keys(group.labels, &known_keys, remote, &mut notices);
+        let name = group_name(&group.labels, rules, notices);
+        let keys = labels_to_origin_keys(group.labels, &known_keys, rules, notices);
         let mut converter = Converter {
             file,
-            default_port: remote.default_port,
-            notices: &mut notices,
+            default_port: rules.default_port,
+            notices,
         };
         let targets = by_name.entry(name).or_default();
         for target in &group.targets {
@@ -56,10 +99,26 @@ pub(super) fn convert_response(
             }
         }
     }
-    for (name, targets) in by_name {
-        add_group(name.as_deref(), targets, file, &mut notices);
+    for targets in by_name.values_mut() {
+        // Every agent must select the same duplicate, whatever the order of its response.
+        targets.sort_by(|a, b| (&a.0, a.1.text()).cmp(&(&b.0, b.1.text())));
+        targets.dedup_by(|(target, origin), (kept, kept_origin)| {
+            if target == kept && !origin.has_checks_of(kept_origin) {
+                notices.record_skipped_target(
+                    target,
+                    "another group defines a different check for this target under the same name",
+                    "give the groups different names with a name label or origins.remote.name",
+                );
+            }
+            target == kept
+        });
     }
-    Ok(notices)
+    by_name
+}
+
+/// Returns the name of the table entry for `target`.
+pub(super) fn name_target(group: Option<&str>, target: &str) -> String {
+    group.map_or_else(|| target.to_owned(), |group| format!("{group}/{target}"))
 }
 
 /// Adds each of `targets` to `file` as the origin `GROUP/TARGET`, and defines `group` as the origin
@@ -69,33 +128,17 @@ pub(super) fn convert_response(
 /// Replacing that target therefore does not count as removing an origin.
 fn add_group(
     group: Option<&str>,
-    mut targets: Vec<(String, ValidOrigin)>,
+    targets: Targets,
     file: &mut GeneratedFile<'_>,
     notices: &mut Notices,
 ) {
-    // Every agent must select the same duplicate, whatever the order of its response.
-    targets.sort_by(|a, b| (&a.0, a.1.text()).cmp(&(&b.0, b.1.text())));
-    targets.dedup_by(|(target, origin), (kept, kept_origin)| {
-        if target == kept && !origin.has_checks_of(kept_origin) {
-            notices.record_skipped_target(
-                target,
-                "another group defines a different check for this target under the same name",
-                "give the groups different names with a name label or origins.remote.name",
-            );
-        }
-        target == kept
-    });
     let only_name = group.filter(|_| targets.len() == 1);
     let mut members = Vec::new();
     for (target, origin) in targets {
-        let member = group.map_or_else(|| target.clone(), |group| format!("{group}/{target}"));
+        let member = name_target(group, &target);
         match file.insert(only_name.unwrap_or(&member), origin) {
             Ok(()) => members.push(member),
-            Err(cause) => notices.record_skipped_target(
-                &target,
-                &cause,
-                "change the name of the target's group",
-            ),
+            Err(cause) => notices.record_skipped_target(&target, &cause, RENAME_GROUP),
         }
     }
     if let Some(group) = group {
@@ -107,7 +150,7 @@ fn add_group(
 /// from the `name` label in `labels`.
 fn group_name(
     labels: &Map<String, Json>,
-    remote: &Remote,
+    rules: Rules<'_>,
     notices: &mut Notices,
 ) -> Option<String> {
     let value_of = |label: &str| match labels.get(label)? {
@@ -115,7 +158,7 @@ fn group_name(
         value @ (Json::Number(_) | Json::Bool(_)) => Some(value.to_string()),
         _ => None,
     };
-    match remote.name.as_ref().map(|name| name.render(value_of)) {
+    match rules.name.map(|name| name.render(value_of)) {
         Some(Ok(name)) => return Some(name),
         Some(Err(label)) => notices.record_warning(&format!(
             "a group lacks the label {label:?}, so origins.remote.name does not apply to it; the \
@@ -123,7 +166,7 @@ fn group_name(
         )),
         None => {}
     }
-    let is_name = labels.get("name").is_some_and(Json::is_string) && !remote.ignores("name");
+    let is_name = labels.get("name").is_some_and(Json::is_string) && !rules.ignores("name");
     value_of("name").filter(|_| is_name)
 }
 
@@ -132,16 +175,23 @@ fn group_name(
 fn labels_to_origin_keys(
     mut labels: Map<String, Json>,
     known_keys: &[&str],
-    remote: &Remote,
+    rules: Rules<'_>,
     notices: &mut Notices,
 ) -> Result<Table, String> {
-    labels.retain(|label, _| !remote.ignores(label));
-    let is_https = labels.get("__scheme__").is_some_and(|it| it == "https");
+    labels.retain(|label, _| !rules.ignores(label));
+    let scheme = labels.get("__scheme__").and_then(Json::as_str);
+    if let Some(scheme) = scheme.filter(|scheme| !["", "http", "https"].contains(scheme)) {
+        notices.record_warning(&format!(
+            "ignored the value {scheme:?} of the label \"__scheme__\"; use \"http\" or \"https\", or \
+             set the label \"kind\""
+        ));
+    }
+    let is_https = scheme == Some("https");
     labels.retain(|label, _| {
         if known_keys.contains(&label.as_str()) {
             return !RESERVED_KEYS.contains(&label.as_str());
         }
-        let is_used = remote.name.as_ref().is_some_and(|name| name.uses(label));
+        let is_used = rules.name.is_some_and(|name| name.uses(label));
         if !is_used && let Some(key) = find_similar_key(label, known_keys) {
             notices.record_warning(&format!(
                 "ignored the label {label:?}, which resembles the origin key \"{key}\"; correct \

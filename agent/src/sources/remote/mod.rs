@@ -2,6 +2,7 @@
 
 mod fetch;
 mod groups;
+pub(crate) mod list;
 mod response;
 mod target;
 #[cfg(test)]

@@ -103,7 +103,14 @@ fn accepts_what_prometheus_accepts() {
         assert_eq!(converted.names(), ["a:1"][..count], "{body}");
         assert_eq!(converted.notices, "", "{body}");
     }
-    for body in ["", "<html>", "{}", "[{}"] {
+    for body in [
+        "",
+        "<html>",
+        "{}",
+        "[{}",
+        r#"["a:1"]"#,
+        r#"[{}, {"Node": "n", "ServicePort": 80}]"#,
+    ] {
         let error = convert_and_merge(body.as_bytes(), "", "").err().unwrap();
         assert!(error.contains("not a JSON list"), "{error}");
     }
@@ -238,4 +245,12 @@ fn a_label_that_resembles_a_key_causes_a_warning_until_it_is_ignored() {
     assert!(notices.contains("\"paht\", which resembles the origin key \"path\""));
     let ignored = "ignore_labels = ['paht', 'Rise', 'intervall', 'service', 'version', 'check']";
     assert_eq!(convert_json(&body, ignored).notices, "");
+}
+
+#[test]
+fn an_unknown_scheme_causes_a_warning() {
+    let body = json!([{"targets": ["a:1"], "labels": {"__scheme__": "HTTPS"}}]);
+    let converted = convert_json(&body, "");
+    assert_eq!(converted.names(), ["a:1"]);
+    assert!(converted.notices.contains("ignored the value \"HTTPS\""));
 }

@@ -45,18 +45,18 @@ const RUNTIME_PATHS: [&str; 11] = [
 pub(super) struct Flags {
     /// Executable of the proxy; by default, that of the process which has loaded the file
     #[arg(long, value_name = "PATH", requires = "from")]
-    proxy_program: Option<PathBuf>,
+    pub(super) proxy_program: Option<PathBuf>,
     /// Name or ID of the user of the proxy's workers; `init` also trusts a proxy that this user has
     /// started
     #[arg(long, value_name = "USER", requires = "from")]
-    proxy_user: Option<String>,
+    pub(super) proxy_user: Option<String>,
     /// Name of the proxy's systemd service
     #[arg(long, value_name = "UNIT", requires = "from")]
-    proxy_unit: Option<String>,
+    pub(super) proxy_unit: Option<String>,
     /// For a proxy in a container, a file or directory and its path in the container; this option can
     /// be repeated
     #[arg(long, value_name = "PATH:PATH_IN_CONTAINER", requires = "from", value_parser = parse_mount)]
-    proxy_mount: Vec<(PathBuf, PathBuf)>,
+    pub(super) proxy_mount: Vec<(PathBuf, PathBuf)>,
 }
 
 /// Returns the path in the container, and then the one on this server.

@@ -9,6 +9,7 @@ mod envoy;
 mod haproxy;
 mod modules;
 mod nginx;
+mod own_proxy;
 #[cfg(test)]
 mod tests;
 mod varnish;
@@ -126,6 +127,27 @@ pub(super) fn plan(options: &Options, import: Option<&Import>, is_key_new: bool)
         );
         steps.push(Step::new(Phase::Trial, text, []));
     }
+    steps.push(start_agent(options));
+    if let Some(import) = import {
+        steps.extend(plan_for_proxy(import, options, &ThisHost));
+    }
+    if is_key_new {
+        steps.push(add_servers(options));
+    }
+    steps
+}
+
+/// Returns the steps that remain if the origins come from a list of targets.
+pub(super) fn plan_for_list(options: &Options, is_key_new: bool) -> Vec<Step> {
+    let mut steps = vec![start_agent(options)];
+    steps.extend(own_proxy::plan(options, &ThisHost));
+    if is_key_new {
+        steps.push(add_servers(options));
+    }
+    steps
+}
+
+fn start_agent(options: &Options) -> Step {
     let start = if options.dir == Path::new(PACKAGED_DIR) {
         "systemctl enable --now watchfire".to_owned()
     } else {
@@ -134,22 +156,20 @@ pub(super) fn plan(options: &Options, import: Option<&Import>, is_key_new: bool)
             quote_path(&options.dir.join("agent.toml"))
         )
     };
-    steps.push(Step::new(Phase::Trial, "Start the agent.", [start]));
-    if let Some(import) = import {
-        steps.extend(plan_for_proxy(import, options, &ThisHost));
-    }
-    if is_key_new {
-        let join = if options.join.is_empty() {
-            "Set gossip.join, and copy"
-        } else {
-            "Copy"
-        };
-        let text = format!(
-            "{join} {dir} to them before you run `watchfire init` there, because all agents of a POP need the same key."
-        );
-        steps.push(Step::new(Phase::Pop, text, []));
-    }
-    steps
+    Step::new(Phase::Trial, "Start the agent.", [start])
+}
+
+fn add_servers(options: &Options) -> Step {
+    let join = if options.join.is_empty() {
+        "Set gossip.join, and copy"
+    } else {
+        "Copy"
+    };
+    let text = format!(
+        "{join} {} to them before you run `watchfire init` there, because all agents of a POP need the same key.",
+        options.dir.display()
+    );
+    Step::new(Phase::Pop, text, [])
 }
 
 fn plan_for_proxy(import: &Import, options: &Options, host: &dyn Host) -> Vec<Step> {
