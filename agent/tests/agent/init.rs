@@ -146,7 +146,7 @@ fn the_servers_that_keep_their_own_check_are_listed() {
                    backend a\n option httpchk\n http-check connect port 8008\n \
                    server rule 192.0.2.1:80 check\nbackend b\n server name a.test:80 check\n \
                    server passive 192.0.2.1:80 check observe layer7\n \
-                   server covered 192.0.2.1:80 check port 81 addr 192.0.2.2\n";
+                   server covered 192.0.2.1:80 check port 81 addr 198.51.100.2\n";
     fs::write(dir.path().join("haproxy.cfg"), haproxy).unwrap();
     let (_, text) = run(dir.path(), "init --dir new --from haproxy.cfg");
     for expected in [

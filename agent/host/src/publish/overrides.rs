@@ -335,8 +335,10 @@ pub(super) mod tests {
             ..entry_with(TableVerdict::Down, Flags::NONE)
         };
         for frozen_first in [true, false] {
-            let mut overrides = ActiveOverrides::default();
-            overrides.is_loaded = true;
+            let mut overrides = ActiveOverrides {
+                is_loaded: true,
+                ..ActiveOverrides::default()
+            };
             let mut current = None;
             let mut write = |overrides: &mut ActiveOverrides, measured| {
                 if let Some(entry) = overrides.apply_to_entry(&name, measured, current) {
@@ -428,8 +430,10 @@ pub(super) mod tests {
 
     #[test]
     fn the_measured_entry_returns_when_the_override_ends() {
-        let mut overrides = ActiveOverrides::default();
-        overrides.is_loaded = true;
+        let mut overrides = ActiveOverrides {
+            is_loaded: true,
+            ..ActiveOverrides::default()
+        };
         let name: Arc<str> = "shop".into();
         overrides.set_override(&name, Some(override_with_op(Op::Down)));
         let up = entry_with(TableVerdict::Up, Flags::CARRIED);
