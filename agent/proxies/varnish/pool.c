@@ -98,9 +98,8 @@ static int rank_member(const struct wf_member *member, uint8_t usage) {
  * in the table but sick in Varnish could leave the pool without any backend. */
 static bool select_members(struct vmod_watchfire_pool *pool, const watchfire_table *table,
                            uint64_t now_ns) {
-    bool is_stale = table && !watchfire_fresh(table, now_ns, NULL);
     atomic_store(&pool->observes_fetches,
-                 is_stale && pool->rule.when_stale == WATCHFIRE_LAST_RESORT);
+                 watchfire_awaits_failure(table, now_ns, pool->rule.when_stale) == 1);
     size_t count = 0;
     for (size_t i = 0; i < pool->count; i++) {
         watchfire_server server = match_member(pool->members[i], table, now_ns);

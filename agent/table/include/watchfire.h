@@ -425,6 +425,14 @@ int watchfire_keep_without_path(const watchfire_paths *paths,
 int watchfire_record_status(const watchfire_paths *paths,
                             const watchfire_server *server, uint16_t status);
 
+/* Returns 1 if a pool must watch its tries, and otherwise 0. That is so while the table is
+ * stale and when_stale is WATCHFIRE_LAST_RESORT. */
+int watchfire_awaits_failure(const watchfire_table *table, uint64_t now_ns, int when_stale);
+
+/* Returns 1 if such a pool should change to WATCHFIRE_OPEN after a try, and otherwise 0.
+ * status is 0 unless the try has received an HTTP response. */
+int watchfire_ends_stale_verdicts(int has_failed, uint16_t status);
+
 /* Returns 1 if server is a last resort, and otherwise 0. Such a server is Down because
  * it refuses connections, and may have restarted since. A pool without panic mode
  * has none. Do not count a last resort among the tries that a request has left. */

@@ -229,8 +229,7 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
         return NGX_ERROR;
     }
 
-    upstream->awaits_failure =
-        rule.when_stale == WATCHFIRE_LAST_RESORT && !watchfire_fresh(module->table, now_ns, NULL);
+    upstream->awaits_failure = watchfire_awaits_failure(module->table, now_ns, rule.when_stale) == 1;
     if (!upstream->awaits_failure) {
         upstream->marks->is_open = 0;
     } else if (upstream->marks->is_open) {

@@ -188,7 +188,8 @@ sends_reports(const ngx_watchfire_upstream_t *upstream)
 static void
 open_after_failure(hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
 {
-    if (hooks->upstream.awaits_failure && ((state & NGX_PEER_FAILED) || get_status(session) >= 500)) {
+    if (hooks->upstream.awaits_failure
+        && watchfire_ends_stale_verdicts((state & NGX_PEER_FAILED) != 0, (uint16_t) get_status(session))) {
         ngx_watchfire_open_upstream(&hooks->upstream);
     }
 }

@@ -1,4 +1,5 @@
-//! The C functions for the exceptions to the pool rule: the last resort, and a missing health path.
+//! The C functions for the exceptions to the pool rule: a stale table, the last resort, and a missing health
+//! path.
 
 use std::ffi::c_int;
 use std::slice;
@@ -6,9 +7,25 @@ use std::sync::atomic::AtomicU64;
 
 use watchfire_table::last_resort::{is_last_resort, needs_last_resort};
 use watchfire_table::missing_path::{PathMemory, PathResult};
-use watchfire_table::{AddressMatch, Reader, Usage};
+use watchfire_table::{AddressMatch, Reader, StalePolicy, Usage};
 
-use super::ServerNames;
+use super::{ServerNames, policy_from_c};
+
+/// Returns 1 if a pool with the policy `when_stale` must watch its tries, and otherwise 0.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_awaits_failure(
+    table: Option<&Reader>,
+    now_ns: u64,
+    when_stale: c_int,
+) -> c_int {
+    c_int::from(policy_from_c(when_stale).awaits_failure(table, now_ns))
+}
+
+/// Returns 1 if a try is evidence against the verdicts of a stale table, and otherwise 0.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_ends_stale_verdicts(has_failed: c_int, status: u16) -> c_int {
+    c_int::from(StalePolicy::ends_verdicts(has_failed != 0, status))
+}
 
 /// Returns 1 if a proxy's server is a last resort of its pool, and otherwise 0.
 ///

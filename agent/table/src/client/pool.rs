@@ -179,7 +179,11 @@ impl Pool {
             Try::ConnectFailed => self.record_failure(key, Tries::new(0, 0, 1)),
             Try::Closed | Try::NoResponse => self.record_failure(key, Tries::new(0, 1, 0)),
         }
-        if !matches!(outcome, Try::Succeeded | Try::Status(..500)) {
+        let (has_failed, status) = match outcome {
+            Try::Status(status) => (false, status),
+            _ => (outcome != Try::Succeeded, 0),
+        };
+        if StalePolicy::ends_verdicts(has_failed, status) {
             self.state.fail_open_if_stale();
         }
     }
@@ -284,9 +288,9 @@ impl PoolState {
     }
 
     /// Records that an evaluation begins in `epoch`. Returns whether it must ignore a stale table.
-    pub(super) fn begin_evaluation(&self, epoch: u64, is_stale: bool) -> bool {
+    pub(super) fn begin_evaluation(&self, epoch: u64, awaits_failure: bool) -> bool {
         self.evaluated_in.store(epoch, Relaxed);
-        if !is_stale || self.rules.when_stale != StalePolicy::LastResort {
+        if !awaits_failure {
             self.staleness.store(FRESH, Relaxed);
             return false;
         }

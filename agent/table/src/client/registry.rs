@@ -116,9 +116,9 @@ impl Registry {
         };
         let pool = &*entry.pool;
         let table = client.table.opened();
-        let is_stale = table.is_some_and(|table| !table.freshness(now_ns).fresh);
         let mut rules = pool.rules;
-        if pool.begin_evaluation(client.epoch.load(Relaxed), is_stale) {
+        let awaits_failure = rules.when_stale.awaits_failure(table, now_ns);
+        if pool.begin_evaluation(client.epoch.load(Relaxed), awaits_failure) {
             rules.when_stale = StalePolicy::Open;
         }
         let memory = (client.shared.paths(), &mut entry.avoidance);

@@ -80,6 +80,19 @@ impl StalePolicy {
         )
     }
 
+    /// Returns whether a pool with this policy must watch its tries, because `table` is stale and a failure
+    /// is the only evidence against its verdicts.
+    #[must_use]
+    pub fn awaits_failure(self, table: Option<&crate::Reader>, now_ns: u64) -> bool {
+        self == Self::LastResort && table.is_some_and(|table| !table.freshness(now_ns).fresh)
+    }
+
+    /// Returns whether a try is such evidence. `status` is 0 unless it has received an HTTP response.
+    #[must_use]
+    pub const fn ends_verdicts(has_failed: bool, status: u16) -> bool {
+        has_failed || status >= 500
+    }
+
     fn adjust(self, found: Lookup) -> Lookup {
         match self {
             Self::LastResort => found.with_stale_down_as_last_resort(),
