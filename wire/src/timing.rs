@@ -107,6 +107,7 @@ impl TokenBucket {
     }
 
     /// Adds the tokens that the bucket has gained until `now`, and returns its level.
+    #[inline]
     pub fn refill(&mut self, now: Time) -> i64 {
         self.tokens = self.level_at(now);
         self.refilled_at = self.refilled_at.max(now);
@@ -115,7 +116,12 @@ impl TokenBucket {
 
     /// Returns the number of tokens at `now`, or at the last refill if that is later.
     #[must_use]
+    #[inline]
     pub fn level_at(&self, now: Time) -> i64 {
+        // Most calls end here, without a division.
+        if self.tokens >= self.burst || now <= self.refilled_at {
+            return self.tokens.min(self.burst);
+        }
         let earned = self.elapsed_us(now).saturating_mul(self.rate) / self.period_us;
         self.tokens.saturating_add(earned).min(self.burst)
     }

@@ -210,6 +210,7 @@ impl Budget {
     }
 
     /// Refills the buckets, and returns the datagram allowance at `now`.
+    #[inline]
     pub fn allowance(&mut self, now: Time) -> Allowance {
         self.bulk.refill(now);
         Allowance {

@@ -358,6 +358,7 @@ impl Node {
     }
 
     /// Removes and returns the next action for the caller to perform, or `None` if there is none.
+    #[inline]
     pub fn poll_action(&mut self) -> Option<Action> {
         match self.poll_output() {
             Some(Output::Ask { check, ask }) => Some(Action::Probe {

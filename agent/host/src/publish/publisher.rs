@@ -171,7 +171,8 @@ impl<H: Storage> Publisher<H> {
         let entry = entry_for_check(me, record, wall_ms);
         let is_degraded = entry.flags.contains(Flags::DEGRADED);
         let lacks_path = is_degraded && has_guessed_path(record);
-        for name in self.list_single_check_origins(id) {
+        let is_combined = !record.multi_check_origins().is_empty();
+        for name in SmallVec::<[_; 2]>::from(record.single_check_origins()) {
             if undecided && self.writer.has_measured_verdict(&name) {
                 self.write_marks(&name);
                 continue;
@@ -187,7 +188,9 @@ impl<H: Storage> Publisher<H> {
             }
             self.write_entry(&name, entry);
         }
-        self.write_combinations_of(id, wall_ms);
+        if is_combined {
+            self.write_combinations_of(id, wall_ms);
+        }
     }
 
     fn list_single_check_origins(&self, id: CheckId) -> SmallVec<[Arc<str>; 2]> {

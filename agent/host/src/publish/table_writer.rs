@@ -24,6 +24,8 @@ pub(crate) struct TableWriter<H: Storage> {
     /// The time since which the brake has been engaged, in milliseconds since 1970.
     braked_ms: Option<u64>,
     retry_queue: WriteRetryQueue,
+    /// Whether any origin has been avoided. Until then, no write has a mark to clear.
+    has_avoided: bool,
     /// The probed addresses of the origins that are not in the table yet.
     pending_addresses: BTreeMap<Box<[u8]>, ProbedAddress>,
     /// For each origin that is Down on this server alone, that entry and the POP's.
@@ -53,6 +55,7 @@ impl<H: Storage> TableWriter<H> {
             pending_addresses: BTreeMap::new(),
             local: BTreeMap::new(),
             unreachable: [false; 2],
+            has_avoided: false,
             failed: 0,
             problems: Vec::new(),
         }
@@ -74,7 +77,10 @@ impl<H: Storage> TableWriter<H> {
         if let Some(is_current) = shown.is_current {
             self.table.set_current(name.as_bytes(), is_current);
         }
-        self.table.set_avoided(name.as_bytes(), shown.is_avoided);
+        self.has_avoided |= shown.is_avoided;
+        if self.has_avoided {
+            self.table.set_avoided(name.as_bytes(), shown.is_avoided);
+        }
     }
 
     /// Writes the measured `entry` of the origin `name`, after applying any override or freeze.
