@@ -25,21 +25,30 @@ pub struct Pool {
     state: Arc<PoolState>,
 }
 
-// The alignment keeps the cursors of two pools, which every pick writes, in different cache lines.
+// Every pick writes the cursor. It is in the middle, so that its cache line holds nothing of another
+// allocation. An alignment would achieve the same with half as much memory again.
 #[derive(Debug)]
-#[repr(align(64))]
+#[repr(C)]
 pub(super) struct PoolState {
     pub(super) id: usize,
     pub(super) name: Box<str>,
-    pub(super) rules: Rules,
     pub(super) servers: ArcSwap<Servers>,
-    /// The position in the rotation over the weights.
-    cursor: AtomicU64,
     /// The client's epoch at the last evaluation, or 0 if a change has affected this pool since.
     evaluated_in: AtomicU64,
+    /// The position in the rotation over the weights.
+    cursor: AtomicU64,
+    pub(super) rules: Rules,
     pub(super) needs_statuses: AtomicBool,
     staleness: AtomicU8,
+    _padding: [u8; 16],
 }
+
+// An `Arc` puts 16 bytes before the state.
+#[cfg(target_pointer_width = "64")]
+const _: () = {
+    let cursor = std::mem::offset_of!(PoolState, cursor);
+    assert!(16 + cursor >= 56 && size_of::<PoolState>() - cursor >= 64);
+};
 
 // With `StalePolicy::LastResort`, the Down verdicts of a stale table apply until a try fails.
 const FRESH: u8 = 0;
@@ -68,6 +77,7 @@ impl Pool {
             evaluated_in: AtomicU64::new(0),
             needs_statuses: AtomicBool::new(false),
             staleness: AtomicU8::new(FRESH),
+            _padding: [0; 16],
         });
         Self { client, state }
     }
