@@ -3,14 +3,14 @@
 use core::net::SocketAddr;
 use std::collections::VecDeque;
 
+use watchfire_wire::frame::{FrameBuf, Unsealed};
 use watchfire_wire::message::batch::{BatchPacket, PROTOCOL_BATCHES};
 use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE};
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::message::traffic::{PROTOCOL_TRAFFIC, TrafficPacket};
-use watchfire_wire::message::{ArchivedPacket, Body, Packet};
-use watchfire_wire::message::{DecodeError, EncodeError};
+use watchfire_wire::message::{ArchivedPacket, Body, DecodeError, EncodeError, Packet};
 use watchfire_wire::{Actor, Time};
 
 use super::counters::TransportCounters;
@@ -116,9 +116,7 @@ impl SealedTransport {
         if !self.remaining_budget(now).is_nearly_full() {
             return false;
         }
-        let max_bytes = self.datagram_bytes;
-        let sealed = (self.gate).seal_as(PROTOCOL_REPORTS, |it| packet.encode(max_bytes, it));
-        self.send_sealed(now, to, sealed, out)
+        self.send(PROTOCOL_REPORTS, now, to, out, |n, it| packet.encode(n, it))
     }
 
     /// Sends `packet` like a failure report.
@@ -132,11 +130,7 @@ impl SealedTransport {
         if !self.remaining_budget(now).is_nearly_full() {
             return false;
         }
-        let max_bytes = self.datagram_bytes;
-        let sealed = self
-            .gate
-            .seal_as(PROTOCOL_TRAFFIC, |frame| packet.encode(max_bytes, frame));
-        self.send_sealed(now, to, sealed, out)
+        self.send(PROTOCOL_TRAFFIC, now, to, out, |n, it| packet.encode(n, it))
     }
 
     /// Sends `packet` with the priority of second opinions.
@@ -150,9 +144,9 @@ impl SealedTransport {
         if !self.remaining_budget(now).allows(Class::Opinion) {
             return self.budget.record_withheld(Class::Opinion);
         }
-        let max_bytes = self.datagram_bytes;
-        let sealed = (self.gate).seal_as(PROTOCOL_EVIDENCE, |it| packet.encode(max_bytes, it));
-        self.send_sealed(now, to, sealed, out);
+        self.send(PROTOCOL_EVIDENCE, now, to, out, |n, it| {
+            packet.encode(n, it)
+        });
     }
 
     /// Sends a batch of deltas, or a submission for one, with the priority of notifications.
@@ -166,19 +160,19 @@ impl SealedTransport {
         if !self.remaining_budget(now).allows(Class::News) {
             return self.budget.record_withheld(Class::News);
         }
-        let max_bytes = self.datagram_bytes;
-        let sealed = (self.gate).seal_as(PROTOCOL_BATCHES, |frame| packet.encode(max_bytes, frame));
-        self.send_sealed(now, to, sealed, out);
+        self.send(PROTOCOL_BATCHES, now, to, out, |n, it| packet.encode(n, it));
     }
 
-    fn send_sealed(
+    fn send(
         &mut self,
+        protocol: u8,
         now: Time,
         to: SocketAddr,
-        sealed: Result<Vec<u8>, EncodeError>,
         out: &mut VecDeque<Output>,
+        encode: impl FnOnce(usize, &mut FrameBuf) -> Result<Unsealed<'_>, EncodeError>,
     ) -> bool {
-        let Ok(bytes) = sealed else {
+        let max_bytes = self.datagram_bytes;
+        let Ok(bytes) = self.gate.seal_as(protocol, |it| encode(max_bytes, it)) else {
             self.counters.unsendable += 1;
             return false;
         };

@@ -60,6 +60,10 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         for (word, value) in region.iter().zip(geometry.build_header(generation, seed)) {
             word.store(value, Ordering::Relaxed);
         }
+        Self::without_counts(region, geometry, seed, true)
+    }
+
+    fn without_counts(region: R, geometry: Geometry, seed: u64, has_extension: bool) -> Self {
         Self {
             region,
             geometry,
@@ -68,7 +72,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             used: 0,
             live: 0,
             arena_used: 0,
-            has_extension: true,
+            has_extension,
             unverified: 0,
         }
     }
@@ -76,17 +80,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     /// Takes over the existing, verified table in `region`. Recounts the space in use, because the
     /// counts that a crashed writer stored may be out of date.
     pub(crate) fn adopt(region: R, geometry: Geometry, seed: u64) -> Self {
-        let mut content = Self {
-            region,
-            geometry,
-            seed,
-            owners: HashMap::new(),
-            used: 0,
-            live: 0,
-            arena_used: 0,
-            has_extension: false,
-            unverified: 0,
-        };
+        let mut content = Self::without_counts(region, geometry, seed, false);
         let view = content.view();
         let (mut used, mut live, mut arena_used) = (0, 0, 0);
         for slot in view.slots() {
