@@ -23,7 +23,7 @@ gossip = { bind = "127.0.0.1:7946" }
 table = { path = "/run/watchfire/table" }
 reports = { socket = "/run/watchfire/reports.sock" }
 origins = { files = ["origins.toml"] }
-defaults = { kind = "http", interval = "1h", timeout = "5s", avoid = true }
+defaults = { kind = "http", interval = "1h", timeout = "5s", rise = 1, fall = 1, avoid = true }
 "#;
 
 const SERVERS: [&str; 3] = ["192.0.2.10:7001", "192.0.2.10:7002", "192.0.2.10:7003"];
