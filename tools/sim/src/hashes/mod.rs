@@ -27,7 +27,7 @@ pub fn hash_seed(seed: u64, mut trace: History) -> (&'static str, Hashes, Histor
             let mut incident = Incident::draw(seed, Settings::default())
                 .with_background()
                 .with_partial_holders();
-            if seed % 10 > 0 {
+            if !seed.is_multiple_of(10) {
                 incident.enable_avoidance();
             }
             ("incident", incident.run(trace).1)
