@@ -6,7 +6,7 @@ use std::path::Path;
 use std::{io, ptr, slice};
 
 use nix::errno::Errno;
-use nix::libc::{sockaddr_storage, socklen_t};
+use nix::libc::{sockaddr_in, sockaddr_in6, sockaddr_storage, socklen_t};
 use nix::sys::socket::{SockaddrLike as _, SockaddrStorage};
 use watchfire_table::answer::Answer;
 use watchfire_table::{
@@ -229,11 +229,16 @@ unsafe fn write_picked(server: Option<Picked>, picked: *mut PickedServer) -> c_i
         return 0;
     };
     let address = SockaddrStorage::from(server.address);
+    // `address.len()` is the size of the whole storage.
+    let length = match server.address.is_ipv4() {
+        true => size_of::<sockaddr_in>(),
+        false => size_of::<sockaddr_in6>(),
+    };
     // SAFETY: The caller guarantees that `picked` is writable, and every address fits its storage.
     unsafe {
         let storage = (&raw mut (*picked).address).cast::<u8>();
-        ptr::copy_nonoverlapping(address.as_ptr().cast(), storage, address.len() as usize);
-        (*picked).address_length = address.len();
+        ptr::copy_nonoverlapping(address.as_ptr().cast(), storage, length);
+        (*picked).address_length = length as socklen_t;
         (*picked).index = server.index as u32;
     }
     1
