@@ -132,10 +132,10 @@ impl Api {
             .lines()
             .map(|line| match offered.contains(line) {
                 true => line.to_owned(),
-                false => apply_renames(
+                false => self.follow_private_moves(&apply_renames(
                     &apply_renames(line, &self.renames),
                     &self.foreign_definitions,
-                ),
+                )),
             })
             .collect();
         let unified: HashSet<String> = offered.iter().map(|it| self.unify_paths(it)).collect();
@@ -162,6 +162,25 @@ impl Api {
             !is_promised(&item.line) && item.completes.as_deref().is_some_and(is_promised)
         });
         gone.chain(unforeseen.map(|item| Break::Unforeseen(item.line.clone())))
+            .collect()
+    }
+
+    /// Returns the signature `line` with the current definition of each foreign type that its library
+    /// exports at the root, if the definition in `line` no longer exists.
+    fn follow_private_moves(&self, line: &str) -> String {
+        let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+        let follow = |word: &str| {
+            let former = word.trim_end_matches(|c| !is_in_path(c));
+            let (library, _) = former.split_once("::")?;
+            let (_, name) = former.rsplit_once("::")?;
+            let current = self
+                .foreign_definitions
+                .get(&format!("{library}::{name}"))?;
+            let exists = self.foreign_definitions.values().any(|it| it == former);
+            (!exists).then(|| word.replace(former, current))
+        };
+        line.split_inclusive(|c| !is_in_path(c))
+            .map(|word| follow(word).unwrap_or_else(|| word.to_owned()))
             .collect()
     }
 
@@ -425,6 +444,20 @@ mod tests {
         ours.foreign_items.insert(moved.to_owned());
         assert_eq!(ours.breaks(kept), []);
         assert_eq!(ours.breaks(lost).len(), 1);
+    }
+
+    #[test]
+    fn a_foreign_type_may_move_between_private_modules_but_not_become_another() {
+        let mut ours = api(["pub fn wait(_: core::time::Duration) {}"].into_iter());
+        let released = "pub fn ours::a::wait(core::old::Duration)";
+        for (public, definition, breaks) in [
+            ("core::Duration", "core::time::Duration", 0),
+            ("core::old::Duration", "core::old::Duration", 1),
+        ] {
+            ours.foreign_definitions
+                .insert(public.into(), definition.into());
+            assert_eq!(ours.breaks(released).len(), breaks, "{public}");
+        }
     }
 
     #[test]
