@@ -269,16 +269,19 @@ fn a_reused_connection_survives_until_nginx_retires_it() {
     ];
     for (kind, listen) in [("h2", "http2"), ("h2-tls", "ssl http2")] {
         for (limit, connections) in rows.clone() {
-            let log = dir.join("connections");
-            let (root, path) = (dir.display(), log.display());
-            let lines = format!(
-                "{limit} location = /page {{ root {root}; access_log {path} connection; }}"
-            );
-            let Some(nginx) = Nginx::start_as(dir, &[(listen, &lines)]) else {
-                return;
-            };
             for backend in backends() {
-                std::fs::write(&log, "").unwrap();
+                // nginx logs a request after its response, so a line can arrive after its run has ended.
+                let log = dir.join(format!(
+                    "connections-{kind}-{backend}-{}",
+                    connections.start()
+                ));
+                let (root, path) = (dir.display(), log.display());
+                let lines = format!(
+                    "{limit} location = /page {{ root {root}; access_log {path} connection; }}"
+                );
+                let Some(nginx) = Nginx::start_as(dir, &[(listen, &lines)]) else {
+                    return;
+                };
                 let spec = check_of(kind, nginx.addrs[0], vec![("path", text("/page"))]);
                 let interval = std::time::Duration::from_millis(50);
                 Bench::new(options(backend)).count_lost_connections(spec, interval, 31);
