@@ -5,7 +5,7 @@ use super::trust::Comparison;
 use super::{Candidate, Countdown, Ruling};
 use crate::limits::MAINTENANCE_GRACE_MS;
 
-/// What the arbiter remembers about a server between two decisions.
+/// The arbiter's state for one server, which persists between decisions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Memory {
     pub(super) state: State,
