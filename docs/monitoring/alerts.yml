@@ -145,6 +145,18 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "The server at {{ $labels.instance }} reaches no origin, although other servers in POP {{ $labels.pop }} do."
+      - alert: WatchfireVerdictsStalled
+        expr: max by (pop, instance, cause, member) (watchfire_gossip_fault{cause=~"transfer_stalled|request_unanswered|wrong_source"}) == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The verdicts of {{ $labels.member }} do not reach the agent at {{ $labels.instance }} (cause: {{ $labels.cause }})."
+      - alert: WatchfireNotAdmitted
+        expr: max by (pop, instance, cause) (watchfire_gossip_fault{cause=~"ignored|join_unfinished|join_from_wrong_source"}) == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "POP {{ $labels.pop }} answers the agent at {{ $labels.instance }}, but has not admitted it (cause: {{ $labels.cause }})."
       - alert: WatchfireConfigRefused
         expr: watchfire_config_refused == 1
         for: 1m

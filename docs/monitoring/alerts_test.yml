@@ -414,6 +414,32 @@ tests:
           - exp_labels: { severity: page, instance: "a:9946", pop: ams }
             exp_annotations:
               summary: "The server at a:9946 reaches no origin, although other servers in POP ams do."
+  - name: WatchfireVerdictsStalled
+    interval: 1m
+    input_series:
+      - series: 'watchfire_gossip_fault{instance="a:9946",pop="ams",cause="transfer_stalled",member="edge-2",address="192.0.2.2:7946"}'
+        values: "0x5 1x10"
+    alert_rule_test:
+      - { eval_time: 5m, alertname: WatchfireVerdictsStalled, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: WatchfireVerdictsStalled
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: "a:9946", pop: ams, cause: transfer_stalled, member: edge-2 }
+            exp_annotations:
+              summary: "The verdicts of edge-2 do not reach the agent at a:9946 (cause: transfer_stalled)."
+  - name: WatchfireNotAdmitted
+    interval: 1m
+    input_series:
+      - series: 'watchfire_gossip_fault{instance="a:9946",pop="ams",cause="ignored",member="edge-2",address="192.0.2.2:7946"}'
+        values: "0x5 1x10"
+    alert_rule_test:
+      - { eval_time: 5m, alertname: WatchfireNotAdmitted, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: WatchfireNotAdmitted
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: "a:9946", pop: ams, cause: ignored }
+            exp_annotations:
+              summary: "POP ams answers the agent at a:9946, but has not admitted it (cause: ignored)."
   - name: WatchfireOriginDownUnscraped
     interval: 1m
     input_series:

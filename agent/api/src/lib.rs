@@ -8,6 +8,7 @@
 
 mod client;
 mod events;
+mod gossip;
 pub mod limits;
 mod local;
 mod origins;
@@ -20,6 +21,7 @@ mod why;
 
 pub use client::{AdminError, call_agent};
 pub use events::{Flapper, MemberVote, Record};
+pub use gossip::GossipFault;
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};

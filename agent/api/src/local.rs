@@ -15,6 +15,12 @@ pub struct LocalStatus {
     pub unreachable: Vec<String>,
     /// True if this server reaches no origin while other members do. `/reachable` then returns 503.
     pub cut_off: bool,
+    /// The lasting faults of this server's gossip, if there are any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gossip_faults: Vec<crate::GossipFault>,
+    /// The number of checks that this agent probes only for its own table, because of those faults.
+    #[serde(default)]
+    pub checks_probed_privately: usize,
     /// The number of checks of the local proxies' addresses, which can differ between members.
     #[serde(default)]
     pub checks_announced: usize,

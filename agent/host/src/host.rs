@@ -231,7 +231,7 @@ impl<H: Storage> Host<H> {
         if !spec.has_address() && refusal.is_none() {
             return;
         }
-        if spec.has_address() && self.node.is_probing(check) {
+        if spec.has_address() && self.node.is_scheduled(check) {
             let tenant = self.tenant_of(check);
             let retarget = ProbeEffect::Retarget {
                 check,

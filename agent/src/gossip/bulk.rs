@@ -19,6 +19,7 @@ use watchfire_wire::frame::OVERHEAD_BYTES;
 
 use super::datagrams::canonical_addr;
 use super::sockets;
+use super::source::SourceAddress;
 use crate::limits::{
     BULK_ACCEPTED, BULK_ACCEPTS_PER_TURN, BULK_CONNECTED, BULK_FIRST_FRAME, BULK_FRAME_BYTES,
     BULK_IDLE_TIMEOUT, BULK_LIFETIME_MAX, BULK_NON_MEMBERS, BULK_OUTBOUND_BYTES,
@@ -49,6 +50,7 @@ pub(crate) enum StreamEvent {
 
 /// The open TCP connections for bulk transfers, both accepted and outgoing.
 pub(crate) struct BulkStreams {
+    source: SourceAddress,
     by_token: BTreeMap<Token, Stream>,
     tokens: BTreeMap<u64, Token>,
     next_token: usize,
@@ -87,6 +89,7 @@ struct Stream {
 /// following the schedule in [`BULK_RECONNECTS`].
 #[derive(Clone, Copy)]
 struct Handshake {
+    from: Option<SocketAddr>,
     to: SocketAddr,
     attempt: usize,
     until: Time,
@@ -95,15 +98,26 @@ struct Handshake {
 impl Handshake {
     /// Starts timing connection attempt number `attempt`. Returns `None` for the last attempt,
     /// which is not retried.
-    fn for_attempt(to: SocketAddr, attempt: usize, now: Time) -> Option<Self> {
+    fn for_attempt(
+        from: Option<SocketAddr>,
+        to: SocketAddr,
+        attempt: usize,
+        now: Time,
+    ) -> Option<Self> {
         let until = now + *BULK_RECONNECTS.get(attempt)?;
-        Some(Self { to, attempt, until })
+        Some(Self {
+            from,
+            to,
+            attempt,
+            until,
+        })
     }
 }
 
 impl BulkStreams {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(source: SourceAddress) -> Self {
         Self {
+            source,
             by_token: BTreeMap::new(),
             tokens: BTreeMap::new(),
             next_token: FIRST_TOKEN,
@@ -193,8 +207,9 @@ impl BulkStreams {
                 "too many TCP connections to other members are open",
             ));
         }
-        let mut stream = Stream::new(conn, sockets::connect(to)?, to.ip(), now);
-        stream.handshake = Handshake::for_attempt(to, 0, now);
+        let from = self.source.select(now, to);
+        let mut stream = Stream::new(conn, sockets::connect(from, to)?, to.ip(), now);
+        stream.handshake = Handshake::for_attempt(from, to, 0, now);
         stream.queue_frame(hello);
         self.insert(stream, registry)
     }
@@ -380,7 +395,9 @@ impl Stream {
     }
 
     fn reconnect_if_due(&mut self, now: Time, token: Token, registry: &Registry) -> io::Result<()> {
-        let Some(Handshake { to, attempt, .. }) = self.handshake.take_if(|it| it.until <= now)
+        let Some(Handshake {
+            from, to, attempt, ..
+        }) = self.handshake.take_if(|it| it.until <= now)
         else {
             return Ok(());
         };
@@ -388,8 +405,8 @@ impl Stream {
         if self.socket.peer_addr().is_ok() {
             return Ok(());
         }
-        self.socket = sockets::connect(to)?;
-        self.handshake = Handshake::for_attempt(to, attempt + 1, now);
+        self.socket = sockets::connect(from, to)?;
+        self.handshake = Handshake::for_attempt(from, to, attempt + 1, now);
         registry.register(&mut self.socket, token, INTEREST)
     }
 

@@ -206,6 +206,8 @@ pub(super) fn describe(
     status.avoided.dedup_by(|a, b| a.origin == b.origin);
     status.down.sort_by(|a, b| a.origin.cmp(&b.origin));
     status.unreachable = family_names(host.unreachable_families());
+    status.gossip_faults = super::faults::list_gossip_faults(host.node());
+    status.checks_probed_privately = host.node().private_probe_count();
     status.cut_off = host.is_cut_off(clock::now());
     status
 }

@@ -10,6 +10,7 @@ mod datagrams;
 mod driver;
 mod event_loop;
 mod executor;
+pub(crate) mod faults;
 mod generations;
 mod local;
 mod log;
@@ -19,7 +20,8 @@ mod overrides;
 mod periodic;
 mod queries;
 mod reports;
-mod sockets;
+pub(crate) mod sockets;
+pub(crate) mod source;
 pub(crate) mod status;
 mod summary;
 pub(crate) mod timeout_advice;
@@ -108,6 +110,7 @@ impl Gossip {
         table: impl FnOnce() -> Result<Writer, String>,
     ) -> Result<(Self, T), GossipError> {
         let (udp, listener) = sockets::bind(config.gossip.bind)?;
+        let source = source::SourceAddress::of(&config.gossip);
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         let prober = {
@@ -149,9 +152,9 @@ impl Gossip {
                     name,
                     started: crate::clock::now(),
                     draining: false,
-                    udp: Datagrams::new(udp),
+                    udp: Datagrams::new(udp, source),
                     listener,
-                    streams: BulkStreams::new(),
+                    streams: BulkStreams::new(source),
                     cpu: CpuBudget::new(crate::clock::now(), crate::clock::thread_cpu_time()),
                     prober,
                     host,

@@ -14,6 +14,7 @@ use watchfire_table::FileStorage;
 use watchfire_wire::{Time, Unmeasured};
 
 use super::driver::{ExitReason, GossipDriver, LoopResult};
+use super::faults::FaultLog;
 use super::generations::Generations;
 use super::log;
 use super::members::living_members;
@@ -36,6 +37,7 @@ const WALL_MOVED_MS: u64 = 5;
 /// The state of the gossip thread's periodic monitoring and warnings.
 pub(super) struct PeriodicTasks {
     generations: Generations,
+    faults: FaultLog,
     /// The time at which the members' configuration digests are next recorded in [`Generations`].
     next_digest_scan: Time,
     wall: Wall,
@@ -50,6 +52,7 @@ impl PeriodicTasks {
     pub(super) fn new() -> Self {
         Self {
             generations: Generations::default(),
+            faults: FaultLog::default(),
             next_digest_scan: Time::ZERO,
             wall: clock::wall_clock_at_monotonic_zero(),
             next_wall: clock::now() + WALL_CLOCK_CHECK_INTERVAL,
@@ -111,6 +114,7 @@ impl PeriodicTasks {
             let statistics = driver.prober.statistics();
             let probes = statistics.sum().measured() + statistics.cancelled_probes();
             driver.host.record_probe_count(now, probes);
+            (self.faults).update(driver.host.node(), now, now + WARNING_INTERVAL);
             let living = living_members(driver.host.node());
             self.generations
                 .record_digests(now, living.map(|it| (it.actor.node, it.profile.checks)));

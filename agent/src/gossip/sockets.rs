@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use mio::net::{TcpListener, TcpStream, UdpSocket};
+use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use crate::limits::SOCKET_RECEIVE_BYTES;
@@ -78,15 +79,27 @@ fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     Ok(TcpListener::from_std(socket.into()))
 }
 
-/// Starts a TCP connection to the member at `addr`, without waiting for the handshake.
-pub(super) fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
+/// Creates the socket for a TCP connection to the member at `to`. The kernel selects the source
+/// address if `from` is `None`, or is no longer assigned to this host.
+pub(crate) fn prepare_connection(from: Option<SocketAddr>, to: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(
-        Domain::for_address(addr),
+        Domain::for_address(to),
         Type::STREAM.nonblocking(),
         Some(Protocol::TCP),
     )?;
     socket.set_tcp_mss(SEGMENT_BYTES)?;
-    match socket.connect(&SockAddr::from(addr)) {
+    if let Some(from) = from {
+        // Otherwise, the port would have to be unused for all destinations.
+        let _ = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true);
+        let _ = socket.bind(&SockAddr::from(from));
+    }
+    Ok(socket)
+}
+
+/// Starts a TCP connection to the member at `to`, without waiting for the handshake.
+pub(super) fn connect(from: Option<SocketAddr>, to: SocketAddr) -> io::Result<TcpStream> {
+    let socket = prepare_connection(from, to)?;
+    match socket.connect(&SockAddr::from(to)) {
         Err(error) if error.raw_os_error() != Some(nix::libc::EINPROGRESS) => Err(error),
         _ => Ok(TcpStream::from_std(socket.into())),
     }
@@ -126,8 +139,10 @@ mod tests {
         let ours = bind_tcp(any_port).unwrap();
         let client = std::net::TcpStream::connect(ours.local_addr().unwrap()).unwrap();
         let theirs = std::net::TcpListener::bind(any_port).unwrap();
-        let _connecting = connect(theirs.local_addr().unwrap()).unwrap();
-        let (accepted, _) = theirs.accept().unwrap();
+        let _connecting =
+            connect("127.0.0.9:0".parse().ok(), theirs.local_addr().unwrap()).unwrap();
+        let (accepted, from) = theirs.accept().unwrap();
+        assert_eq!(from.ip().to_string(), "127.0.0.9");
         for peer in [client, accepted] {
             assert!(SockRef::from(&peer).tcp_mss().unwrap() <= SEGMENT_BYTES);
         }

@@ -3,12 +3,14 @@
 
 mod census;
 pub(crate) mod coverage;
+mod gossip;
 mod problems;
 mod proxies;
 
 use watchfire_api::{FollowedProxy, Overview, Rows, Status};
 
 use self::census::Census;
+pub(crate) use self::gossip::describe_gossip_faults;
 pub(crate) use self::problems::{NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view};
 
 /// The default number of origins, files or members that are listed for each kind of problem.

@@ -272,6 +272,13 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
         );
         add("OVER CAPACITY", text, "WatchfireIntervalsStretched");
     }
+    for it in super::describe_gossip_faults(&status.local, super::LISTED) {
+        add(
+            it.label,
+            format!("{}\n  help: {}", it.found, it.remedy),
+            it.section,
+        );
+    }
     let is_live = |state: &str| matches!(state, "alive" | "suspect");
     if status.joins_others
         && status

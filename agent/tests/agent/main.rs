@@ -37,6 +37,7 @@ mod evict;
 mod follow_file;
 mod follow_proxy;
 mod golden;
+mod half_connected;
 mod herd;
 mod history;
 mod hysteresis;

@@ -15,7 +15,8 @@ STOPPED = "server 127.0.0.1:1 max_fails=0; server 127.0.0.1:2 max_fails=0 backup
 
 class Deployments(nginx_case.PopTest):
     def test_a_server_that_has_refused_connections_follows_the_backups(self):
-        restarted, replica = self.start_pop(2, keys='down_interval = "1h"')
+        # Closing the listener can reset one probe. The second failure, which gives the reason, is a refusal.
+        restarted, replica = self.start_pop(2, keys='fall = 2\ndown_interval = "1h"')
         self.set_health(False, 1)
         restarted.close()
         self.pop.table.wait_for(self.names[0], DOWN)

@@ -5,6 +5,7 @@ use watchfire_core::overrides::{Op, POP};
 
 use crate::faults::Fault;
 use crate::uplink::Uplink;
+use crate::world::net::LinkFault;
 
 /// The targets of overrides: two origins, a name that is not configured, and the POP itself, which
 /// is the target of a freeze.
@@ -44,6 +45,8 @@ pub(crate) enum Action {
     Cut { hosts: Vec<usize>, one_way: bool },
     /// Ends the network partition.
     Heal,
+    /// Starts a fault of one host's gossip, or ends it if the value is `None`.
+    Link(Option<(usize, LinkFault)>),
     /// Adds `checks` to the configuration of `host`.
     Give {
         host: usize,

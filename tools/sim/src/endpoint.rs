@@ -7,6 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 pub(crate) enum Endpoint {
     /// The host of the POP with this index.
     Host(usize),
+    /// That host under an address that it does not advertise, as behind NAT.
+    Translated(usize),
     /// A sender that is not a member of the POP.
     Outsider(u16),
 }
@@ -15,6 +17,10 @@ impl Endpoint {
     pub(crate) fn addr(self) -> SocketAddr {
         match self {
             Self::Host(host) => host_addr(host),
+            Self::Translated(host) => {
+                let [hi, lo] = (host as u16).to_be_bytes();
+                SocketAddr::new(IpAddr::V4(Ipv4Addr::new(172, 16, hi, lo)), 7_946)
+            }
             Self::Outsider(outsider) => {
                 let [hi, lo] = outsider.to_be_bytes();
                 SocketAddr::new(IpAddr::V4(Ipv4Addr::new(198, 51, hi, lo)), 40_000)
@@ -32,6 +38,7 @@ impl Endpoint {
         let number = u16::from_be_bytes([hi, lo]);
         match (a, b) {
             (10, 0) if usize::from(number) < hosts => Some(Self::Host(usize::from(number))),
+            (172, 16) if usize::from(number) < hosts => Some(Self::Translated(usize::from(number))),
             (198, 51) => Some(Self::Outsider(number)),
             _ => None,
         }

@@ -21,6 +21,7 @@ use crate::world::World;
 use crate::world::garbler::Garbler;
 
 pub use crate::world::catalog::check_id;
+pub use crate::world::net::LinkFault;
 
 /// The number of checks from which a test can choose.
 const CHECKS: usize = 3_000;
@@ -232,6 +233,16 @@ impl Pop {
 
     pub fn heal_partition(&mut self) {
         self.0.net.heal_partition();
+    }
+
+    /// Gives one host a fault of its gossip, or ends that fault.
+    pub fn set_link_fault(&mut self, fault: Option<(usize, LinkFault)>) {
+        self.0.net.link_fault = fault;
+    }
+
+    /// Returns the monotonic time of `host`.
+    pub fn local_time(&self, host: usize) -> Time {
+        self.0.hosts[host].clock.monotonic_time(self.0.now_us)
     }
 
     /// Corrupts values in the packets that `host` sends from now on.

@@ -95,6 +95,7 @@ impl Node {
         if self.collector.next_round_at() <= now {
             self.collect_garbage(now);
         }
+        self.review_connectivity(now);
     }
 
     /// Garbage-collects obsolete slots and logs, and removes forgotten members from ownership.
@@ -211,9 +212,11 @@ impl Node {
                 let join_timeout = self.config.join_patience;
                 let known = StartupFacts {
                     is_synced,
-                    answer_expected: self
-                        .swim
-                        .had_peer_contact_within(now, join_timeout * limits::JOIN_PATIENCE_TIMES),
+                    answer_expected: self.ownership.stalled_members().is_empty()
+                        && (self.swim).had_peer_contact_within(
+                            now,
+                            join_timeout * limits::JOIN_PATIENCE_TIMES,
+                        ),
                 };
                 let (quiet_period, extension) = (self.config.join_calm, self.config.swim.period);
                 if joining.should_start_probing(now, known, quiet_period, join_timeout, extension) {

@@ -8,6 +8,7 @@ mod announced;
 mod avoidance;
 mod blocked;
 mod config;
+mod connectivity;
 mod counters;
 mod deprecated;
 mod deprecated_path;
@@ -37,6 +38,7 @@ use watchfire_wire::{Actor, CheckId, Finding, NodeId, Severity, Time, Unmeasured
 
 pub use self::blocked::BlockedMember;
 pub use self::config::{NodeConfig, Retention};
+pub use self::connectivity::{GossipFault, GossipFaultKind};
 pub use self::counters::{NodeCounters, TransportCounters};
 #[allow(deprecated)]
 pub use self::deprecated::Bar;
@@ -86,6 +88,8 @@ pub struct Node {
     /// The sequence number of this node's log when it was last queued for the peers.
     own_seq: u64,
     load: LoadMeter,
+    /// The time of the last search for members whose verdicts do not arrive.
+    reviewed_at: Time,
     probe_rates: probe_rate::ProbeRates,
     /// Whether the membership has changed since the list of peers was last passed to replication
     /// and overrides.
@@ -192,6 +196,7 @@ impl Node {
             collector: Collector::new(config.retention.clone(), now),
             own_seq: 0,
             load: LoadMeter::default(),
+            reviewed_at: now,
             probe_rates: probe_rate::ProbeRates::default(),
             peers_changed: false,
             vote_pace: outbound::VotePace::default(),

@@ -15,6 +15,7 @@ use super::compare::Comparison;
 use super::context::Ctx;
 use super::delta::MIN_ACTOR;
 use super::output::{Peer, ReplicaOutput};
+use super::progress::{LogState, Progress};
 use super::pulls::{MissingUpdate, Pull, Pulls, ReplyProgress};
 use super::server::PeerHeads;
 use super::suspension::Suspensions;
@@ -29,6 +30,7 @@ use crate::rtt::RttEstimator;
 pub(super) struct Fetcher {
     pulls: Pulls,
     pub(super) comparison: Comparison,
+    pub(super) progress: Progress,
     /// The actors whose logs are not requested because they contained implausible slots.
     pub(super) suspensions: Suspensions,
     /// The greatest value that a peer may currently announce as a node's minimum accepted epoch.
@@ -47,6 +49,7 @@ impl Fetcher {
         Self {
             pulls: Pulls::default(),
             comparison: Comparison::default(),
+            progress: Progress::default(),
             suspensions: Suspensions::default(),
             epoch_max: crate::swim::limits::EPOCH_MAX,
             retry_at: Time::NEVER,
@@ -106,10 +109,42 @@ impl Fetcher {
 
     /// Handles the store `digest` of a live `peer`. See [`Comparison::on_peer_digest`].
     pub(super) fn on_peer_digest(&mut self, ctx: &Ctx<'_>, peer: Peer, digest: u64) {
+        if digest == ctx.store.digest() {
+            self.progress.on_level_with(peer.actor.node, |_| true);
+            self.progress.on_reply(peer.actor.node, false);
+        } else {
+            (self.progress).on_other_digest(ctx.now, peer.actor.node, digest);
+        }
         // A suspended peer's digest differs for as long as its log is rejected, so ignore it.
         if !self.suspensions.is_suspended(peer.actor) {
             self.comparison.on_peer_digest(ctx, peer, digest);
         }
+    }
+
+    /// Adds `elapsed` to the time for which updates have been missing. See [`Progress::review`].
+    pub(super) fn review_progress(
+        &mut self,
+        ctx: &Ctx<'_>,
+        elapsed: Duration,
+        is_suspect: impl Fn(NodeId) -> bool,
+    ) {
+        let state_of = |actor: Actor| {
+            let is_live = ctx
+                .find_live_peer(actor.node)
+                .is_some_and(|peer| peer.actor == actor);
+            if !is_live || self.suspensions.is_suspended(actor) {
+                return LogState::Unwanted;
+            }
+            let claim = ctx.store.claim_for_actor(actor).seq;
+            let is_arriving = |pull: &Pull| pull.is_receiving(ctx) && pull.requests_log_of(actor);
+            if is_suspect(actor.node) || self.pulls.open.values().any(is_arriving) {
+                LogState::Excused { claim }
+            } else {
+                LogState::Waiting { claim }
+            }
+        };
+        self.progress
+            .review(ctx.now, elapsed, !ctx.peers.is_empty(), state_of);
     }
 
     /// Starts the initial comparison with `peer`, which a joining node awaits before it probes. If
@@ -205,6 +240,11 @@ impl Fetcher {
         let held = claim.is_some_and(|(own, _)| own >= seq);
         if refused || (held && !repair) || self.suspensions.is_suspended(actor) {
             return;
+        }
+        if !held {
+            let (claim, _) = claim.unwrap_or_default();
+            self.progress
+                .on_missing_update(ctx.now, head, source, claim);
         }
         if let Some(want) = self.pulls.wanted.get_mut(&actor) {
             want.seq = want.seq.max(seq);
@@ -323,6 +363,7 @@ impl Fetcher {
         let deadline = ctx.now + self.pull_timeout(ctx);
         let mut pull = Pull::new(peer, claims, cover, class, ctx.now, deadline);
         pull.send_datagram(ctx, id, self.answer_time.smoothed_rtt());
+        self.progress.on_pull_sent(ctx.now, peer);
         self.pulls.open.insert(id, pull);
         id
     }
@@ -340,6 +381,7 @@ impl Fetcher {
     /// Handles a peer's offer to send the reply to pull `id` over TCP. If the reply is still
     /// needed, connects and presents `token`.
     pub(super) fn on_bulk_offer(&mut self, ctx: &mut Ctx<'_>, from: Peer, id: u64, token: u64) {
+        self.progress.on_reply(from.actor.node, false);
         let Some(open) = self.pulls.open.get_mut(&id) else {
             ctx.counters.refused += 1;
             return;
@@ -358,6 +400,7 @@ impl Fetcher {
             return;
         }
         let conn = allocate_conn_id(&mut self.last_conn);
+        self.progress.on_connecting(ctx.now, from.actor.node);
         open.timed_out = false;
         open.conn = Some(conn);
         open.deadline = ctx.now + ctx.config.bulk_timeout;
@@ -389,6 +432,7 @@ impl Fetcher {
             return;
         };
         let id = pull.to_native();
+        self.progress.on_reply(from.actor.node, conn.is_some());
         // Accept a delta only as the reply to a pull that is still open.
         let open = self.pulls.open.get_mut(&id);
         let Some(open) = open.filter(|open| open.peer.actor == from.actor && open.conn == conn)

@@ -23,6 +23,7 @@ mod floors;
 mod merge;
 mod notify;
 pub(crate) mod output;
+mod progress;
 mod pulls;
 mod quota;
 mod replicator;

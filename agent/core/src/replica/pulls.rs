@@ -177,6 +177,18 @@ impl Pull {
         !self.timed_out && !self.is_round
     }
 
+    /// Returns whether a part of the reply has recently arrived over TCP.
+    pub(super) fn is_receiving(&self, ctx: &Ctx<'_>) -> bool {
+        // Each part restarts the timeout.
+        let silence = ctx
+            .config
+            .bulk_timeout
+            .saturating_sub(self.deadline.since(ctx.now));
+        self.conn.is_some()
+            && !self.stage.parts.is_empty()
+            && silence < limits::TRANSFER_TIMEOUT / 2
+    }
+
     pub(super) fn has_claim_for(&self, actor: Actor) -> bool {
         self.claims
             .binary_search_by_key(&actor, |claim| claim.actor)

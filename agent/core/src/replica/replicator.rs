@@ -15,6 +15,7 @@ use super::config::{ReplicaConfig, ReplicaCounters};
 use super::context::Ctx;
 use super::fetch::Fetcher;
 use super::output::{Peer, ReplicaOutput};
+use super::progress::StalledLog;
 use super::reply::{Frame, WaitingPull};
 use super::rounds::PullRounds;
 use super::server::{PullServer, reject_stream};
@@ -120,6 +121,32 @@ impl Replicator {
         self.fetcher.is_idle()
             && self.broadcast.next_timeout() == Time::NEVER
             && self.server.next_reply_time() == Time::NEVER
+    }
+
+    /// Adds `elapsed` to the time for which each known update has been missing.
+    pub(crate) fn review_progress(
+        &mut self,
+        now: Time,
+        elapsed: core::time::Duration,
+        is_suspect: impl Fn(NodeId) -> bool,
+    ) {
+        let mut out = Vec::new();
+        let (ctx, fetcher, _) = self.split_borrow(now, &mut out);
+        fetcher.review_progress(&ctx, elapsed, is_suspect);
+    }
+
+    pub(crate) fn stalled_logs(&self, now: Time) -> impl Iterator<Item = StalledLog> + '_ {
+        self.fetcher.progress.stalled_logs(now)
+    }
+
+    /// Returns since when no peer has answered a pull, and the last one asked, if that has lasted too long.
+    pub(crate) fn ignored_since(&self) -> Option<(Time, Peer)> {
+        self.fetcher.progress.ignored_since()
+    }
+
+    /// Returns the last time at which two peers had the same verdicts, and this node had others.
+    pub(crate) const fn peers_agreed_at(&self) -> Option<Time> {
+        self.fetcher.progress.peers_agreed_at
     }
 
     /// Sets the other live members. `peers` must be sorted by node ID and must not include this

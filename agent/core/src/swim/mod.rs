@@ -215,6 +215,7 @@ impl Membership {
         let is_known_addr =
             known.is_some_and(|member| member.actor == actor && member.addr == addr);
         if is_known_addr && self.is_living(actor) {
+            (self.router.detector.sources).on_advertised_address(actor.node);
             self.router.on_packet_from_member(now, actor, out);
         }
         Some(Sender {
@@ -354,6 +355,18 @@ impl Membership {
             (self.living_count() > 0).then_some(self.router.detector.isolation.last_received());
         let last = self.router.identity.joining.last_seed_reply().max(heard);
         last.is_some_and(|last| now.since(last) < time)
+    }
+
+    /// Returns the living members that answer from another address than they advertise, each with that
+    /// address and the time of the first such answer.
+    pub(crate) fn wrong_sources(&self) -> impl Iterator<Item = (Actor, SocketAddr, Time)> + '_ {
+        let sources = self.router.detector.sources.iter();
+        sources.filter(|&(actor, ..)| self.is_living(actor))
+    }
+
+    /// Returns the replies to this node's join requests, if they keep arriving without admitting it.
+    pub(crate) fn unfinished_join(&self, now: Time) -> Option<identity::join::JoinReplies> {
+        self.router.identity.joining.unfinished(now)
     }
 
     /// Returns rumors of up to `budget_bytes` in total to piggyback on an outgoing packet. Each

@@ -141,6 +141,9 @@ impl Router {
                         synchronised: *synchronised,
                     });
                 }
+                if matched == AckMatch::Round && !from.is_known_addr {
+                    self.detector.sources.on_wrong_address(now, sender, addr);
+                }
                 if matched != AckMatch::Nothing {
                     self.detector.roll_calls.on_ack_received(sender, seq);
                     self.clear_local_suspicion(now, sender, out);

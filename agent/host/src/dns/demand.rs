@@ -152,7 +152,7 @@ impl NameDemands {
         {
             let is_reference = || node.check_meta(check).is_some_and(|meta| meta.reference);
             let demand = match node.proximity_to_probing(now, check) {
-                _ if now < tracked.leased_until || node.is_probing(check) => NameDemand::Needed,
+                _ if now < tracked.leased_until || node.is_scheduled(check) => NameDemand::Needed,
                 Some(Proximity::Ranked) => NameDemand::Standby,
                 // Every member resolves reference checks, because its brake needs their address
                 // family.

@@ -1,6 +1,7 @@
 //! `watchfire doctor`: diagnoses problems on this host and in the POP, and suggests remedies.
 
 mod finding;
+mod gossip;
 mod host;
 mod join;
 mod pop;
@@ -23,7 +24,7 @@ use super::output::{Failure, Format, print_json};
                         1  at least one problem was found\n  \
                         2  the diagnosis could not run")]
 pub(super) struct Options {
-    /// Also examine the other members of the POP, using the information that the running agent has
+    /// Also examine the other members of the POP that the running agent knows, and connect to their gossip ports
     #[arg(long)]
     pop: bool,
     #[command(flatten)]
@@ -51,11 +52,13 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
         Ok(status) => {
             findings.push(Finding::ok("agent", pop::summarize_agent(status)));
             findings.extend(pop::diagnose_agent(status));
+            findings.extend(gossip::diagnose_faults(status));
             findings.extend(proxies::diagnose_modules(status));
             findings.extend(proxies::diagnose_integrations(status));
             findings.extend(proxies::diagnose_coverage(status));
             if options.pop {
                 findings.extend(pop::diagnose_pop(status));
+                findings.push(gossip::test_tcp(status));
             }
         }
         Err(error) => findings.push(unreachable_agent_finding(error, options.pop)),

@@ -28,7 +28,7 @@ impl Fixture {
         Self {
             poll,
             listener,
-            streams: BulkStreams::new(),
+            streams: BulkStreams::new(SourceAddress::if_local(([127, 0, 0, 1], 0).into())),
             members: Vec::new(),
             now: Time::from_millis(1),
         }

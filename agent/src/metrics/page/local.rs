@@ -27,6 +27,7 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
             usize::from(local.cut_off),
         ),
     ])?;
+    encode_gossip_faults(local, writer)?;
     let series = local.down.iter().map(|it| {
         let labels = [
             ("origin", &it.origin),
@@ -43,6 +44,37 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
         "origin_local_down",
         "1 for each `origin` that this server cannot reach from the address `source`, although \
          the POP considers it Up. An agent exports at most 1,000 of these series.",
+        &series,
+    )
+}
+
+fn encode_gossip_faults(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+    writer.write_gauges(&[(
+        "checks_probed_privately",
+        "Number of checks that this agent probes only for its own table, because their owners' \
+         verdicts do not arrive.",
+        local.checks_probed_privately,
+    )])?;
+    let labels =
+        |cause, member, address| [("cause", cause), ("member", member), ("address", address)];
+    let mut series = Vec::from_iter(local.gossip_faults.iter().map(|it| {
+        let member = it.author.as_deref().or(it.peer.as_deref());
+        (
+            labels(&*it.kind, member.unwrap_or_default(), &*it.address),
+            1,
+        )
+    }));
+    for (_, cause) in crate::gossip::faults::KINDS {
+        if local.gossip_faults.iter().all(|it| it.kind != cause) {
+            series.push((labels(cause, "", ""), 0));
+        }
+    }
+    writer.write_labelled_gauge(
+        "gossip_fault",
+        "1 for each fault of this server's gossip, or 0 if a `cause` has none. With `transfer_stalled`, \
+         `request_unanswered` and `wrong_source`, the verdicts of `member` do not arrive. With `ignored`, \
+         `join_unfinished` and `join_from_wrong_source`, the POP has not admitted this agent. `address` \
+         fails to answer, or is the wrong source.",
         &series,
     )
 }

@@ -22,13 +22,15 @@ description calls it a default, a value cannot be configured. Each name is a con
 ";
 
 /// Each module name that [`areas`] uses, with its source file.
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 15] = [
     ("agent", "agent/src/limits.rs"),
     ("api", "agent/api/src/limits.rs"),
     ("config", "agent/config/src/limits.rs"),
     ("haproxy", "agent/proxies/haproxy/src/limits.rs"),
     ("host", "agent/host/src/limits.rs"),
     ("pop", "agent/core/src/limits.rs"),
+    ("pop", "agent/core/src/limits/path.rs"),
+    ("pop", "agent/core/src/limits/transfers.rs"),
     ("probe", "probe/core/src/limits.rs"),
     ("serve", "agent/proxies/http/src/limits.rs"),
     ("swim", "agent/core/src/swim/limits.rs"),

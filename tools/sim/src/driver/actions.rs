@@ -39,6 +39,7 @@ pub(crate) fn execute_action(world: &mut World, action: Action) {
         Action::Leap { host, by_us } => jump_clock(world, host, by_us),
         Action::Cut { hosts, one_way } => start_partition(world, hosts, one_way),
         Action::Heal => end_partition(world),
+        Action::Link(fault) => world.net.link_fault = fault,
         Action::Give { host, checks, why } => {
             world.fired.record(why);
             set_checks_configured(world, host, checks, true);

@@ -162,14 +162,14 @@ fn send_datagram(world: &mut World, host: usize, to: std::net::SocketAddr, bytes
         return;
     }
     match Endpoint::from_addr(to, world.hosts.len()) {
-        Some(Endpoint::Host(target)) => {
+        Some(Endpoint::Host(target) | Endpoint::Translated(target)) => {
             reports::check_sent_datagram(world, host, target, &bytes);
             let sent_us = world.departure_time_us(host);
             let arrivals = world
                 .net
                 .transmit_datagram(host, target, bytes, &mut world.fired);
             for arrival in arrivals.into_iter().flatten() {
-                let from = Endpoint::Host(host);
+                let from = world.net.source_of(host);
                 let event = WorldEvent::Datagram {
                     host: target,
                     from,

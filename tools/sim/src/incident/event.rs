@@ -6,6 +6,7 @@ use watchfire_testkit::SeededRng;
 
 use super::site::{Site, draw_log_uniform, seconds};
 use crate::clock::SECOND_US;
+use crate::world::net::LinkFault;
 use crate::world::reach::Reach;
 
 /// The way in which agents stop working.
@@ -24,6 +25,8 @@ pub(super) enum Cut {
     Both,
     /// The server also reaches no origin.
     Everything,
+    /// The server loses only a part of its gossip. If the flag is set, its agent also restarts.
+    Half(LinkFault, bool),
 }
 
 /// A fault that lasts for the time of its [`Event`].
@@ -111,6 +114,38 @@ pub(super) fn draw_events(rng: &mut SeededRng, site: &Site) -> Vec<Event> {
         }
     }
     events
+}
+
+/// Lets one server lose a part of its gossip in a quarter of the incidents, starting before the `events`.
+pub(super) fn add_half_connection(rng: &mut SeededRng, site: &Site, events: &mut Vec<Event>) {
+    let link = [
+        LinkFault::NoTcp,
+        LinkFault::NoTcp,
+        LinkFault::NoUdp,
+        LinkFault::WrongSource,
+    ][rng.index(4)];
+    let halts = |event: &Event| matches!(event.fault, Fault::Agents { .. });
+    let fault = Fault::Gossip {
+        server: rng.index(site.servers),
+        cut: Cut::Half(link, rng.chance(0.6) && !events.iter().any(halts)),
+    };
+    if !rng.chance(0.25) || events.iter().any(|event| event.fault.excludes(&fault)) {
+        return;
+    }
+    let lead_us = rng.range(0, 200) * SECOND_US / 10;
+    for event in events.iter_mut() {
+        event.start_us += lead_us;
+        event.end_us += lead_us;
+    }
+    let end_us = lead_us + draw_log_uniform(rng, 50, 1_200) * SECOND_US / 10;
+    events.insert(
+        0,
+        Event {
+            start_us: 0,
+            end_us,
+            fault,
+        },
+    );
 }
 
 fn draw_fault(rng: &mut SeededRng, site: &Site, pool: Vec<usize>) -> Fault {
@@ -204,6 +239,13 @@ impl Fault {
             Self::Replace { .. } | Self::MoveEarly { .. } => "new addresses",
             Self::Blocked { .. } => "blocked servers",
             Self::Agents { .. } => "halted agents",
+            Self::Gossip {
+                cut: Cut::Half(LinkFault::WrongSource, _),
+                ..
+            } => "wrong source address",
+            Self::Gossip {
+                cut: Cut::Half(..), ..
+            } => "blocked transport",
             Self::Gossip { .. } => "lost gossip",
             Self::Uplink {
                 reach: Reach::Lossy,
@@ -309,8 +351,15 @@ impl fmt::Display for Event {
                     Cut::Incoming => "its incoming gossip",
                     Cut::Both => "all gossip",
                     Cut::Everything => "all gossip and all origins",
+                    Cut::Half(LinkFault::NoTcp, _) => "its gossip over TCP",
+                    Cut::Half(LinkFault::NoUdp, _) => "its gossip over UDP",
+                    Cut::Half(LinkFault::WrongSource, _) => "the source address of its gossip",
                 };
-                format!("edge-{server} loses {lost}")
+                let restart = match cut {
+                    Cut::Half(_, true) => ", and its agent restarts at first",
+                    _ => "",
+                };
+                format!("edge-{server} loses {lost}{restart}")
             }
             Fault::Uplink {
                 reach: Reach::Lossy,

@@ -137,7 +137,8 @@ impl Incident {
     pub fn draw(seed: u64, settings: Settings) -> Self {
         let root = SeededRng::new(seed);
         let site = Site::draw(&mut root.fork(10), settings);
-        let events = event::draw_events(&mut root.fork(11), &site);
+        let mut events = event::draw_events(&mut root.fork(11), &site);
+        event::add_half_connection(&mut root.fork(21), &site, &mut events);
         Self { seed, site, events }
     }
 

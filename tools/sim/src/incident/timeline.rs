@@ -139,6 +139,20 @@ impl Timeline {
                 }
                 self.halted_us = Some(during_us);
             }
+            &Fault::Gossip {
+                server: host,
+                cut: Cut::Half(link, restarts),
+            } => {
+                self.act(start_us, Action::Link(Some((host, link))));
+                if restarts {
+                    let why = faults::Fault::Crash;
+                    self.act(start_us, Action::Kill { host, why });
+                    self.act(start_us, Action::Boot { host });
+                    self.halted_us = Some(start_us..start_us);
+                }
+                self.act(end_us, Action::Link(None));
+                self.cut_us = Some(during_us);
+            }
             Fault::Gossip { server, cut } => {
                 let is_cut = |host: &usize| (host == server) != (*cut == Cut::Incoming);
                 let hosts: Vec<_> = (0..servers).filter(is_cut).collect();

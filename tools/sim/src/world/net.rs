@@ -4,6 +4,7 @@
 use watchfire_core::limits::BULK_RECONNECTS;
 use watchfire_testkit::SeededRng;
 
+use crate::endpoint::Endpoint;
 use crate::faults::{Fault, FaultCounts};
 
 /// Linux's minimum TCP retransmission timeout, in microseconds. It doubles with each further loss
@@ -70,11 +71,24 @@ impl Default for Impairment {
     }
 }
 
+/// A fault of one host's gossip that leaves its other traffic intact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkFault {
+    /// A firewall drops the host's TCP connections in both directions.
+    NoTcp,
+    /// A firewall drops the host's datagrams in both directions.
+    NoUdp,
+    /// The host's datagrams leave from an address that it does not advertise.
+    WrongSource,
+}
+
 /// The simulated network between the hosts.
 #[derive(Debug)]
 pub(crate) struct Net {
     /// The current delay and impairments.
     pub(crate) impairment: Impairment,
+    /// The host whose gossip fails in part, and the way in which it does.
+    pub(crate) link_fault: Option<(usize, LinkFault)>,
     /// The side of the partition (0 or 1) that each host is on.
     side: Vec<u8>,
     /// Whether the partition drops only the traffic from side 1 to side 0.
@@ -113,6 +127,7 @@ impl Net {
     pub(crate) fn new(hosts: usize, rng: SeededRng) -> Self {
         Self {
             impairment: Impairment::default(),
+            link_fault: None,
             side: vec![0; hosts],
             one_way: false,
             last_partition: Vec::new(),
@@ -138,6 +153,9 @@ impl Net {
             } else {
                 Fault::Partition
             });
+            return [None, None];
+        }
+        if self.has_link_fault([from, to], LinkFault::NoUdp) {
             return [None, None];
         }
         // Capture only after the partition check. Replaying dropped datagrams would bridge the
@@ -193,7 +211,10 @@ impl Net {
         first: bool,
         fired: &mut FaultCounts,
     ) -> Option<u64> {
-        if self.is_partitioned(from, to) || self.is_partitioned(to, from) {
+        if self.is_partitioned(from, to)
+            || self.is_partitioned(to, from)
+            || self.has_link_fault([from, to], LinkFault::NoTcp)
+        {
             return None;
         }
         let mut total_us = self.sample_delay_us() + bytes as u64 * STREAM_NS_PER_BYTE / 1_000;
@@ -254,6 +275,18 @@ impl Net {
             };
         }
         cost_us
+    }
+
+    fn has_link_fault(&self, hosts: [usize; 2], fault: LinkFault) -> bool {
+        (self.link_fault).is_some_and(|(host, active)| active == fault && hosts.contains(&host))
+    }
+
+    /// Returns the source of the datagrams that `host` sends.
+    pub(crate) fn source_of(&self, host: usize) -> Endpoint {
+        match self.has_link_fault([host; 2], LinkFault::WrongSource) {
+            true => Endpoint::Translated(host),
+            false => Endpoint::Host(host),
+        }
     }
 
     /// Returns whether a partition drops the traffic from host `from` to host `to`.

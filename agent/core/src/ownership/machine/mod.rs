@@ -7,10 +7,12 @@ mod drain;
 mod early_vote;
 mod expedite;
 mod path;
+mod private;
 mod publish;
 mod reconcile;
 mod review;
 mod timers;
+mod unmeasured;
 
 use std::collections::BTreeMap;
 
@@ -20,6 +22,7 @@ use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
 use self::announced::AnnouncedChecks;
 use self::backlog::Backlog;
 pub use self::path::Clearance;
+use self::private::PrivateProbes;
 use self::reconcile::Reconciler;
 use self::timers::Timers;
 use super::avoided::AvoidedChecks;
@@ -58,6 +61,7 @@ pub struct Ownership {
     /// The checks whose frozen flag must be published, because their owner's brake has changed.
     flag_backlog: Backlog,
     assignments: Assignments,
+    private: PrivateProbes,
     opinions: SecondOpinions,
     responder: Responder,
     brake: Brake,
@@ -84,6 +88,7 @@ impl Ownership {
             backlog: Backlog::default(),
             flag_backlog: Backlog::default(),
             assignments: Assignments::new(),
+            private: PrivateProbes::default(),
             // The shift leaves half of the number range for counting upwards.
             opinions: SecondOpinions::with_first_request_id(me.boot >> 1),
             responder: Responder::default(),
@@ -237,6 +242,7 @@ impl Ownership {
         self.ready = false;
         for ix in self.checks.indices() {
             self.reconciler(ctx).stop_probing(ix, Release::ToNext);
+            self.reconciler(ctx).stop_private_probes(ix);
         }
     }
 
@@ -334,6 +340,7 @@ impl Ownership {
             } else if ctx.store.release_check(id, 0, true, None).is_some() {
                 ctx.counters.releases += 1;
             }
+            self.reconciler(ctx).stop_private_probes(ix);
             ctx.store.set_check_configured(id, false);
             self.checks.remove(ix);
             self.avoided.set(id, false);
@@ -543,6 +550,7 @@ impl Ownership {
             checks: &mut self.checks,
             timers: &mut self.timers,
             assignments: &mut self.assignments,
+            private: &mut self.private,
             opinions: &mut self.opinions,
             brake: &mut self.brake,
             paths: &mut self.paths,

@@ -50,17 +50,7 @@ impl Reconciler<'_, '_> {
         }
         // The verdict expires once no member has probed the check for the grace period.
         let effective = effective.filter(|_| expires_at.is_none_or(|until| until > now));
-        let what = effective.map(|authored| {
-            let value = authored.slot.value;
-            Published {
-                verdict: value.verdict,
-                reason: value.reason,
-                since_ms: value.since_ms,
-                latency_us: value.latency_us,
-                owner: authored.actor.node,
-                frozen: false,
-            }
-        });
+        let what = effective.map(to_published);
         let what = self.keep_verdict_until_result(ix, what);
         let is_current = self.evaluate_currency(ix, effective);
         if !is_current {
@@ -119,7 +109,7 @@ impl Reconciler<'_, '_> {
 
     /// Publishes the verdict `what` for the check at `ix`, if it has changed. Flags it as frozen if
     /// its owner is unable to probe or has engaged the brake.
-    fn publish_if_changed(&mut self, ix: CheckIx, mut what: Option<Published>) {
+    pub(super) fn publish_if_changed(&mut self, ix: CheckIx, mut what: Option<Published>) {
         let check = &self.checks[ix];
         let (id, family) = (check.id, family_of(check.meta.network));
         if let Some(what) = &mut what {
@@ -234,7 +224,7 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    fn set_current(&mut self, ix: CheckIx, is_current: bool) {
+    pub(super) fn set_current(&mut self, ix: CheckIx, is_current: bool) {
         let check = &mut self.checks[ix];
         if core::mem::replace(&mut check.is_current, is_current) != is_current {
             let check = check.id;
@@ -273,5 +263,17 @@ impl Reconciler<'_, '_> {
         {
             self.write_slot(ix, with_not_current_mark(winner.slot.value, true));
         }
+    }
+}
+
+pub(super) const fn to_published(authored: AuthoredSlot) -> Published {
+    let value = authored.slot.value;
+    Published {
+        verdict: value.verdict,
+        reason: value.reason,
+        since_ms: value.since_ms,
+        latency_us: value.latency_us,
+        owner: authored.actor.node,
+        frozen: false,
     }
 }

@@ -7,6 +7,7 @@ use watchfire_wire::message::replica::Value;
 use watchfire_wire::{Cause, CheckId, Time, Unmeasured, Verdict};
 
 use super::Clearance;
+use super::private::PrivateProbes;
 use super::timers::Timers;
 use crate::io::{Event, Output, Report, ReportKind};
 use crate::limits::LATE_HOLD;
@@ -14,7 +15,7 @@ use crate::mutations::Mutation;
 use crate::ownership::avoided::AvoidedChecks;
 use crate::ownership::brake::Brake;
 use crate::ownership::checks::{
-    Backoff, Basis, CheckIx, Checks, Delay, LastResult, Measured, Request, UnmeasuredStreak,
+    Backoff, Basis, CheckIx, Checks, Delay, LastResult, Measured, Request,
 };
 use crate::ownership::context::Ctx;
 use crate::ownership::path::{Paths, family_of};
@@ -42,6 +43,7 @@ pub(super) struct Reconciler<'a, 'c> {
     pub(super) checks: &'a mut Checks,
     pub(super) timers: &'a mut Timers,
     pub(super) assignments: &'a mut Assignments,
+    pub(super) private: &'a mut PrivateProbes,
     pub(super) opinions: &'a mut SecondOpinions,
     pub(super) brake: &'a mut Brake,
     pub(super) paths: &'a mut Paths,
@@ -80,6 +82,9 @@ impl Reconciler<'_, '_> {
             self.assignments.count_stale_probe(report);
             return;
         };
+        if self.accept_private_result(ix, report) {
+            return self.reconcile(ix);
+        }
         let now = self.ctx.now;
         let check = &mut self.checks[ix];
         let current = check.generation == report.generation;
@@ -204,7 +209,7 @@ impl Reconciler<'_, '_> {
         SlotView::new(&self.checks[ix], self.ctx, self.roster)
     }
 
-    fn check_view<'b>(&'b self, ix: CheckIx, slots: &'b SlotView) -> CheckView<'b> {
+    pub(super) fn check_view<'b>(&'b self, ix: CheckIx, slots: &'b SlotView) -> CheckView<'b> {
         CheckView::new(self.ctx, self.roster, self.checks, ix, slots)
     }
 
@@ -215,7 +220,9 @@ impl Reconciler<'_, '_> {
         } else {
             verdict_slot(&self.checks[ix], self.ctx.store, self.roster)
         };
-        self.publish_slot(ix, effective);
+        if !(self.has_stalls() && self.publish_if_stalled(ix)) {
+            self.publish_slot(ix, effective);
+        }
     }
 
     /// Decides whether this node starts, continues or stops probing the check at `ix`, and acts on
@@ -227,8 +234,14 @@ impl Reconciler<'_, '_> {
             let facts = self
                 .check_view(ix, &slots)
                 .placement_facts(self.ready, self.assignments);
+            let is_stalled = self.replaces_backup(ix, &slots);
             let check = &mut self.checks[ix];
             match decide_role(&facts, &check.role, self.ctx.config) {
+                // The owner's slot is missing only here.
+                RoleChange::Start {
+                    basis: Basis::Backup,
+                    ..
+                } if is_stalled => return slots.winner,
                 RoleChange::Wait { standby, until } => {
                     self.checks.set_standby(ix, standby);
                     self.timers.set_deadline(self.ctx.now, ix, until);
@@ -265,6 +278,7 @@ impl Reconciler<'_, '_> {
     }
 
     fn start_probing(&mut self, ix: CheckIx, slots: &SlotView, basis: Basis, overlap: bool) {
+        self.stop_private_probes(ix);
         let view = self.check_view(ix, slots);
         let (timing, was_abandoned) = (
             view.first_probe_timing(basis, overlap),
@@ -445,7 +459,13 @@ impl Reconciler<'_, '_> {
     }
 
     /// Writes a record (a weak slot) showing that this node probes `ix` but cannot measure it.
-    fn write_weak_slot(&mut self, ix: CheckIx, slots: &SlotView, verdict: Verdict, reason: Cause) {
+    pub(super) fn write_weak_slot(
+        &mut self,
+        ix: CheckIx,
+        slots: &SlotView,
+        verdict: Verdict,
+        reason: Cause,
+    ) {
         self.write_slot(
             ix,
             slot_writes::weak_value(verdict, reason, slots, self.current_stamp()),
@@ -474,100 +494,15 @@ impl Reconciler<'_, '_> {
         }
     }
 
-    /// Handles the deadlines of `ix`: an overdue result, a long unmeasured streak, or a backoff.
-    fn handle_deadlines(&mut self, ix: CheckIx) {
-        let (now, config) = (self.ctx.now, self.ctx.config);
-        let delayed_at = self.checks.load.delayed_at;
-        let check = &mut self.checks[ix];
-        let period = check.meta.interval + check.meta.timeout + config.outcome_slack;
-        let Some(probing) = check.probing_mut() else {
-            if self.ctx.load.late {
-                check.update_rare_state(|rare| rare.backoff.extend_if_late(now, config.retry_late));
-            }
-            return;
-        };
-        let request = &mut probing.next.request;
-        if request.poll_overdue(now, delayed_at, period, config.outcome_slack) {
-            // Only some probes of an unmeasured streak are reported. The rest have the same reason.
-            let (reason, in_a_row) = probing
-                .next
-                .unmeasured
-                .map_or((Unmeasured::Late.cause(), 0), |it| (it.reason, it.in_a_row));
-            self.ctx.counters.outcomes_overdue += 1;
-            self.on_unmeasured_probe(ix, reason, in_a_row + 1);
-        }
-        if let Some(probing) = self.checks[ix].probing_mut()
-            && let Some(unmeasured) = &mut probing.next.unmeasured
-            && !unmeasured.is_expired
-            && now.since(unmeasured.since) >= config.unknown_after
-        {
-            unmeasured.is_expired = true;
-            let reason = unmeasured.reason;
-            self.expire_verdict(ix, reason);
-        }
-    }
-
-    /// Handles a probe that was not measured. If another member could probe the check, this node
-    /// gives it up after `unmeasured_limit` such probes, or at once if it has never measured the
-    /// check. Otherwise, it records in its replication log that it cannot measure the check.
-    fn on_unmeasured_probe(&mut self, ix: CheckIx, reason: Cause, in_a_row: u32) {
-        let (now, config) = (self.ctx.now, self.ctx.config);
-        let check = &mut self.checks[ix];
-        // A probe that was lost to this node's load is no evidence about its route to the origin.
-        let is_excused = reason == Unmeasured::InFlightFull.cause()
-            || self.ctx.load.late && reason == Unmeasured::Late.cause();
-        let is_new_here = !check.measured_before && !is_excused;
-        let Some(probing) = check.probing_mut() else {
-            return;
-        };
-        let before = probing.next.unmeasured;
-        probing.next.unmeasured = Some(UnmeasuredStreak {
-            since: before.map_or(now, |before| before.since),
-            in_a_row,
-            reason,
-            is_expired: before.is_some_and(|before| before.is_expired),
-        });
-        let me = self.ctx.local_id();
-        let slots = self.slot_view(ix);
-        let elsewhere = slots.is_measured_by_other(me);
-        if (is_new_here || in_a_row >= config.unmeasured_limit)
-            && (elsewhere || self.check_view(ix, &slots).has_other_candidate())
-            && self.shedder.try_give_up(self.ctx, &self.roster.members)
-        {
-            self.ctx.counters.unmeasurable += 1;
-            self.give_up_check(ix, &slots, reason, 0);
-            return;
-        }
-        let mine = slots.evidence == Some(me);
-        let is_slot_current = mine && (slots.is_weak() || in_a_row < config.unmeasured_limit);
-        if elsewhere || is_slot_current {
-            return;
-        }
-        self.ctx.counters.unmeasurable += 1;
-        self.write_weak_slot(ix, &slots, slots.verdict(), reason);
-    }
-
-    /// Sets the verdict of `ix` to Unknown, because no member could measure it for a long time.
-    fn expire_verdict(&mut self, ix: CheckIx, reason: Cause) {
-        let slots = self.slot_view(ix);
-        let weak = slots.evidence == Some(self.ctx.local_id()) && slots.is_weak();
-        // Overload only delays probes. The weak slot already shows that the verdict is not current.
-        let is_overloaded = self.ctx.load.late || self.roster.is_pop_overloaded(self.ctx.now);
-        let is_delayed = is_overloaded && reason == Unmeasured::Late.cause();
-        if !weak || is_delayed || slots.verdict() == Verdict::Unknown {
-            return;
-        }
-        let reason = if self.roster.ranks.eligible_count() > 1 {
-            Unmeasured::Nobody.cause()
-        } else {
-            reason
-        };
-        self.write_weak_slot(ix, &slots, Verdict::Unknown, reason);
-    }
-
     /// Stops probing the check at `ix`, and declines to own it for an exponentially growing
     /// backoff.
-    fn give_up_check(&mut self, ix: CheckIx, slots: &SlotView, reason: Cause, dissented: u8) {
+    pub(super) fn give_up_check(
+        &mut self,
+        ix: CheckIx,
+        slots: &SlotView,
+        reason: Cause,
+        dissented: u8,
+    ) {
         self.stop_probing(ix, Release::Declined);
         let (now, config) = (self.ctx.now, self.ctx.config);
         // After a brief overload, checks should move back early, while the POP is still busy, and

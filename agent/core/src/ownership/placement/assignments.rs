@@ -222,7 +222,12 @@ impl Assignments {
         ctx.out.push_back(Output::Stop { check: check.id });
     }
 
-    fn schedule_first_probe(&mut self, ctx: &Ctx<'_>, check: &Check, timing: FirstProbe) -> First {
+    pub(crate) fn schedule_first_probe(
+        &mut self,
+        ctx: &Ctx<'_>,
+        check: &Check,
+        timing: FirstProbe,
+    ) -> First {
         let interval = check.meta.interval;
         match timing {
             FirstProbe::AtPhase => First::PHASE,

@@ -168,6 +168,11 @@ impl<'a> CheckView<'a> {
             .is_some()
     }
 
+    /// Returns the member that should own the check.
+    pub(crate) fn first_candidate(&self) -> Option<NodeId> {
+        (self.roster.ranks).highest_ranked(self.check.ix, |node| self.is_candidate(node))
+    }
+
     /// Returns the number of members that would rank above this node if all were healthy. All
     /// members compute the same order, regardless of health updates that are still in transit.
     pub(crate) fn position_if_all_healthy(&self) -> usize {

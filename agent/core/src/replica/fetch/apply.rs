@@ -122,6 +122,7 @@ impl Fetcher {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
         self.pulls.on_reply_applied(id, ctx.store);
+        (self.progress).on_level_with(pull.peer.actor.node, |actor| pull.requests_log_of(actor));
         if let Some(peer) = self.comparison.on_pull_finished(id) {
             let next = pull.cover.and_then(|cover| next_actor(cover.last));
             match next.filter(|&next| next < MAX_ACTOR) {

@@ -11,6 +11,7 @@ pub(crate) mod isolation;
 pub(crate) mod relay;
 pub(crate) mod rollcall;
 pub(crate) mod round;
+mod sources;
 
 use core::time::Duration;
 
@@ -21,6 +22,7 @@ use self::isolation::IsolationDetector;
 use self::relay::Relays;
 use self::rollcall::RollCalls;
 use self::round::{FailedRound, Rounds};
+use self::sources::WrongSources;
 use super::config::SwimConfig;
 use super::context::Shared;
 use super::limits::WINDOW_MAX;
@@ -35,6 +37,7 @@ pub(crate) struct Detector {
     pub(crate) roll_calls: RollCalls,
     pub(crate) isolation: IsolationDetector,
     pub(crate) health: LocalHealth,
+    pub(crate) sources: WrongSources,
     rtt: RttEstimator,
 }
 
@@ -59,6 +62,7 @@ impl Detector {
             roll_calls: RollCalls::new(now),
             isolation: IsolationDetector::new(now),
             health: LocalHealth::default(),
+            sources: WrongSources::default(),
             rtt: RttEstimator::default(),
         }
     }

@@ -42,6 +42,17 @@ pub(crate) struct Joining {
     found_no_conflict: bool,
     /// The time of the last valid reply from a seed.
     last_seed_reply: Option<Time>,
+    replies: Option<JoinReplies>,
+}
+
+/// The latest series of replies to this node's join requests.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JoinReplies {
+    /// The source of the last reply, and whether that is the address of a seed.
+    pub(crate) from: SocketAddr,
+    pub(crate) is_from_seed: bool,
+    pub(crate) since: Time,
+    last: Time,
 }
 
 impl Joining {
@@ -65,6 +76,7 @@ impl Joining {
             proved_nonce: None,
             found_no_conflict: false,
             last_seed_reply: None,
+            replies: None,
         }
     }
 
@@ -101,6 +113,11 @@ impl Joining {
     /// Returns the time of the last valid reply from a seed.
     pub(crate) const fn last_seed_reply(&self) -> Option<Time> {
         self.last_seed_reply
+    }
+
+    /// Returns the replies to the join requests, if they keep arriving without admitting this node.
+    pub(crate) fn unfinished(&self, now: Time) -> Option<JoinReplies> {
+        (self.replies).filter(|it| !self.is_admitted && now.since(it.last) < JOIN_WAIT_MAX * 5)
     }
 
     /// Schedules the next join attempt for `now` and resets the backoff.
@@ -206,6 +223,15 @@ impl Joining {
         nonce: u64,
     ) -> bool {
         let is_expected = self.nonces.contains(&nonce) && self.seeds.contains(&from);
+        if self.nonces.contains(&nonce) {
+            let now = outbox.ctx.now;
+            self.replies = Some(JoinReplies {
+                from,
+                is_from_seed: is_expected,
+                since: self.unfinished(now).map_or(now, |earlier| earlier.since),
+                last: now,
+            });
+        }
         if is_expected {
             self.last_seed_reply = Some(outbox.ctx.now);
         } else {

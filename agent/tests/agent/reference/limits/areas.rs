@@ -73,7 +73,8 @@ areas! {
     "Membership and replication" {
         wire: MEMBERS KEYS KEY_FILE_BYTES;
         swim: SEEDS;
-        pop: DATAGRAMS_PER_SECOND BULK_BYTES_PER_SECOND SLOTS LOGS;
+        pop: DATAGRAMS_PER_SECOND BULK_BYTES_PER_SECOND SLOTS LOGS TRANSFER_TIMEOUT
+            TRANSFER_OVERLOAD_FACTOR;
         agent: BULK_STREAMS_PER_ADDRESS LEAVE_TIMEOUT;
     }
     "Second opinions and POP-wide queries" {

@@ -4,6 +4,7 @@ mod announced;
 mod bounds;
 mod evict;
 mod garbled;
+mod half_connected;
 mod keys;
 mod lifecycle;
 mod mass_death;
