@@ -18,6 +18,7 @@ pub(crate) fn check_load_bounds(world: &mut World) {
     check_time_to_down(world);
     update_component_count(world);
     record_isolated_hosts(world);
+    record_stalled_hosts(world);
     if world.now_us.is_multiple_of(SECOND_US) {
         check_probe_rate(world);
     }
@@ -113,6 +114,20 @@ fn record_isolated_hosts(world: &mut World) {
     }
 }
 
+/// Marks a host as isolated if it probes privately while the network loses its pulls. Without that fault,
+/// private probes count against the bounds like any others.
+fn record_stalled_hosts(world: &mut World) {
+    for it in world
+        .hosts
+        .iter_mut()
+        .filter(|_| world.net.impairment.loses_pulls)
+    {
+        if (it.agent.as_ref()).is_some_and(|agent| agent.node().private_probe_count() > 0) {
+            it.isolated_at_us = Some(world.now_us);
+        }
+    }
+}
+
 fn check_probe_rate(world: &mut World) {
     // Keep the cumulative probe count for each second of the last window.
     world.load.seconds.push_back(world.load.probes);
@@ -141,8 +156,14 @@ fn check_probers_per_check(world: &mut World) {
     let mut probers = vec![0_u16; world.options.checks];
     for host in world.running_hosts() {
         let it = &world.hosts[host];
+        let excused = it.agent.as_ref().filter(|_| it.isolated_at_us.is_some());
+        let is_private = |check: u32| {
+            let id = world.catalog.ids[check as usize];
+            excused
+                .is_some_and(|agent| agent.node().is_scheduled(id) && !agent.node().is_probing(id))
+        };
         if it.stalled_until_us <= now_us {
-            for &check in &it.probed {
+            for &check in it.probed.iter().filter(|&&check| !is_private(check)) {
                 probers[check as usize] += 1;
             }
         }
