@@ -10,7 +10,8 @@ use std::sync::{Mutex, Once, PoisonError};
 
 use watchfire_wire::Time;
 
-use crate::limits::{CONNTRACK_LOG_EVERY, CONNTRACK_POLL, CONNTRACK_PRESSURE_PERCENT};
+use crate::host::sum_statistics;
+use crate::limits::{CONNTRACK_POLL, CONNTRACK_PRESSURE_PERCENT, FAULT_LOG_EVERY};
 
 /// The usage of the connection tracking table in this network namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,15 +99,8 @@ fn read_drop_count() -> Option<u64> {
     sum_drop_counters(&fs::read_to_string("/proc/net/stat/nf_conntrack").ok()?)
 }
 
-/// Sums the `drop` and `early_drop` columns, which have one hexadecimal row per CPU.
 fn sum_drop_counters(statistics: &str) -> Option<u64> {
-    let mut lines = statistics.lines();
-    let names = lines.next()?;
-    lines
-        .flat_map(|row| names.split_whitespace().zip(row.split_whitespace()))
-        .filter(|(name, _)| matches!(*name, "drop" | "early_drop"))
-        .map(|(_, value)| u64::from_str_radix(value, 16).ok())
-        .sum()
+    sum_statistics(statistics, &["drop", "early_drop"])
 }
 
 fn log_read_error(error: &io::Error) {
@@ -124,7 +118,7 @@ fn log_table_full(Conntrack { count, max }: Conntrack, now: Time) {
     static NEXT_LINE: Mutex<Time> = Mutex::new(Time::ZERO);
     let mut next_line = NEXT_LINE.lock().unwrap_or_else(PoisonError::into_inner);
     if now >= *next_line {
-        *next_line = now + CONNTRACK_LOG_EVERY;
+        *next_line = now + FAULT_LOG_EVERY;
         tracing::warn!(
             "the conntrack table is full ({count} of {max} entries); probes that time out are \
              reported as not measured (out_of_buffers). Raise net.netfilter.nf_conntrack_max, \

@@ -21,7 +21,8 @@ pub(crate) fn interface_addresses() -> Option<InterfaceAddressIterator> {
 }
 
 /// Returns the range from which the kernel chooses local ports, both ends included.
-pub(crate) fn ephemeral_port_range() -> (u16, u16) {
+#[must_use]
+pub fn ephemeral_port_range() -> (u16, u16) {
     const PATH: &str = "/proc/sys/net/ipv4/ip_local_port_range";
     const KERNEL_DEFAULT: (u16, u16) = (32_768, 60_999);
     static LOGGED: Once = Once::new();
@@ -51,4 +52,15 @@ pub(crate) fn reserved_ports() -> Vec<(u16, u16)> {
     };
     let text = text.unwrap_or_default();
     text.trim().split(',').filter_map(parse).collect()
+}
+
+/// Sums the `columns` of a file in `/proc/net/stat`, which has one hexadecimal row per CPU.
+pub(crate) fn sum_statistics(statistics: &str, columns: &[&str]) -> Option<u64> {
+    let mut lines = statistics.lines();
+    let names = lines.next()?;
+    lines
+        .flat_map(|row| names.split_whitespace().zip(row.split_whitespace()))
+        .filter(|(name, _)| columns.contains(name))
+        .map(|(_, value)| u64::from_str_radix(value, 16).ok())
+        .sum()
 }

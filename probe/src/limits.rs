@@ -76,6 +76,10 @@ pub(crate) const LINK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of polls of the link state that may follow each other without a pause.
 pub(crate) const LINK_POLL_BURST: u32 = 16;
 
+/// Maximum number of stacked interfaces that are searched for a lost link. The kernel has the same
+/// limit.
+pub(crate) const LINK_DEPTH_MAX: usize = 8;
+
 /// Minimum interval between polls of the conntrack table by one probe thread.
 pub(crate) const CONNTRACK_POLL: Duration = Duration::from_millis(200);
 
@@ -83,8 +87,15 @@ pub(crate) const CONNTRACK_POLL: Duration = Duration::from_millis(200);
 /// connections. After the table has been full, the kernel evicts entries down to this level.
 pub(crate) const CONNTRACK_PRESSURE_PERCENT: u64 = 95;
 
-/// Minimum interval between log messages about a full conntrack table.
-pub(crate) const CONNTRACK_LOG_EVERY: Duration = Duration::from_secs(60);
+/// Minimum interval between log messages about the same full table or lost link.
+pub(crate) const FAULT_LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// Maximum number of lost links that one probe thread reports. Probes through further links are
+/// still not measured.
+pub(crate) const FAULTS_MAX: usize = 16;
+
+/// Time after its last overflow for which a neighbour table is reported as full.
+pub(crate) const NEIGHBOUR_FAULT_HOLD: Duration = Duration::from_secs(30);
 
 /// Size at which the allocator returns a freed block to the operating system at once, in bytes. The
 /// same limit applies to the free memory at the end of each thread's heap.

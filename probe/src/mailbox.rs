@@ -15,6 +15,7 @@ use watchfire_probe_core::trace::ProbeHistory;
 use watchfire_probe_core::{CheckSpec, Stats};
 use watchfire_wire::{CheckId, Time};
 
+use crate::faults::HostFault;
 use crate::limits::{COMMAND_QUEUE_CAPACITY, REPORT_QUEUE_CAPACITY};
 use crate::wake::WakeFd;
 
@@ -111,6 +112,7 @@ impl ThreadHealth {
 pub(crate) struct ThreadStats {
     pub(crate) stats: Stats,
     pub(crate) cancelled_probes: u64,
+    pub(crate) faults: Vec<HostFault>,
     /// The CPU time that the thread has used, in microseconds.
     pub(crate) cpu_us: u64,
     /// The number of the last publication request that the thread has served.

@@ -117,9 +117,10 @@ impl Prober {
             threads,
             backend,
             fallback,
+            feature_fallbacks,
         } = start::start_threads(&options, &waker, pacing, roots)?;
         let mailboxes = threads.iter().map(|(mailbox, _)| Arc::clone(mailbox));
-        let statistics = Statistics::new(mailboxes.collect());
+        let statistics = Statistics::new(mailboxes.collect(), fallback.clone(), feature_fallbacks);
         let threads = threads
             .into_iter()
             .map(|(mailbox, thread)| ThreadHandle {

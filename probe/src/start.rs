@@ -34,6 +34,8 @@ pub(crate) struct StartedThreads {
     pub(crate) backend: Backend,
     /// The reason why io_uring is not used, if the options allowed it and it was unavailable.
     pub(crate) fallback: Option<String>,
+    /// The kernel features that the threads cannot use.
+    pub(crate) feature_fallbacks: Vec<Fallback>,
 }
 
 /// Returns 32 unpredictable bytes, derived from the random keys that the standard library obtains
@@ -142,6 +144,7 @@ fn start_all_or_none(
         threads,
         backend,
         fallback,
+        feature_fallbacks: plans.features().fallbacks().to_vec(),
     })
 }
 
@@ -313,7 +316,7 @@ fn run_uring(
 ) -> Result<(), StartError> {
     let mut ring = uring_setup::create_ring(config.slots)?;
     let driver = UringDriver::new(&mut ring, config.slots, plans, &mailbox.wake);
-    let worker = Worker::new(driver, config, mailbox, waker);
+    let worker = Worker::new(driver, config, plans.options(), mailbox, waker);
     let _ = ready.send(Ok(()));
     worker.run().map_err(|cause| {
         UringError::Setup {
@@ -332,7 +335,7 @@ fn run_epoll(
     ready: &Ready,
 ) -> Result<(), StartError> {
     let driver = EpollDriver::new(config.slots, plans, &mailbox.wake).map_err(StartError::Epoll)?;
-    let worker = Worker::new(driver, config, mailbox, waker);
+    let worker = Worker::new(driver, config, plans.options(), mailbox, waker);
     let _ = ready.send(Ok(()));
     worker.run().map_err(StartError::Epoll)
 }

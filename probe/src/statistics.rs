@@ -11,6 +11,8 @@ use watchfire_probe_core::trace::CheckHistory;
 use watchfire_wire::CheckId;
 
 use crate::clock;
+use crate::driver::features::Fallback;
+use crate::faults::HostFault;
 use crate::limits::STUCK_AFTER;
 use crate::mailbox::{Mailbox, ThreadHealth};
 
@@ -18,11 +20,43 @@ use crate::mailbox::{Mailbox, ThreadHealth};
 #[derive(Clone, Debug)]
 pub struct Statistics {
     mailboxes: Vec<Arc<Mailbox>>,
+    backend_fallback: Option<String>,
+    feature_fallbacks: Vec<Fallback>,
 }
 
 impl Statistics {
-    pub(crate) const fn new(mailboxes: Vec<Arc<Mailbox>>) -> Self {
-        Self { mailboxes }
+    pub(crate) const fn new(
+        mailboxes: Vec<Arc<Mailbox>>,
+        backend_fallback: Option<String>,
+        feature_fallbacks: Vec<Fallback>,
+    ) -> Self {
+        Self {
+            mailboxes,
+            backend_fallback,
+            feature_fallbacks,
+        }
+    }
+
+    /// Returns the reason why the threads use epoll, if the options allowed io_uring.
+    #[must_use]
+    pub fn backend_fallback(&self) -> Option<&str> {
+        self.backend_fallback.as_deref()
+    }
+
+    /// Returns the kernel features that the threads cannot use.
+    #[must_use]
+    pub fn feature_fallbacks(&self) -> &[Fallback] {
+        &self.feature_fallbacks
+    }
+
+    /// Returns the faults of this host that prevent measurements, at most two seconds late.
+    #[must_use]
+    pub fn host_faults(&self) -> Vec<HostFault> {
+        let each = self.mailboxes.iter();
+        let mut faults = Vec::from_iter(each.flat_map(|it| it.lock_stats().faults.clone()));
+        faults.sort_unstable();
+        faults.dedup_by(|a, b| (a.key(), a.subject()) == (b.key(), b.subject()));
+        faults
     }
 
     /// Returns the sum of all threads' statistics, which is at most two seconds old.

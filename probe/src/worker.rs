@@ -14,16 +14,17 @@ use watchfire_probe_core::limits::TRACE_WAITING;
 use watchfire_probe_core::sickness::ThreadHealthTracker;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::trace::EndedProbe;
-use watchfire_wire::{Time, Unmeasured, Verdict};
+use watchfire_wire::{Time, Unmeasured};
 
 use crate::clock;
 use crate::conntrack::ConntrackMonitor;
 use crate::driver::Driver;
+use crate::faults::{FaultMonitor, HostFault};
 use crate::limits::{
     COMMANDS_PER_ITERATION, PUBLISH_EVERY, REPORT_RETRY, SHUTDOWN_TIMEOUT, WAIT_MAX,
 };
-use crate::links::LinkMonitor;
 use crate::mailbox::{Mailbox, ThreadCommand};
+use crate::options::Options;
 
 /// A callback that a probe thread calls after it has queued reports in its mailbox.
 pub(crate) type Waker = Arc<dyn Fn() + Send + Sync>;
@@ -50,16 +51,26 @@ pub(crate) struct Worker<'a, D> {
     /// The TLS context, which needs regular updates of the wall-clock time to validate
     /// certificates.
     tls: Option<Arc<TlsContext>>,
-    links: LinkMonitor,
+    faults: Arc<FaultMonitor>,
     conntrack: ConntrackMonitor,
+    /// Whether the conntrack table has been full since the statistics were last published.
+    was_conntrack_full: bool,
 }
 
 impl<'a, D: Driver> Worker<'a, D> {
-    pub(crate) fn new(driver: D, config: EngineConfig, mailbox: &'a Mailbox, waker: Waker) -> Self {
+    pub(crate) fn new(
+        driver: D,
+        config: EngineConfig,
+        options: &Options,
+        mailbox: &'a Mailbox,
+        waker: Waker,
+    ) -> Self {
         let now = clock::now();
         let tls = config.tls.clone();
         let mut engine = Engine::new(config, now);
         engine.tell_of_probes();
+        let faults = Arc::new(FaultMonitor::new(options, now));
+        engine.set_fault_detector(faults.clone());
         Self {
             driver,
             engine: ManuallyDrop::new(engine),
@@ -72,8 +83,9 @@ impl<'a, D: Driver> Worker<'a, D> {
             health_tracker: ThreadHealthTracker::new(now),
             finished_probes: Vec::new(),
             tls,
-            links: LinkMonitor::new(),
+            faults,
             conntrack: ConntrackMonitor::default(),
+            was_conntrack_full: false,
         }
     }
 
@@ -107,6 +119,7 @@ impl<'a, D: Driver> Worker<'a, D> {
     fn run_iteration(&mut self, polled_at: Time) -> io::Result<Time> {
         if let Some(until) = self.conntrack.poll(polled_at) {
             self.engine.set_local_loss(until);
+            self.was_conntrack_full = true;
         }
         self.engine.advance_from(polled_at, clock::now());
         let delay_us = u64::try_from(self.engine.schedule_delay().as_micros()).unwrap_or(u64::MAX);
@@ -204,47 +217,13 @@ impl<'a, D: Driver> Worker<'a, D> {
         }
     }
 
-    /// Replaces a Down report with a not-measured report if the origin did not respond and the
-    /// local interface that leads to it has no link. Returns other reports unchanged.
-    fn suppress_down_if_link_lost(&mut self, report: Report) -> Report {
-        let ReportKind::Measured {
-            verdict: Verdict::Down,
-            reason,
-            ..
-        } = report.kind
-        else {
-            return report;
-        };
-        let spec = self
-            .engine
-            .spec(report.check)
-            .filter(|_| !reason.is_answer());
-        if !spec.is_some_and(|spec| self.links.is_egress_link_down(clock::now(), spec)) {
-            return report;
-        }
-        Report {
-            kind: ReportKind::Unmeasured {
-                reason: Unmeasured::NetDown,
-                in_a_row: 1,
-            },
-            ..report
-        }
-    }
-
     /// Moves reports into the mailbox until it is full. Returns `true` if no report is left over.
     fn send_reports(&mut self) -> bool {
         let mut any = false;
         let all = loop {
-            let next = match self
-                .held
-                .pop_front()
-                .or_else(|| self.engine.poll_notification())
-            {
-                Some(Notification::Report(report)) => {
-                    Notification::Report(self.suppress_down_if_link_lost(report))
-                }
-                Some(other) => other,
-                None => break true,
+            let next = self.held.pop_front();
+            let Some(next) = next.or_else(|| self.engine.poll_notification()) else {
+                break true;
             };
             if let Err(rejected) = self.mailbox.reports.push(next) {
                 self.held.push_front(rejected);
@@ -290,6 +269,10 @@ impl<'a, D: Driver> Worker<'a, D> {
     fn publish_stats(&mut self, ticket: u64, now: Time) {
         self.served = ticket;
         let (local_failures, outcomes) = self.engine.take_trouble();
+        let mut faults = self.faults.poll_active_faults(now);
+        if core::mem::take(&mut self.was_conntrack_full) {
+            faults.push(HostFault::ConntrackTableFull);
+        }
         let stats = self.engine.stats();
         let is_failing = self.health_tracker.observe(now, local_failures, outcomes);
         self.mailbox
@@ -300,6 +283,7 @@ impl<'a, D: Driver> Worker<'a, D> {
         stats.move_into(&mut published.stats);
         published.cancelled_probes = self.engine.cancelled_probes();
         published.cpu_us = clock::thread_cpu_us();
+        published.faults = faults;
         published.ticket = ticket;
     }
 
@@ -369,7 +353,13 @@ mod tests {
                 seed: [0; 32],
             };
             let driver = ExitingDriver(&mailbox, exit_mode);
-            let worker = Worker::new(driver, config, &mailbox, Arc::new(|| {}));
+            let worker = Worker::new(
+                driver,
+                config,
+                &Options::default(),
+                &mailbox,
+                Arc::new(|| {}),
+            );
             // The worker's reference to `tls` is always dropped, so the reference count shows
             // whether the engine was freed.
             let ended = catch_unwind(AssertUnwindSafe(|| worker.run().is_ok()));

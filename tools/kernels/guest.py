@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from network import LINKS
+from network import DEFAULT_SOURCE, FAMILIES, GATEWAY, LINKS
 from origins import REPORT_PORT
 
 Json = dict[str, Any]
@@ -26,6 +26,7 @@ IN_ORIGINS = ("ip", "netns", "exec", "origins")
 LINK_TIMEOUT_S = 10
 VERDICT_TIMEOUT_S = 10
 LOG_LINES_MAX = 20
+DEFAULT_NEIGHBOURS_MAX = 1024
 
 
 def run(*command: str, stdin: str = "") -> str:
@@ -107,6 +108,25 @@ def configure(step: Json) -> None:
     run("nft", "-f", "-", stdin=step["egress_rules"])
 
 
+def limit_neighbours(entries: int) -> None:
+    for family in FAMILIES:
+        run("sysctl", "-w", f"net.{family.name}.neigh.default.gc_thresh3={entries}")
+
+
+def fill_neighbour_tables() -> None:
+    """Leaves no room for an entry. Both ends of `main0` get permanent ones, which need none."""
+    for here, there, host in (((), IN_ORIGINS, GATEWAY), (IN_ORIGINS, (), DEFAULT_SOURCE)):
+        mac = json.loads(run(*there, "ip", "-json", "link", "show", "main0"))[0]["address"]
+        for family in FAMILIES:
+            address = family.on_link("main0", host)
+            run(*here, "ip", "neighbour", "replace", address, "lladdr", mac, "dev", "main0")
+    limit_neighbours(0)
+    # The kernel would replace any other entry, such as that of a multicast address.
+    for place in ((), IN_ORIGINS):
+        run(*place, "ip", "neighbour", "flush", "nud", "noarp")
+        run(*place, "ip", "neighbour", "flush", "all")
+
+
 def count_rings(pid: str) -> int:
     rings = 0
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
@@ -155,6 +175,8 @@ def count_packets() -> dict[str, int]:
 
 def execute(step: Json, report_host: str) -> Json:
     configure(step)
+    if step["full_neighbour_tables"]:
+        fill_neighbour_tables()
     observed: Json = {}
     try:
         run("systemctl", "start", "watchfire")
@@ -162,6 +184,7 @@ def execute(step: Json, report_host: str) -> Json:
     except (OSError, RuntimeError) as error:
         observed["error"] = str(error)
     run("systemctl", "stop", "watchfire")
+    limit_neighbours(DEFAULT_NEIGHBOURS_MAX)
     observed["unit_result"] = unit_properties()["Result"]
     observed["packets"] = count_packets()
     with socket.socket() as connection:

@@ -13,6 +13,8 @@ Keys = dict[str, Any]
 # Maps each tested value of `probe.backend` to the backend that the agent must then use.
 BACKENDS = {"auto": "io_uring", "epoll": "epoll"}
 SERVER_NAME = "origin.example"
+# The reason of a probe that a full neighbour table has dropped.
+TABLE_FULL = "out_of_buffers"
 
 
 @dataclass(frozen=True)
@@ -82,6 +84,8 @@ class Scenario:
     port_range: tuple[int, int] | None = None
     # If true, the group `plain` has every variant and every kind of dead origin.
     exhaustive: bool = False
+    # If true, the neighbour tables are full, and only the gateway on `main0` has entries.
+    full_neighbour_tables: bool = False
 
     @property
     def needs_net_admin(self) -> bool:
@@ -109,6 +113,11 @@ SCENARIOS = [
         {"plain": Egress(), "override": Egress(SOURCE.sources, "main0", mark=7, dscp=8)},
         probe=Egress(sources=network.EXTRA_SOURCES[1:], mark=5, dscp=10),
     ),
+    Scenario(
+        "neighbours",
+        {"plain": Egress(), "interface": Egress(interface="side0")},
+        full_neighbour_tables=True,
+    ),
 ]
 
 
@@ -121,7 +130,7 @@ class Origin:
 
     @property
     def verdict(self) -> str:
-        return "up" if self.reason == "passed" else "down"
+        return {"passed": "up", TABLE_FULL: "unknown"}.get(self.reason, "down")
 
 
 @dataclass(frozen=True)
@@ -182,7 +191,8 @@ def list_origins(scenario: Scenario) -> list[Origin]:
                     if keys["kind"] in ("http", "https"):
                         # The origin counts the reused connections of each path.
                         keys.setdefault("path", f"/{name}")
-                    found.append(Origin(name, keys, state.reason))
+                    is_dropped = scenario.full_neighbour_tables and egress.interface
+                    found.append(Origin(name, keys, TABLE_FULL if is_dropped else state.reason))
     return found
 
 
@@ -259,6 +269,7 @@ def guest_run(scenario: Scenario, backend: str) -> Keys:
     listed = list_origins(scenario)
     return {
         "net_admin": scenario.needs_net_admin,
+        "full_neighbour_tables": scenario.full_neighbour_tables,
         "agent_toml": agent_toml(scenario, backend),
         "origins_toml": "".join(
             toml_table("[[origin]]", {"name": origin.name, **origin.keys}) for origin in listed

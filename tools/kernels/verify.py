@@ -17,14 +17,14 @@ def find_failures(scenario: Scenario, backend: str, observed: Json) -> list[str]
         return [observed["error"]]
     origins = plan.list_origins(scenario)
     return [
-        *agent_failures(plan.BACKENDS[backend], observed),
+        *agent_failures(plan.BACKENDS[backend], origins, observed),
         *verdict_failures(origins, observed["origins"]),
         *connection_failures(origins, observed),
         *packet_failures(observed["packets"]),
     ]
 
 
-def agent_failures(expected: str, observed: Json) -> list[str]:
+def agent_failures(expected: str, origins: list[Origin], observed: Json) -> list[str]:
     failures = []
     if observed["backend"] != expected:
         failures.append(f"the backend is {observed['backend']} instead of {expected}")
@@ -36,8 +36,9 @@ def agent_failures(expected: str, observed: Json) -> list[str]:
         failures.append(f"systemd restarted the agent {observed['restarts']} times")
     if observed["unit_result"] != "success":
         failures.append(f"the unit stopped with the result {observed['unit_result']}")
+    allowed = {NOT_MEASURED + origin.reason for origin in origins}
     for counter, count in observed["counters"].items():
-        if counter.startswith(NOT_MEASURED):
+        if counter.startswith(NOT_MEASURED) and counter not in allowed:
             failures.append(f"{count} probes were not measured: {counter[len(NOT_MEASURED) :]}")
     return failures
 

@@ -229,6 +229,10 @@ impl SocketPlans {
         &self.plans[socket_mode as usize][v6 as usize]
     }
 
+    pub(crate) const fn options(&self) -> &Options {
+        &self.options
+    }
+
     pub(crate) const fn features(&self) -> &Features {
         &self.features
     }

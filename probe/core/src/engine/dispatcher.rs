@@ -11,6 +11,7 @@ use watchfire_wire::{Time, Unmeasured};
 use super::boundary::{Completion, EngineConfig, NONE, Slot, SocketAction, TooManyChecks};
 use super::credit::DelayCredit;
 use super::entry::{CheckFlags, Entries, RunningCheck};
+use super::fault_detector::FaultDetector;
 use super::flight::Stage;
 use super::nonces::Nonces;
 use super::probe::{DeadlineResult, Probe, ProbeAction, ProbeResult};
@@ -43,6 +44,7 @@ pub(super) struct Dispatcher {
     /// The time until which this host may drop packets because its conntrack table is full. A probe
     /// that started by then and times out is not measured.
     pub(super) local_loss_until: Option<Time>,
+    pub(super) fault_detector: Option<Arc<dyn FaultDetector>>,
     nonces: Nonces,
     /// The number of pending second-opinion probes.
     pending_opinions: usize,
@@ -62,6 +64,7 @@ impl Dispatcher {
             reports: ReportQueue::default(),
             stats: Stats::new(),
             local_loss_until: None,
+            fault_detector: None,
             nonces: Nonces::new(config.seed),
             pending_opinions: 0,
             slot_waits: Wheel::new(now),
@@ -525,11 +528,16 @@ impl Dispatcher {
             return;
         }
         entry.flight = NONE;
+        let detector = (self.fault_detector.as_ref()).filter(|_| outcome != Outcome::Pass);
+        let fault =
+            detector.and_then(|it| it.find_fault(&entry.spec, outcome, flight.started, now));
+        let outcome = fault.map_or(outcome, Outcome::NotMeasured);
         let outcome = match self.local_loss_until {
             Some(until) if flight.started <= until => outcome.excuse_local_loss(),
             _ => outcome,
         };
-        let result = ProbeResult::from_outcome(flight, entry, outcome, now);
+        let mut result = ProbeResult::from_outcome(flight, entry, outcome, now);
+        result.is_route_fault = fault.is_some();
         if !matches!(result.outcome, Outcome::NotMeasured(_)) {
             self.stats
                 .record_timings(usize::from(entry.kind), &result.phases);
@@ -554,12 +562,15 @@ impl Dispatcher {
             outcome,
             phases,
             down_at_once,
+            is_route_fault,
         } = *result;
         let entry = &mut self.entries[index];
         self.reports
             .record_probe(index, entry, outcome, phases, now);
         self.stats.count_outcome(outcome);
-        self.slots.shares.count_outcome(entry.destination, outcome);
+        if !is_route_fault {
+            self.slots.shares.count_outcome(entry.destination, outcome);
+        }
         if entry.flags.contains(CheckFlags::SECOND_OPINION) {
             let report = Report::second_opinion(entry.id, entry.ask, outcome, phases);
             self.reports

@@ -16,6 +16,7 @@ mod datagram;
 mod dispatcher;
 mod entry;
 mod fair_share;
+mod fault_detector;
 mod flight;
 mod keep_alive;
 mod nonces;
@@ -54,6 +55,7 @@ pub use boundary::{
 };
 use dispatcher::Dispatcher;
 use entry::{CheckFlags, RunningCheck};
+pub use fault_detector::FaultDetector;
 use flight::Stage;
 pub use report::{Notification, Report, ReportKind};
 pub use timeliness::{Signal, Timeliness};
@@ -386,6 +388,11 @@ impl Engine {
     /// its conntrack table is full. A probe that started by then and times out is not measured.
     pub const fn set_local_loss(&mut self, until: Time) {
         self.dispatcher.local_loss_until = Some(until);
+    }
+
+    /// Makes the engine consult `detector` after each probe that does not pass.
+    pub fn set_fault_detector(&mut self, detector: Arc<dyn FaultDetector>) {
+        self.dispatcher.fault_detector = Some(detector);
     }
 
     /// Returns the bytes to send on `slot`. They do not move in memory until the exchange

@@ -484,6 +484,9 @@ pub(super) struct ProbeResult {
     pub(super) phases: Phases,
     /// Whether the response requests an immediate Down verdict.
     pub(super) down_at_once: bool,
+    /// Whether a local fault that affects only some destinations has dropped the probe. The thread
+    /// stays healthy, because it can still measure the other origins.
+    pub(super) is_route_fault: bool,
 }
 
 impl ProbeResult {
@@ -520,6 +523,7 @@ impl ProbeResult {
             outcome,
             phases,
             down_at_once,
+            is_route_fault: false,
         }
     }
 
@@ -528,6 +532,7 @@ impl ProbeResult {
         Self {
             outcome: Outcome::NotMeasured(unmeasured),
             phases: Phases::default(),
+            is_route_fault: false,
             down_at_once: false,
         }
     }
