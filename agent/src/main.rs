@@ -13,6 +13,7 @@ mod credentials;
 mod daemon;
 #[cfg(feature = "demo")]
 mod demo;
+mod diagnosis;
 mod dns;
 mod file_list;
 mod gossip;

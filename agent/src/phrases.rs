@@ -4,6 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::clock;
 
+/// The directory in which the packages install the manual.
+pub(crate) const MANUAL_DIR: &str = "/usr/share/doc/watchfire";
+
 /// Returns `count` followed by `noun`, with a plural "s" unless `count` is 1.
 pub(crate) fn count_with_noun(count: impl std::fmt::Display, noun: &str) -> String {
     match count.to_string().as_str() {

@@ -115,6 +115,12 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The agent at {{ $labels.instance }} is unable to probe origins (cause: {{ $labels.cause }})."
+      - alert: WatchfireHostFault
+        expr: max by (pop, instance, cause, subject) (watchfire_host_fault) == 1
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "A fault of the server {{ $labels.instance }} drops its probes (cause: {{ $labels.cause }}, {{ $labels.subject }})."
       - alert: WatchfireProbesLate
         expr: rate(watchfire_probes_total{outcome="late"}[5m]) / ignoring(result, outcome) rate(watchfire_probes_started_total[5m]) > 0.01
         for: 5m

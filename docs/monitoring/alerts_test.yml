@@ -53,6 +53,7 @@ tests:
       - { eval_time: 15m, alertname: WatchfireSyncFailing, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireCheckDisputed, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireProberUnhealthy, exp_alerts: [] }
+      - { eval_time: 15m, alertname: WatchfireHostFault, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireProbesLate, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireIntervalsStretched, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireBraked, exp_alerts: [] }
@@ -248,6 +249,19 @@ tests:
         exp_alerts:
           - exp_labels: {"pop": "ams", "instance": "a:9946", "cause": "stuck", "severity": "ticket"}
             exp_annotations: { summary: "The agent at a:9946 is unable to probe origins (cause: stuck)." }
+  - name: WatchfireHostFault
+    interval: 1m
+    input_series:
+      - series: 'watchfire_host_fault{cause="link_lost",subject="br0",instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_host_fault{cause="neighbour_table_full",subject="",instance="a:9946",job="watchfire",pop="ams"}'
+        values: "0x30"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: WatchfireHostFault
+        exp_alerts:
+          - exp_labels: {"pop": "ams", "instance": "a:9946", "cause": "link_lost", "subject": "br0", "severity": "ticket"}
+            exp_annotations: { summary: "A fault of the server a:9946 drops its probes (cause: link_lost, br0)." }
   - name: WatchfireIntervalsStretched
     interval: 1m
     input_series:

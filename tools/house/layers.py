@@ -48,7 +48,7 @@ MODULES = {
         "phrases state",
         "links overview",
         "credentials http_client labels sync_monitor",
-        "demo dns history",
+        "demo diagnosis dns history",
         "gossip",
         "reports sources",
         "admin",

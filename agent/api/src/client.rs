@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Method, StatusCode, header};
@@ -11,6 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
+use crate::host::HostDiagnosis;
 use crate::limits::{ANSWER_BYTES, QUERY_ANSWER, TIMEOUT};
 use crate::request::AdminCall;
 
@@ -47,23 +49,41 @@ pub enum AdminError {
 ///
 /// Fails if the connection fails, the request times out, or the agent rejects the request.
 pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> {
+    let timeout = match call {
+        AdminCall::Query(_) => QUERY_ANSWER,
+        _ => TIMEOUT,
+    };
+    call_route(socket, to_http_request(call), timeout)
+}
+
+/// Makes the agent on `socket` test its own process, and returns the results.
+///
+/// # Errors
+///
+/// Fails like [`call_agent`]. An older agent rejects the request.
+pub fn fetch_host_diagnosis(socket: &Path) -> Result<HostDiagnosis, AdminError> {
+    let request = (Method::GET, "/v1/host".to_owned(), String::new());
+    serde_json::from_value(call_route(socket, request, TIMEOUT)?)
+        .map_err(|error| AdminError::Refused(format!("the agent's response is invalid: {error}")))
+}
+
+/// The method, the target and the body of a request.
+type HttpRequest = (Method, String, String);
+
+fn call_route(socket: &Path, request: HttpRequest, timeout: Duration) -> Result<Value, AdminError> {
     let connection_error = |error: io::Error| match error.kind() {
         io::ErrorKind::PermissionDenied => AdminError::NotAllowed(socket.to_owned()),
         _ => AdminError::ConnectFailed(socket.to_owned(), error),
     };
-    let patience = match call {
-        AdminCall::Query(_) => QUERY_ANSWER,
-        _ => TIMEOUT,
-    };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let answered = runtime
-        .map_err(connection_error)?
-        .block_on(async { tokio::time::timeout(patience, send_http_request(socket, call)).await });
+    let answered = runtime.map_err(connection_error)?.block_on(async {
+        tokio::time::timeout(timeout, send_http_request(socket, request)).await
+    });
     let (status, body) = match answered {
         Ok(answered) => answered.map_err(connection_error)?,
-        Err(_) => return Err(AdminError::Timeout(socket.to_owned(), patience.as_secs())),
+        Err(_) => return Err(AdminError::Timeout(socket.to_owned(), timeout.as_secs())),
     };
     let refused = body.get("error").and_then(Value::as_str);
     match (status, refused) {
@@ -76,8 +96,8 @@ pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> 
     }
 }
 
-async fn send_http_request(socket: &Path, call: &AdminCall) -> io::Result<(StatusCode, Value)> {
-    let (method, target, body) = to_http_request(call);
+async fn send_http_request(socket: &Path, request: HttpRequest) -> io::Result<(StatusCode, Value)> {
+    let (method, target, body) = request;
     let request = axum::http::Request::builder()
         .method(method)
         .uri(target)
@@ -104,7 +124,7 @@ async fn send_http_request(socket: &Path, call: &AdminCall) -> io::Result<(Statu
 }
 
 /// Returns the HTTP method, target and body for `call`.
-fn to_http_request(call: &AdminCall) -> (Method, String, String) {
+fn to_http_request(call: &AdminCall) -> HttpRequest {
     let get = |path: &str| (Method::GET, path.to_owned(), String::new());
     let with = |method, path: &str, query: Value| {
         let pairs = query.as_object().into_iter().flatten();

@@ -9,6 +9,7 @@
 mod client;
 mod events;
 mod gossip;
+mod host;
 pub mod limits;
 mod local;
 mod origins;
@@ -19,9 +20,10 @@ mod screen;
 mod status;
 mod why;
 
-pub use client::{AdminError, call_agent};
+pub use client::{AdminError, call_agent, fetch_host_diagnosis};
 pub use events::{Flapper, MemberVote, Record};
 pub use gossip::GossipFault;
+pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};

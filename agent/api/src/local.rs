@@ -21,6 +21,9 @@ pub struct LocalStatus {
     /// The number of checks that this agent probes only for its own table, because of those faults.
     #[serde(default)]
     pub checks_probed_privately: usize,
+    /// The faults of this server that prevent measurements, if there are any. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_faults: Vec<crate::HostFaultStatus>,
     /// The number of checks of the local proxies' addresses, which can differ between members.
     #[serde(default)]
     pub checks_announced: usize,

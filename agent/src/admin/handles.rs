@@ -68,6 +68,7 @@ impl Handles {
         let (counters, latencies) = probe_counters_and_latencies(&self.inspector.statistics.sum());
         status.counters.extend(counters);
         status.latencies = latencies;
+        status.local.host_faults = super::host::describe_faults(&self.inspector.statistics);
         status.pop = self.inspector.recorder.labels().pop().map(str::to_owned);
         status.sync_processes = self.inspector.sync_monitor.statuses();
         status.integrations = self.inspector.sync_monitor.integrations();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tracing_appender::non_blocking::ErrorCounter;
 use watchfire_api::CheckWhy;
-use watchfire_config::MetricsOrigins;
+use watchfire_config::{AgentConfig, MetricsOrigins};
 use watchfire_core::counters::Counter;
 use watchfire_probe::{CheckSpec, Statistics};
 use watchfire_table::Reader;
@@ -24,6 +24,9 @@ use crate::{clock, history};
 /// The agent state that request handlers can read without querying the gossip thread.
 pub(crate) struct Inspector {
     pub(crate) node_id: NodeId,
+    /// The configuration with which the agent has started.
+    pub(crate) initial_config: AgentConfig,
+    pub(crate) check_host: crate::diagnosis::HostCheck,
     pub(crate) statistics: Statistics,
     pub(crate) timings: Timings,
     pub(crate) table: Reader,

@@ -9,6 +9,7 @@ mod browser;
 pub(crate) mod connection_limits;
 mod handlers;
 pub(crate) mod handles;
+mod host;
 pub(crate) mod inspector;
 pub(crate) mod overrides;
 mod page;
@@ -41,6 +42,7 @@ use crate::credentials::admin_token::AdminToken;
     ),
     paths(
         h::get_status,
+        host::diagnose_host,
         h::get_screen,
         h::list_origins,
         h::list_added_origins,
@@ -82,6 +84,7 @@ pub(crate) fn serve_admin_api<D: Acceptor>(
 fn api_router(handles: Handles, token: Option<AdminToken>) -> Router {
     Router::new()
         .route("/v1/status", get(h::get_status))
+        .route("/v1/host", get(host::diagnose_host))
         .route("/v1/screen", get(h::get_screen))
         .route("/v1/origins", get(h::list_origins))
         .route(

@@ -168,9 +168,10 @@ enum CliCommand {
     /// Diagnose problems on this server or in the POP, and suggest remedies.
     ///
     /// `watchfire doctor` examines the kernel, resource limits, the clock, the configuration, the
-    /// running agent and the proxy integrations. Run `watchfire doctor` as the same user as the
-    /// agent, because some results depend on the user's permissions. It changes no settings and
-    /// sends no packets to origins or other members.
+    /// running agent and the proxy integrations. A running agent tests its own limits. Without one,
+    /// `watchfire doctor` tests the limits of its own process. Run it as the agent's user, because
+    /// it reads the configuration files. It changes no settings and sends no packets to origins or
+    /// other members.
     Doctor(doctor::Options),
     /// Reload the configuration of the running agent.
     ///

@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+pub(super) use crate::phrases::MANUAL_DIR;
 pub(super) use crate::phrases::{
     count_with_noun, format_age, format_expiry_suffix, format_reason_suffix,
 };
-
-/// The directory in which the packages install the manual.
-pub(super) const MANUAL_DIR: &str = "/usr/share/doc/watchfire";
 
 /// Set once a write to standard output has failed with `EPIPE`.
 static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);

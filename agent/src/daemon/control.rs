@@ -270,6 +270,8 @@ fn build_handles(
     let (configuration, gossip) = (&parts.configuration, &parts.gossip);
     let inspector = Arc::new(Inspector {
         node_id: NodeId::of_name(&config.name),
+        initial_config: config.clone(),
+        check_host: super::preflight::collect_errors,
         statistics: gossip.statistics.clone(),
         timings: gossip.timings.clone(),
         table: Reader::open_unpopulated(&config.table.path)?,

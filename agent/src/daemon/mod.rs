@@ -13,6 +13,5 @@ mod supervisor;
 
 pub(crate) use self::address::load_agent_config;
 pub(crate) use self::log::{JOURNAL_SOCKET, LogFormat, start as start_logging};
-pub(crate) use self::preflight::nearest_existing_ancestor;
-pub(crate) use self::start::{RunOptions, block_signals, check_config, run};
+pub(crate) use self::start::{RunOptions, block_signals, check_config, check_config_with, run};
 pub(crate) use self::supervisor::Supervisor;

@@ -34,8 +34,16 @@ use crate::state::{epoch, lock};
 /// Loads and validates the configuration in `file` as the agent does at startup, without side
 /// effects. Root reads the files as the agent's user.
 pub(crate) fn check_config(file: &Path) -> Result<Reading, ConfigErrors> {
+    check_config_with(file, preflight::collect_errors)
+}
+
+/// Works like [`check_config`], but validates the settings against this host with `check_host`.
+pub(crate) fn check_config_with(
+    file: &Path,
+    check_host: crate::diagnosis::HostCheck,
+) -> Result<Reading, ConfigErrors> {
     let agent = load_agent_config(file)?;
-    let mut errors = preflight::collect_errors(&agent);
+    let mut errors = check_host(&agent);
     let read = || {
         errors.extend(Source::read(file).err());
         let (_, mut reading) = Sources::load_initial(agent.clone(), None, errors)?;

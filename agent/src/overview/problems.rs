@@ -265,6 +265,10 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
             "WatchfireProberUnhealthy",
         );
     }
+    for it in &status.local.host_faults {
+        let text = format!("{}\n  help: {}", it.text, it.remedy);
+        add("HOST", text, "WatchfireHostFault");
+    }
     if status.interval_stretch_percent >= watchfire_host::limits::OVERLOAD_PERCENT {
         let text = format!(
             "probe intervals are stretched to {}%",

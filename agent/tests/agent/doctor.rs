@@ -1,6 +1,8 @@
 //! `doctor` finds what is wrong here and in the POP, and says what to do.
 
 mod conntrack;
+mod host_faults;
+mod process;
 mod unit;
 
 use std::fs;

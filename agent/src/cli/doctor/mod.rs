@@ -1,6 +1,5 @@
 //! `watchfire doctor`: diagnoses problems on this host and in the POP, and suggests remedies.
 
-mod finding;
 mod gossip;
 mod host;
 mod join;
@@ -12,9 +11,9 @@ use std::path::Path;
 
 use clap::Args;
 
-use self::finding::{Finding, Severity};
 use super::client::{AgentAddress, DEFAULT_CONFIG_PATH, default_temporary_agent_dir};
 use super::output::{Failure, Format, print_json};
+use crate::diagnosis::finding::{self, Finding, Severity};
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -47,7 +46,8 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
     };
     let default_config = || uses_default_config().then_some(Path::new(DEFAULT_CONFIG_PATH));
     let config = options.agent.config.as_deref().or_else(default_config);
-    let mut findings = host::diagnose_host(config, running);
+    let socket = options.agent.resolve_socket_path().ok();
+    let mut findings = host::diagnose_host(config, running, socket.as_deref());
     match &status {
         Ok(status) => {
             findings.push(Finding::ok("agent", pop::summarize_agent(status)));

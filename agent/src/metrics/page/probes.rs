@@ -1,6 +1,6 @@
 //! The metrics of the probe threads.
 
-use watchfire_probe::KIND_KEYS;
+use watchfire_probe::{HostFault, KIND_KEYS};
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::Page;
@@ -52,6 +52,7 @@ impl Page {
                 gauge(stats.waiting),
             ),
         ])?;
+        self.encode_host_faults(writer)?;
         writer.write_ratio_gauge(
             "probe_interval_stretch_ratio",
             "Factor by which this agent currently stretches all probe intervals because it is \
@@ -75,6 +76,25 @@ impl Page {
              `kind` label is the check's kind, and the `phase` label is `connect`, `tls`, \
              `first_byte` or `total`.",
             &phases,
+        )
+    }
+
+    fn encode_host_faults(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+        let faults = &self.status.local.host_faults;
+        let active = faults.iter().map(|it| (&*it.cause, &*it.subject, 1));
+        let is_absent = |key: &&&str| faults.iter().all(|it| it.cause != **key);
+        let absent = HostFault::KEYS
+            .iter()
+            .filter(is_absent)
+            .map(|key| (*key, "", 0));
+        let series = (active.chain(absent))
+            .map(|(cause, subject, value)| ([("cause", cause), ("subject", subject)], value));
+        writer.write_labelled_gauge(
+            "host_fault",
+            "1 if a fault of this server prevents measurements, otherwise 0. The `cause` label is \
+             `conntrack_table_full`, `neighbour_table_full` or `link_lost`, and the `subject` label \
+             names the table or the interface.",
+            &Vec::from_iter(series),
         )
     }
 

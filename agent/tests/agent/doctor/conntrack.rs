@@ -48,6 +48,10 @@ fn timeouts_are_not_measured_while_the_table_is_full() {
         let (code, wrong) = doctor(agent, &[]);
         assert_eq!((code, wrong[0].0.as_str()), (Some(1), "conntrack"));
         assert!(wrong[0].1.contains("1000 of 1000"), "{wrong:?}");
+        agent.wait("the status", TIMEOUT, || {
+            let status = agent.text(&["status"]);
+            status.contains("raise net.netfilter.nf_conntrack_max")
+        });
         let log = agent.log();
         let lines = log.matches("the conntrack table is full (1000 of 1000");
         assert_eq!(lines.count(), 1, "{log}");

@@ -1,11 +1,12 @@
 //! A finding of `watchfire doctor`: its subject, severity and remedy.
 
 use serde::Serialize;
+use watchfire_api::HostFinding;
 
 /// The severity of a `watchfire doctor` finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Severity {
+pub(crate) enum Severity {
     /// No problem was found.
     Ok,
     /// Watchfire works, but a change is recommended.
@@ -16,18 +17,18 @@ pub(super) enum Severity {
 
 /// The result of one diagnostic check of `watchfire doctor`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Finding {
+pub(crate) struct Finding {
     /// A stable identifier of the finding's subject, such as `clock`.
-    pub(super) what: &'static str,
-    pub(super) weight: Severity,
+    pub(crate) what: &'static str,
+    pub(crate) weight: Severity,
     /// A description of the observed state.
-    pub(super) found: String,
+    pub(crate) found: String,
     /// The suggested remedy, or `None` if no action is needed.
-    pub(super) next: Option<String>,
+    pub(crate) next: Option<String>,
 }
 
 impl Finding {
-    pub(super) fn ok(what: &'static str, found: impl Into<String>) -> Self {
+    pub(crate) fn ok(what: &'static str, found: impl Into<String>) -> Self {
         Self {
             what,
             weight: Severity::Ok,
@@ -36,7 +37,7 @@ impl Finding {
         }
     }
 
-    pub(super) fn advice(
+    pub(crate) fn advice(
         what: &'static str,
         found: impl Into<String>,
         next: impl Into<String>,
@@ -49,7 +50,7 @@ impl Finding {
         }
     }
 
-    pub(super) fn problem(
+    pub(crate) fn problem(
         what: &'static str,
         found: impl Into<String>,
         next: impl Into<String>,
@@ -57,6 +58,36 @@ impl Finding {
         Self {
             weight: Severity::Wrong,
             ..Self::advice(what, found, next)
+        }
+    }
+}
+
+impl From<Finding> for HostFinding {
+    fn from(finding: Finding) -> Self {
+        let weight = match finding.weight {
+            Severity::Ok => "ok",
+            Severity::Advice => "advice",
+            Severity::Wrong => "wrong",
+        };
+        let mut it = Self::default();
+        (it.what, it.weight) = (finding.what.to_owned(), weight.to_owned());
+        (it.found, it.next) = (finding.found, finding.next);
+        it
+    }
+}
+
+impl From<HostFinding> for Finding {
+    fn from(finding: HostFinding) -> Self {
+        Self {
+            // Only the short-lived `watchfire doctor` process converts in this direction.
+            what: finding.what.leak(),
+            weight: match &*finding.weight {
+                "ok" => Severity::Ok,
+                "wrong" => Severity::Wrong,
+                _ => Severity::Advice,
+            },
+            found: finding.found,
+            next: finding.next,
         }
     }
 }

@@ -1,0 +1,51 @@
+//! Reports the conditions of the agent's process and of its host.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use tokio::sync::Mutex;
+use watchfire_api::{HostDiagnosis, HostFaultStatus};
+use watchfire_probe::Statistics;
+
+use super::authorize::ApiError;
+use super::handles::Handles;
+use crate::diagnosis::diagnose_running_agent;
+
+/// Tests the limits, the sandbox and the network namespace of the agent's process, for `watchfire doctor`.
+#[utoipa::path(
+    get, path = "/v1/host", operation_id = "host",
+    responses((status = 200, body = HostDiagnosis, description = "The result of each test."))
+)]
+pub(super) async fn diagnose_host(
+    State(handles): State<Handles>,
+) -> Result<Json<HostDiagnosis>, ApiError> {
+    // The tests read files, so a hung file system must not occupy more than one thread.
+    static RUNNING: Mutex<()> = Mutex::const_new(());
+    let guard = RUNNING.lock().await;
+    let inspector = Arc::clone(&handles.inspector);
+    let diagnosis = tokio::task::spawn_blocking(move || {
+        let _guard = guard;
+        diagnose_running_agent(
+            &inspector.initial_config,
+            &inspector.statistics,
+            inspector.check_host,
+        )
+    });
+    diagnosis.await.map(Json).map_err(|error| {
+        let message = format!("failed to test the agent's process: {error}");
+        ApiError(StatusCode::INTERNAL_SERVER_ERROR, message)
+    })
+}
+
+/// Returns the faults of this host that the probe threads have detected.
+pub(super) fn describe_faults(statistics: &Statistics) -> Vec<HostFaultStatus> {
+    let faults = statistics.host_faults().into_iter().map(|fault| {
+        let mut status = HostFaultStatus::default();
+        (status.cause, status.subject) = (fault.key().to_owned(), fault.subject().to_owned());
+        (status.text, status.remedy) = (fault.to_string(), fault.remedy());
+        status
+    });
+    faults.collect()
+}
