@@ -34,7 +34,8 @@ pub(super) struct RawProbe {
     /// - Example: `2`
     threads: Option<Spanned<usize>>,
     /// The CPU cores to which the probe threads are pinned, in thread order. The list must not be
-    /// empty. If the key is not set, the kernel can run the probe threads on any core.
+    /// empty. Any online core in the agent's cpuset is valid, including one that `isolcpus=` isolates.
+    /// If the key is not set, the kernel can run the probe threads on any core.
     ///
     /// - Type: list of integers
     /// - Default: none

@@ -8,7 +8,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use nix::sched::sched_getaffinity;
+use nix::errno::Errno;
+use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::unistd::{AccessFlags, Gid, Group, Pid, eaccess, geteuid, getgroups};
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -128,15 +129,37 @@ fn check_firewall_mark(mark: u32) -> Option<(String, String)> {
     ))
 }
 
+/// Returns an error and a hint if the kernel refuses to pin a thread to one of `cores`.
+///
+/// The inherited affinity mask is not a limit. With `isolcpus=`, it lacks the isolated CPUs, although
+/// a thread may move to any online CPU of its cpuset.
 fn check_pinned_cores(cores: &[usize]) -> Option<(String, String)> {
-    let allowed = sched_getaffinity(Pid::from_raw(0)).ok()?;
-    let may = |core: &&usize| !allowed.is_set(**core).unwrap_or(false);
-    let core = cores.iter().find(may)?;
+    let pin = |core| {
+        let mut set = CpuSet::new();
+        set.set(core)?;
+        sched_setaffinity(Pid::from_raw(0), &set)
+    };
+    let find_refused = || cores.iter().find_map(|&it| Some((it, pin(it).err()?)));
+    // The calling thread must keep its mask, which the agent's other threads inherit.
+    let (core, errno) = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, find_refused);
+        thread.ok()?.join().ok()?
+    })?;
+    let (cause, hint) = match errno {
+        Errno::EINVAL => (
+            "the CPU is not online, or is outside the cpuset of this process".to_owned(),
+            "list only CPUs that `lscpu` shows as online, and that the agent's cpuset contains \
+             (systemd: AllowedCPUs=)",
+        ),
+        _ => (
+            io::Error::from(errno).to_string(),
+            "allow the system call sched_setaffinity (systemd: SystemCallFilter=), or remove \
+             probe.pin_cores",
+        ),
+    };
     Some((
-        format!("probe.pin_cores: core {core} is not in the CPU affinity mask of this process"),
-        "list only cores that the agent may run on; `taskset -cp $$` shows them for the current \
-         shell"
-            .into(),
+        format!("probe.pin_cores: failed to pin a thread to core {core}: {cause}"),
+        hint.into(),
     ))
 }
 

@@ -7,7 +7,9 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use crate::support::{Agent, Pop, WATCHFIRE, origin_toml, watchfire};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::sys::signal::Signal::SIGHUP;
+use nix::unistd::Pid;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -398,4 +400,21 @@ fn a_fast_down_with_a_slow_recovery_causes_a_warning() {
         warning_with(&format!("{fast}down_interval = \"500ms\"\n")),
         None
     );
+}
+
+/// With `isolcpus=`, every process inherits a mask that lacks the isolated CPUs.
+#[test]
+fn a_core_outside_the_inherited_mask_can_be_pinned() {
+    let own = sched_getaffinity(Pid::from_raw(0)).unwrap();
+    let cores = Vec::from_iter((0..CpuSet::count()).filter(|it| own.is_set(*it).unwrap()));
+    let (general, isolated) = (cores[0], cores[cores.len() - 1]);
+    let pop = Pop::new(1);
+    let agent = &pop.agents[0];
+    agent.edit("[probe]", &format!("[probe]\npin_cores = [{isolated}]"));
+    let mut inherited = CpuSet::new();
+    inherited.set(general).unwrap();
+    sched_setaffinity(Pid::from_raw(0), &inherited).unwrap();
+    let checked = check(agent);
+    sched_setaffinity(Pid::from_raw(0), &own).unwrap();
+    assert!(checked.status.success(), "{checked:?}");
 }
