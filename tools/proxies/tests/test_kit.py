@@ -40,7 +40,12 @@ class Kit(Case):
         self.origins = [self.stack.enter_context(contextlib.closing(Origin(f"10.20.0.{n}"))) for n in (1, 2)]
         contents.add_module_kit(self.home / NAME, LIBRARY_DIR / "libwatchfire_table.a")
         directories = [path for path in os.environ["PATH"].split(":") if not shutil.which("rustc", path=path)]
-        self.env = os.environ | {"PATH": ":".join([*directories, "/usr/sbin"])}
+        # The CIS benchmarks require this option for /tmp.
+        temporary = self.home / "noexec"
+        temporary.mkdir()
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "noexec", "none", temporary], check=True)
+        self.stack.callback(subprocess.run, ["umount", "--lazy", temporary])
+        self.env = os.environ | {"PATH": ":".join([*directories, "/usr/sbin"]), "TMPDIR": str(temporary)}
 
     def build(self, proxy, program, *options):
         command = [self.home / NAME / "build-module", proxy, "--program", program, *options]
