@@ -12,6 +12,10 @@ const ENVOY_FIELDS: &str = "@type clusters configs health_checks healthChecks lo
 
 /// Returns the proxy that most lines of `text` are typical of, or `None` if there is a tie.
 pub(super) fn detect_program(text: &str) -> Option<Program> {
+    // The other lines of a VCL can all be `include` statements, which nginx has too.
+    if text.lines().any(declares_vcl_version) {
+        return Some(Program::Varnish);
+    }
     let mut scores = [
         (0, Program::Haproxy),
         (0, Program::Nginx),
@@ -28,6 +32,14 @@ pub(super) fn detect_program(text: &str) -> Option<Program> {
     (first.0 > second.0).then_some(first.1)
 }
 
+fn declares_vcl_version(line: &str) -> bool {
+    let statement = line.split_once(';').unwrap_or_default().0;
+    let mut words = statement.split_whitespace();
+    words.next() == Some("vcl")
+        && matches!(words.next(), Some("4.0" | "4.1"))
+        && words.next().is_none()
+}
+
 fn classify_line(line: &str) -> Option<Program> {
     let line = line.split('#').next().unwrap_or_default().trim();
     let is_in = |list: &str, word: &str| list.split(' ').any(|it| it == word);
@@ -39,9 +51,13 @@ fn classify_line(line: &str) -> Option<Program> {
     // HAProxy's lines have braces only in variables and in anonymous ACLs.
     let has_block = line.ends_with([';', '{', '}']) && !line.contains("${");
     let is_attribute = first.starts_with('.') && line.contains('=');
+    let includes_vcl = first == "include" && line.contains(".vcl\"");
     if field.is_some_and(|it| is_in(ENVOY_FIELDS, it)) {
         Some(Program::Envoy)
-    } else if is_attribute || has_block && is_in("backend import probe sub vcl", first) {
+    } else if is_attribute
+        || includes_vcl
+        || has_block && is_in("backend import probe sub vcl", first)
+    {
         Some(Program::Varnish)
     } else if first == "upstream" || has_block && is_in(NGINX_KEYWORDS, first) {
         Some(Program::Nginx)
@@ -68,6 +84,9 @@ mod tests {
                 Program::Varnish,
                 "backend a\n{\n.host = \"a\";\n.port = 1;\n}",
             ),
+            (Program::Varnish, "vcl 4.1;\ninclude \"a\";\ninclude \"b\";"),
+            (Program::Varnish, "include \"a.vcl\";"),
+            (Program::Nginx, "# vcl 4.1;\ninclude \"a.conf\";"),
             (Program::Envoy, "{\"staticResources\": {\"clusters\": []}}"),
         ];
         for (program, text) in samples.iter().map(|it| (it.0, &*it.1)).chain(short) {

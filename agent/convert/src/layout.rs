@@ -36,6 +36,8 @@ pub struct NginxLayout {
     pub is_dump: bool,
     /// The user of the worker processes, if the configuration sets one.
     pub user: Option<String>,
+    /// The argument of `pid`, if the configuration has that directive.
+    pub pid: Option<String>,
     /// The arguments of `load_module`.
     pub modules: Vec<String>,
     /// The patterns of the `include` directives.

@@ -17,6 +17,9 @@ pub struct Options {
     pub health_path: Option<String>,
     /// The paths that differ between the proxy and this process.
     pub mounts: Mounts,
+    /// The directories of Varnish's parameter `vcl_path`, or `None` to assume that the first is the
+    /// directory of the main file.
+    pub vcl_path: Option<Vec<PathBuf>>,
 }
 
 /// Selects the servers of Envoy and Varnish that become origins without a check.

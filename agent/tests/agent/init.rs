@@ -427,3 +427,17 @@ fn checks_in_lua_are_reported_wherever_the_code_is() {
         );
     }
 }
+
+#[test]
+fn a_vcl_file_is_recognised_by_its_name_or_its_version() {
+    let backend = "backend a { .host = \"192.0.2.1\"; .probe = {} }\n";
+    let includes = "include \"./backends\";\ninclude \"./rules\";\n";
+    for (name, version) in [("a.vcl", "vcl 4.1;\n"), ("a.VCL", ""), ("a", "vcl 4.0;\n")] {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("backends"), backend).unwrap();
+        fs::write(dir.path().join("rules"), "sub vcl_recv {}\n").unwrap();
+        fs::write(dir.path().join(name), format!("{version}{includes}")).unwrap();
+        let (_, output) = run(dir.path(), &format!("init --dir etc --from {name}"));
+        assert!(output.contains("origins.d/varnish.toml"), "{output}");
+    }
+}

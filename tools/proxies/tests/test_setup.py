@@ -75,10 +75,10 @@ class Steps(Setup):
         file.write_text(HAPROXY.format("", SERVER))
         before = (file.read_bytes(), file.stat().st_ino)
         self.start([self.haproxy, "-W", "-db", "-f", file])
-        for options in ([], ["--proxy-program", "/bin/false", "--proxy-unit", "lb"]):
+        for options in (["--proxy-unit", "lb"], ["--proxy-program", "/bin/false", "--proxy-unit", "lb"]):
             script = "\n".join(list_commands(self.edge.init("--from", file, *options))[:2])
             result = subprocess.run(["bash", "-c", f"systemctl() {{ echo reload; false; }}\n{script}"], capture_output=True, text=True, check=False)
-            self.assertEqual((result.returncode, "reload" in result.stdout), (1, not options), result.stderr)
+            self.assertEqual((result.returncode, "reload" in result.stdout), (1, "/bin/false" not in options), result.stderr)
             self.assertEqual((file.read_bytes(), file.stat().st_ino), before)
 
     def test_an_unknown_setup_gets_only_the_lines(self):

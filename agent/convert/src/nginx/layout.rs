@@ -42,6 +42,7 @@ pub(super) fn describe(directives: &[Directive], files: &Files) -> NginxLayout {
     for directive in directives {
         match (directive.name.as_str(), &directive.block) {
             ("user", None) => layout.user = Some(directive.arg(0).to_owned()),
+            ("pid", None) => layout.pid = Some(directive.arg(0).to_owned()),
             ("load_module", None) => layout.modules.push(directive.arg(0).to_owned()),
             // A file from conf.d has these blocks at its top level.
             (_, None) | ("upstream" | "server", _) => {}

@@ -6,7 +6,7 @@ use watchfire_config::followed::Mounts;
 
 use super::tokens::{self, Text, Token};
 use crate::input::Positions;
-use crate::options::Dependency;
+use crate::options::{Dependency, Options};
 use crate::remark::ConvertError;
 
 /// The maximum nesting depth of included files.
@@ -22,10 +22,11 @@ const SHARED_DIRECTORY: &str = "/usr/share/varnish/vcl";
 pub(super) fn expand(
     mut tokens: &[Token],
     positions: &mut Positions,
-    mounts: &Mounts,
+    options: &Options,
     depth: usize,
     into: &mut Vec<Token>,
 ) -> Result<(), ConvertError> {
+    let mounts = &options.mounts;
     while let [first, rest @ ..] = tokens {
         let Some((name, is_glob, length)) = parse_statement(tokens) else {
             into.push(first.clone());
@@ -34,7 +35,7 @@ pub(super) fn expand(
         };
         let (file, line) = positions.locate(first.line);
         let (file, mut is_complete) = (file.to_owned(), true);
-        let written = resolve(name, &file, positions.first_file(), mounts);
+        let written = resolve(name, &file, positions.first_file(), options);
         let mut paths = vec![mounts.to_agent(&written)];
         if is_glob {
             let directory = paths[0].parent().map(|it| Dependency::new(it, None));
@@ -62,7 +63,7 @@ pub(super) fn expand(
             match read {
                 Ok((text, lines_before)) => {
                     let included = tokens::read_from_line(&text, lines_before + 1)?;
-                    expand(&included, positions, mounts, depth + 1, into)?;
+                    expand(&included, positions, options, depth + 1, into)?;
                 }
                 Err(cause) => {
                     (dependency.error, is_complete) = (Some(cause), false);
@@ -112,17 +113,18 @@ fn find_matches(pattern: &Path, mounts: &Mounts) -> Vec<PathBuf> {
 }
 
 /// Returns the proxy's path of the file `name`, which the file `includer` includes.
-fn resolve(name: &str, includer: &Path, main: &Path, mounts: &Mounts) -> PathBuf {
+fn resolve(name: &str, includer: &Path, main: &Path, options: &Options) -> PathBuf {
+    let mounts = &options.mounts;
     if let Some(relative) = name.strip_prefix("./") {
         return mounts.to_proxy(includer).with_file_name(relative);
     }
-    let (own, shared) = (
-        mounts.to_proxy(main).with_file_name(name),
-        Path::new(SHARED_DIRECTORY).join(name),
-    );
-    if !mounts.to_agent(&own).exists() && mounts.to_agent(&shared).exists() {
-        shared
-    } else {
-        own
-    }
+    let candidates = match &options.vcl_path {
+        Some(directories) => Vec::from_iter(directories.iter().map(|it| it.join(name))),
+        None => vec![
+            mounts.to_proxy(main).with_file_name(name),
+            Path::new(SHARED_DIRECTORY).join(name),
+        ],
+    };
+    let found = candidates.iter().find(|it| mounts.to_agent(it).exists());
+    (found.or(candidates.first()).cloned()).unwrap_or_else(|| name.into())
 }

@@ -67,7 +67,7 @@ pub(super) struct Options {
     /// Make the agent follow the file given with --from, instead of writing a snapshot of its checks
     #[arg(long, requires = "from")]
     follow: bool,
-    /// Program that the file given with --from belongs to; by default, the file's content decides
+    /// Program that the file given with --from belongs to; by default, the suffix .vcl or the file's content decides
     #[arg(long, requires = "from")]
     proxy: Option<Program>,
     /// Request this path from each nginx upstream that uses HTTP or HTTPS and has no check, instead of
@@ -324,7 +324,9 @@ fn import_proxy_config(
 ) -> Result<Import, Failure> {
     const HELP: &str = "add --proxy haproxy, --proxy nginx, --proxy envoy or --proxy varnish";
     let from = input.path().to_owned();
-    let known = options.proxy.or_else(|| input.detect_program());
+    let known = (options.proxy)
+        .or_else(|| proxy::is_vcl_file(&from).then_some(Program::Varnish))
+        .or_else(|| input.detect_program());
     let Some(program) = known.or_else(|| proxy::guess_from_name(&from)) else {
         if discovery::resembles_list(input) {
             return Err(discovery::explain_unknown_document(input).into());
@@ -344,7 +346,8 @@ fn import_proxy_config(
     }
     let mut settings = watchfire_convert::Options::default();
     settings.health_path.clone_from(&options.health_path);
-    let setup = Setup::find(program, &from, &options.setup, warnings);
+    let files = Vec::from_iter(input.files().into_iter().map(|(path, _)| path));
+    let mut setup = Setup::find(program, &files, &options.setup, warnings);
     settings.mounts.clone_from(&setup.mounts);
     let converted = input
         .convert_with(program, &settings)
@@ -357,6 +360,7 @@ fn import_proxy_config(
             }
             error
         })?;
+    setup.compare_files(&files, &converted, &settings, &options.setup, warnings);
     Ok(Import {
         program,
         from,

@@ -6,6 +6,11 @@ use watchfire_convert::{OwnCheck, OwnCheckCause, Program};
 
 use crate::cli::transcript::escape_for_terminal;
 
+/// Returns whether `file` has the suffix `.vcl`, which no other proxy than Varnish uses.
+pub(super) fn is_vcl_file(file: &Path) -> bool {
+    (file.extension()).is_some_and(|extension| extension.eq_ignore_ascii_case("vcl"))
+}
+
 /// Guesses from the name and path of `file` which proxy it configures.
 pub(super) fn guess_from_name(file: &Path) -> Option<Program> {
     let name = file.file_name()?.to_string_lossy().to_lowercase();

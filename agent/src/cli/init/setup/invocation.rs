@@ -12,15 +12,31 @@ const FILE_BYTES: u64 = 64 << 20;
 
 const NGINX_TITLE: &str = "nginx: master process ";
 
-/// Returns whether `name`, of an executable or a unit, is one that `proxy` usually has.
-pub(super) fn has_name_of(proxy: Program, name: &str) -> bool {
-    let words: &[&str] = match proxy {
+const fn list_names(proxy: Program) -> &'static [&'static str] {
+    match proxy {
         Program::Haproxy => &["haproxy", "hapee-lb"],
         Program::Nginx => &["nginx", "openresty", "tengine"],
         Program::Envoy => &["envoy"],
         Program::Varnish => &["varnish", "vinyl"],
-    };
-    words.iter().any(|word| name.contains(word))
+    }
+}
+
+/// Returns whether `name` contains one that `proxy` usually has.
+pub(super) fn has_name_of(proxy: Program, name: &str) -> bool {
+    list_names(proxy).iter().any(|word| name.contains(word))
+}
+
+pub(super) fn is_name_of(proxy: Program, name: &str) -> bool {
+    list_names(proxy).contains(&name)
+}
+
+/// Returns the default of `vcl_path` in Varnish's `executable`, such as
+/// `/etc/varnish:/usr/share/varnish/vcl`.
+pub(super) fn find_default_vcl_path(executable: &str) -> Option<&str> {
+    executable.match_indices("/vcl\0").find_map(|(index, end)| {
+        let text = executable[..index + end.len() - 1].rsplit('\0').next()?;
+        (text.starts_with('/') && text.contains(":/")).then_some(text)
+    })
 }
 
 /// Returns the start of the regular file at `path` as text, or an empty string.
@@ -43,20 +59,24 @@ pub(super) fn read_file(path: &Path) -> String {
 }
 
 /// The settings that were compiled into an nginx.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::cli::init) struct NginxBuild {
+    is_nginx: bool,
     arguments: Vec<String>,
     pub(in crate::cli::init) has_pcre2: bool,
 }
 
 impl NginxBuild {
     pub(super) fn new(executable: &str) -> Self {
-        let rest = executable
-            .split_once("configure arguments:")
+        let parts = executable.split_once("configure arguments:");
+        let line = parts
             .unwrap_or_default()
-            .1;
-        let line = rest.split(['\n', '\0']).next().unwrap_or_default();
+            .1
+            .split(['\n', '\0'])
+            .next()
+            .unwrap_or_default();
         Self {
+            is_nginx: parts.is_some(),
             arguments: line.split(' ').map(|word| word.replace('\'', "")).collect(),
             has_pcre2: executable.contains("pcre2_"),
         }
@@ -72,72 +92,125 @@ impl NginxBuild {
         Path::new(self.option("--prefix").unwrap_or("/usr/local/nginx"))
     }
 
-    pub(in crate::cli::init) fn modules_dir(&self) -> PathBuf {
-        self.prefix()
-            .join(self.option("--modules-path").unwrap_or("modules"))
+    /// Returns the directory of modules. A relative prefix of the build is replaced by `own_prefix`.
+    pub(super) fn modules_dir(&self, own_prefix: &Path) -> PathBuf {
+        let prefix = Some(self.prefix()).filter(|prefix| prefix.is_absolute());
+        (prefix.unwrap_or(own_prefix)).join(self.option("--modules-path").unwrap_or("modules"))
     }
 }
 
-/// The arguments of a proxy, without the program's name.
-#[derive(Debug, Default)]
-pub(in crate::cli::init) struct Arguments(Vec<String>);
+/// The command line of a proxy.
+#[derive(Clone, Debug, Default)]
+pub(in crate::cli::init) struct Arguments {
+    program: String,
+    words: Vec<String>,
+}
 
 impl Arguments {
     /// Returns `None` for the other processes of an nginx.
     pub(super) fn new(command_line: &[String]) -> Option<Self> {
-        let (name, arguments) = command_line.split_first()?;
+        let (name, words) = command_line.split_first()?;
         let Some(title) = name.strip_prefix(NGINX_TITLE) else {
-            return (!name.starts_with("nginx: ")).then(|| Self(arguments.to_vec()));
+            let (program, words) = (name.clone(), words.to_vec());
+            return (!name.starts_with("nginx: ")).then_some(Self { program, words });
         };
         // The title joins the arguments with spaces, which a value can contain too.
-        let options = title.trim_end().split(" -").skip(1).flat_map(|option| {
-            let (name, value) = option.split_once(' ').unzip();
-            [
-                Some(format!("-{}", name.unwrap_or(option))),
-                value.map(str::to_owned),
-            ]
+        let mut parts = title.trim_end().split(" -");
+        let program = parts.next()?.to_owned();
+        let options = parts.flat_map(|option| {
+            // Another option can follow -q in the same word.
+            let option = option.trim_start_matches('q');
+            let end = option.char_indices().nth(1).map(|(index, _)| index);
+            let (name, value) = option.split_at(end.unwrap_or(option.len()));
+            let value = value.strip_prefix(' ').unwrap_or(value);
+            [format!("-{name}"), value.to_owned()]
         });
-        Some(Self(options.flatten().collect()))
+        let words = options.collect();
+        Some(Self { program, words })
+    }
+
+    /// Returns the first word, by which the program was started.
+    pub(super) fn program(&self) -> &str {
+        &self.program
+    }
+
+    pub(super) fn join(&self) -> String {
+        format!("{} {}", self.program, self.words.join(" "))
     }
 
     /// Returns each value of the option `name`.
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        let words = self.0.iter().enumerate();
+        let words = self.words.iter().enumerate();
         words.filter_map(move |(index, word)| match word.strip_prefix(name)? {
-            "" => self.0.get(index + 1).map(|value| &**value),
+            "" => self.words.get(index + 1).map(|value| &**value),
             joined if name.starts_with("--") => joined.strip_prefix('='),
             joined => Some(joined),
         })
+    }
+
+    pub(super) fn last<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        self.values(name).last()
     }
 
     /// Returns the options among `names` that are present, each followed by its last value.
     pub(in crate::cli::init) fn select<'a>(&'a self, names: &[&'a str]) -> Vec<&'a str> {
         let pairs = names
             .iter()
-            .filter_map(|&name| Some([name, self.values(name).last()?]));
+            .filter_map(|&name| Some([name, self.last(name)?]));
         pairs.flatten().collect()
     }
 
-    /// Returns the files that `proxy` loads with these arguments. They can be relative.
+    /// Returns whether the process only tests a configuration, or signals another process.
+    pub(super) fn is_one_shot(&self, proxy: Program) -> bool {
+        let has_any = |names: &[&str]| self.words.iter().any(|word| names.contains(&&**word));
+        match proxy {
+            Program::Haproxy => has_any(&["-c"]),
+            Program::Nginx => has_any(&["-t", "-T", "-s", "-v", "-V"]),
+            Program::Envoy => self.last("--mode").is_some_and(|mode| mode != "serve"),
+            Program::Varnish => has_any(&["-C"]),
+        }
+    }
+
+    /// Returns the value that -p gives Varnish's parameter `name`.
+    pub(super) fn find_parameter(&self, name: &str) -> Option<&str> {
+        let values = self.values("-p");
+        values
+            .filter_map(|it| it.strip_prefix(name)?.strip_prefix('='))
+            .last()
+    }
+
+    /// Returns the argument that -g gives nginx's directive `name`.
+    pub(super) fn find_directive(&self, name: &str) -> Option<&str> {
+        self.last("-g")?.split(';').find_map(|directive| {
+            let (own, argument) = directive.trim().split_once(char::is_whitespace)?;
+            (own == name).then(|| argument.trim().trim_matches(['"', '\'']))
+        })
+    }
+
+    /// Returns nginx's prefix, which can be relative.
+    pub(super) fn prefix<'a>(&'a self, build: &'a NginxBuild) -> &'a Path {
+        self.last("-p").map_or(build.prefix(), Path::new)
+    }
+
+    /// Returns the files that `proxy` loads with these arguments. They can be relative. HAProxy has already
+    /// made the directory of -C its working directory.
     pub(super) fn list_files(&self, proxy: Program, build: &NginxBuild) -> Vec<PathBuf> {
-        let last = |name| self.values(name).last();
         match proxy {
             Program::Nginx => {
-                let file = last("-c")
-                    .or(build.option("--conf-path"))
-                    .unwrap_or("conf/nginx.conf");
-                vec![last("-p").map_or(build.prefix(), Path::new).join(file)]
+                // Another program with nginx in its name, such as an exporter, has no default file.
+                let default = build.option("--conf-path").unwrap_or("conf/nginx.conf");
+                let file = self.last("-c").or(build.is_nginx.then_some(default));
+                Vec::from_iter(file.map(|file| self.prefix(build).join(file)))
             }
             Program::Haproxy => {
-                let listed = self.0.iter().skip_while(|word| *word != "--").skip(1);
+                let listed = self.words.iter().skip_while(|word| *word != "--").skip(1);
                 let files = self.values("-f").chain(listed.map(|word| &**word));
-                files
-                    .map(|file| Path::new(last("-C").unwrap_or("")).join(file))
-                    .collect()
+                files.map(PathBuf::from).collect()
             }
             Program::Varnish => self.values("-f").map(PathBuf::from).collect(),
             Program::Envoy => {
-                Vec::from_iter(last("-c").or(last("--config-path")).map(PathBuf::from))
+                let file = self.last("-c").or(self.last("--config-path"));
+                Vec::from_iter(file.map(PathBuf::from))
             }
         }
     }
@@ -172,6 +245,7 @@ mod tests {
                 "/opt/my site.conf",
             ),
             (" -c/etc/a.conf", "", "/etc/a.conf"),
+            (" -qc /etc/a b.conf", "", "/etc/a b.conf"),
         ] {
             let title = format!("{NGINX_TITLE}/usr/sbin/nginx{options}");
             assert_eq!(list(Program::Nginx, &title, configured).unwrap(), file);
@@ -187,7 +261,7 @@ mod tests {
                 "haproxy|-Ws|-f|/a|-f|/b|--|/c",
                 "/a|/b|/c",
             ),
-            (Program::Haproxy, "haproxy|-C|/etc|-f|a", "/etc/a"),
+            (Program::Haproxy, "haproxy|-C|etc|-f|a", "a"),
             (
                 Program::Varnish,
                 "varnishd|-F|-f|/a.vcl|-s|malloc",

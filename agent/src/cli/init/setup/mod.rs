@@ -3,23 +3,36 @@
 //! Any user can start a process with the proxy's name and arguments. Root later runs the printed
 //! program, and the agent accepts reports from the recorded user, so only a [trusted](is_trusted)
 //! process supplies them.
+//!
+//! A command must address the running proxy. If its unit, its next program or one of its files is in
+//! doubt, the setup records a [`Gap`], and the steps list only the lines to add.
 
+mod comparison;
+mod gap;
 mod identity;
+mod instance;
 mod invocation;
+mod package;
 mod process;
+mod program;
+mod unit;
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use nix::unistd::{Uid, User, geteuid};
 use serde::Serialize;
 use watchfire_config::followed::Mounts;
-use watchfire_convert::Program;
+use watchfire_convert::{Converted, Program};
 
+use self::gap::Gap;
+pub(super) use self::gap::explain_gaps;
 pub(super) use self::identity::Identity;
-use self::invocation::{Arguments, NginxBuild, has_name_of, read_file};
-use self::process::{Process, is_same_file};
+use self::instance::Instance;
+use self::invocation::{Arguments, NginxBuild};
+use self::process::Process;
+pub(super) use self::process::is_same_file;
+use self::unit::Unit;
 use crate::cli::transcript::escape_for_terminal;
 use crate::links::users::look_up_user;
 use crate::sources::follow::conversion::proxy_of;
@@ -59,6 +72,13 @@ pub(super) struct Flags {
     pub(super) proxy_mount: Vec<(PathBuf, PathBuf)>,
 }
 
+impl Flags {
+    /// Returns the value of --proxy-unit without its suffix.
+    fn unit(&self) -> Option<&str> {
+        Some(self.proxy_unit.as_ref()?.trim_end_matches(".service"))
+    }
+}
+
 /// Returns the path in the container, and then the one on this server.
 fn parse_mount(text: &str) -> Result<(PathBuf, PathBuf), String> {
     let mount = text
@@ -85,6 +105,17 @@ pub(super) struct Setup {
     pub(super) is_in_container: bool,
     /// The mounts that can hold the configuration.
     pub(super) mounts: Mounts,
+    /// The reasons why commands might not address the running proxy.
+    #[serde(rename = "unknown", skip_serializing_if = "Vec::is_empty")]
+    pub(super) gaps: Vec<Gap>,
+    /// Whether the running proxy may use other files than the converted ones.
+    #[serde(skip)]
+    pub(super) has_other_files: bool,
+    #[serde(skip)]
+    pub(super) instance: Option<Instance>,
+    /// The working directory in which to test the configuration.
+    #[serde(skip)]
+    pub(super) directory: Option<PathBuf>,
     /// All mounts, including those of sockets.
     #[serde(skip)]
     pub(super) all_mounts: Mounts,
@@ -106,54 +137,16 @@ pub(super) struct Setup {
     pub(super) nginx: NginxBuild,
 }
 
-/// The proxy in Debian 12 and 13.
-struct Packaged {
-    program: &'static str,
-    unit: &'static str,
-    file: &'static str,
-    /// A text in the executable of each version that has a module package.
-    versions: &'static [&'static str],
-}
-
-const fn describe_package(proxy: Program) -> Packaged {
-    let (program, unit, file, versions): (_, _, _, &[_]) = match proxy {
-        Program::Haproxy => (
-            "/usr/sbin/haproxy",
-            "haproxy",
-            "/etc/haproxy/haproxy.cfg",
-            &[],
-        ),
-        Program::Nginx => (
-            "/usr/sbin/nginx",
-            "nginx",
-            "/etc/nginx/nginx.conf",
-            &["nginx/1.22.1", "nginx/1.26.3"],
-        ),
-        Program::Varnish => (
-            "/usr/sbin/varnishd",
-            "varnish",
-            "/etc/varnish/default.vcl",
-            &["varnish-7.1.", "varnish-7.7."],
-        ),
-        Program::Envoy => ("/usr/bin/envoy", "envoy", "/etc/envoy/envoy.yaml", &[]),
-    };
-    Packaged {
-        program,
-        unit,
-        file,
-        versions,
-    }
-}
-
 impl Setup {
-    /// Describes the `proxy` that has loaded `file`. Appends a warning if only an untrusted process has.
+    /// Describes the `proxy` that has loaded `files`, of which there is at least one. Appends a warning for
+    /// each contradiction between those files and the running processes.
     pub(super) fn find(
         proxy: Program,
-        file: &Path,
+        files: &[&Path],
         flags: &Flags,
         warnings: &mut Vec<String>,
     ) -> Self {
-        let processes = process::list();
+        let all = process::list();
         let usual = if proxy == Program::Haproxy {
             "haproxy"
         } else {
@@ -161,46 +154,138 @@ impl Setup {
         };
         let users = [flags.proxy_user.as_deref(), Some(usual)];
         let users = Vec::from_iter(users.into_iter().flatten().filter_map(look_up_user));
-        let (trusted, untrusted): (Vec<_>, Vec<_>) = (processes.iter())
-            .partition(|process| users.contains(&process.uid) || is_trusted(process, &processes));
-        let examine =
-            |process, is_trusted| Self::examine(proxy, file, process, is_trusted, &processes);
-        let found = trusted
-            .into_iter()
-            .find_map(|process| examine(process, true));
-        if found.is_none()
-            && let Some(Process { pid, uid, .. }) = untrusted
-                .into_iter()
-                .find(|process| examine(process, false).is_some())
-        {
+        let (trusted, untrusted): (Vec<_>, Vec<_>) = (all.iter())
+            .filter_map(|process| Instance::read(proxy, process))
+            .partition(|it| users.contains(&it.process.uid) || is_trusted(&it.process, &all));
+        let loaders = trusted.iter();
+        let mut loaders =
+            Vec::from_iter(loaders.filter(|it| it.loads_any(files) || it.subscribes_to(files[0])));
+        let is_selected = |it: &&Instance| {
+            flags
+                .unit()
+                .is_some_and(|unit| it.process.service() == Some(unit))
+        };
+        if loaders.iter().any(is_selected) {
+            loaders.retain(is_selected);
+        }
+        let mut setup = Self::default();
+        if let Some((first, others)) = loaders.split_first() {
+            setup = Self::examine(first, files[0], &all);
+            if !setup.is_in_container {
+                setup.find_program_and_unit(first, flags, &all, warnings);
+                let rival = others
+                    .iter()
+                    .find_map(|other| describe_rival(first, other, &all));
+                setup.doubt_files(rival.filter(|_| flags.unit().is_none()), flags, warnings);
+            }
+        } else if let Some(ignored) = untrusted.iter().find(|it| it.loads_any(files)) {
+            let Process { pid, uid, .. } = ignored.process;
             warnings.push(format!(
                 "process {pid} of user {uid} names this file, but is ignored, because any user could have \
                  started it\n  help: if it is the proxy, add --proxy-user {uid}"
             ));
         }
-        let mut setup = found.unwrap_or_default();
+        if loaders.is_empty() && flags.proxy_mount.is_empty() {
+            let roots = untrusted.iter().filter(|it| it.process.uid == 0);
+            let instances = Vec::from_iter(trusted.iter().chain(roots));
+            setup.confirm_stopped(proxy, files[0], &instances, &all, flags, warnings);
+        }
         setup.apply_flags(proxy, flags);
-        setup.apply_package(proxy, file);
+        setup.apply_package(proxy, files[0]);
         setup
     }
 
-    /// Returns the setup of `process`, if it is a `proxy` that has loaded `file`.
-    fn examine(
-        proxy: Program,
-        file: &Path,
-        process: &Process,
-        is_trusted: bool,
+    /// Sets the program and the unit of `instance`, or records why they are unknown.
+    fn find_program_and_unit(
+        &mut self,
+        instance: &Instance,
+        flags: &Flags,
         all: &[Process],
-    ) -> Option<Self> {
-        let program = process.program()?;
-        has_name_of(proxy, program.file_name()?.to_str()?).then_some(())?;
-        let arguments = Arguments::new(&process.command_line())?;
-        let nginx = match proxy {
-            Program::Nginx => NginxBuild::new(&read_file(&process.entry("exe"))),
-            _ => NginxBuild::default(),
+        warnings: &mut Vec<String>,
+    ) {
+        let unit = Unit::find(instance, all);
+        let program = program::find_next(instance, unit.as_ref().ok());
+        if let Err(gap) = &program
+            && instance.proxy != Program::Haproxy
+        {
+            warnings.push(gap.format_warning());
+        }
+        match program.map(|it| (program::check_owner(instance, &it), it)) {
+            Ok((None, program)) => self.program = Some(program),
+            Ok((Some(gap), _)) | Err(gap) if flags.proxy_program.is_none() => self.gaps.push(gap),
+            _ => {}
+        }
+        match unit {
+            Ok(unit) => {
+                self.doubt_files(unit.compare_files(instance), flags, warnings);
+                self.unit = Some(unit.name);
+            }
+            // nginx can reload itself.
+            Err(_) if flags.unit().is_some() || instance.proxy == Program::Nginx => {}
+            Err(gap) => self.gaps.push(gap),
+        }
+    }
+
+    /// Compares the `given` files, which have been `converted` with `settings`, with those of the running
+    /// proxy. Appends a warning if they differ.
+    pub(super) fn compare_files(
+        &mut self,
+        given: &[&Path],
+        converted: &Converted,
+        settings: &watchfire_convert::Options,
+        flags: &Flags,
+        warnings: &mut Vec<String>,
+    ) {
+        let Some(instance) = &self.instance else {
+            return;
         };
-        let files = arguments.list_files(proxy, &nginx);
-        let files = Vec::from_iter(files.iter().map(|file| process.resolve(file)));
+        let (mut gap, mut signal_gap) = (comparison::compare_arguments(instance, given), None);
+        if !self.is_in_container {
+            gap = gap
+                .or_else(|| comparison::compare_namespaces(instance, converted))
+                .or_else(|| comparison::compare_includes(instance, given[0], converted, settings));
+            if instance.proxy == Program::Nginx && self.unit.is_none() {
+                signal_gap = comparison::check_pid_file(instance, converted);
+            }
+        }
+        self.doubt_files(gap, flags, warnings);
+        if let Some(gap) = signal_gap.filter(|_| flags.proxy_program.is_none()) {
+            self.gaps.push(gap);
+        }
+    }
+
+    /// Warns about `gap`, and withholds the commands unless `flags` describe the proxy completely.
+    fn doubt_files(&mut self, gap: Option<Gap>, flags: &Flags, warnings: &mut Vec<String>) {
+        let Some(gap) = gap else { return };
+        warnings.push(gap.format_warning());
+        if flags.proxy_program.is_none() || flags.proxy_unit.is_none() {
+            self.has_other_files = true;
+            self.gaps.push(gap);
+        }
+    }
+
+    /// Returns the executable for the steps' commands, or `None` if they might not address the running proxy.
+    pub(super) fn verified_program(&self) -> Option<&Path> {
+        self.program.as_deref().filter(|_| self.gaps.is_empty())
+    }
+
+    /// Returns the running nginx's prefix as an absolute path, if its command line or its working directory
+    /// determines that.
+    pub(super) fn nginx_prefix(&self) -> Option<PathBuf> {
+        let it = self.instance.as_ref()?;
+        let is_default =
+            it.arguments.last("-p").is_none() && it.arguments.prefix(&it.nginx).is_absolute();
+        (!is_default).then(|| it.nginx_prefix())
+    }
+
+    pub(super) fn nginx_modules_dir(&self) -> PathBuf {
+        self.nginx
+            .modules_dir(&self.nginx_prefix().unwrap_or_default())
+    }
+
+    /// Returns the users and the mounts of `instance`, which has loaded `file`.
+    fn examine(instance: &Instance, file: &Path, all: &[Process]) -> Self {
+        let (proxy, process) = (instance.proxy, &instance.process);
         let is_in_container = !process.shares_namespace("pid")
             || !is_same_file(&process.entry("root"), Path::new("/"));
         let all_mounts = if is_in_container {
@@ -208,21 +293,9 @@ impl Setup {
         } else {
             Mounts::default()
         };
-        let is_loaded = |own: &PathBuf| {
-            // Envoy's bootstrap file names the file of its clusters. Root must not open a path that any
-            // user has chosen, which could be a device.
-            let names_file = || {
-                read_file(&process.enter(own))
-                    .contains(&*all_mounts.to_proxy(file).to_string_lossy())
-            };
-            is_same_file(&process.enter(own), file)
-                || proxy == Program::Envoy && is_trusted && file.is_absolute() && names_file()
-        };
-        files.iter().any(is_loaded).then_some(())?;
-
-        let worker = all.iter().rfind(|child| {
-            child.parent == process.pid && child.program().as_ref() == Some(&program)
-        });
+        let worker = all
+            .iter()
+            .rfind(|child| child.parent == process.pid && child.program() == process.program());
         let worker = worker.unwrap_or(process).effective_uid;
         let reporter = match proxy {
             Program::Haproxy => 0,
@@ -236,35 +309,32 @@ impl Setup {
             user.filter(|_| !is_in_container)
                 .map_or_else(|| uid.to_string(), |user| user.name)
         };
-        let is_safe =
-            process.uid == 0 || process.uid == geteuid().as_raw() || is_protected(&program);
-        // A proxy that someone has started by hand can be in the service of cron or sshd.
-        let unit = process
-            .service()
-            .filter(|unit| has_name_of(proxy, unit) || leads_its_group(process, all));
-        Some(Self {
+        Self {
             pid: Some(process.pid),
-            program: Some(program).filter(|_| is_safe && !is_in_container),
-            unit: unit.filter(|_| !is_in_container).map(str::to_owned),
             user: Some(name_user(worker)),
             is_in_container,
             mounts: select_mounts(&all_mounts, file),
             all_mounts,
             master: (process.uid != 0).then(|| Identity::of_process(process)),
             reporter: (!is_usual).then(|| name_user(reporter)),
-            has_package: false,
-            files,
-            arguments,
-            nginx,
-        })
+            files: instance.paths.clone(),
+            directory: instance.find_directory(),
+            arguments: instance.arguments.clone(),
+            nginx: instance.nginx.clone(),
+            instance: Some(instance.clone()),
+            ..Self::default()
+        }
     }
 
     fn apply_flags(&mut self, proxy: Program, flags: &Flags) {
         if let Some(program) = &flags.proxy_program {
             self.program = Some(std::path::absolute(program).unwrap_or_else(|_| program.clone()));
         }
-        if let Some(unit) = &flags.proxy_unit {
-            self.unit = Some(unit.trim_end_matches(".service").to_owned());
+        if let Some(unit) = flags.unit() {
+            self.unit = Some(unit.to_owned());
+        }
+        if self.pid.is_none() && flags.proxy_program.is_some() && flags.proxy_unit.is_some() {
+            self.gaps.clear();
         }
         if let Some(user) = &flags.proxy_user {
             self.user = Some(user.clone());
@@ -280,43 +350,6 @@ impl Setup {
             self.mounts = flags.proxy_mount.iter().cloned().collect();
             (self.all_mounts, self.is_in_container) = (self.mounts.clone(), true);
         }
-    }
-
-    /// Completes the setup of a distribution's own proxy.
-    fn apply_package(&mut self, proxy: Program, file: &Path) {
-        let packaged = describe_package(proxy);
-        let is_stopped = self.pid.is_none() && is_same_file(file, packaged.file.as_ref());
-        if self.is_in_container {
-            (self.program, self.unit) = (None, None);
-        } else if self.program.is_none() && is_stopped && Path::new(packaged.program).is_file() {
-            self.program = Some(packaged.program.into());
-        }
-        let Some(program) = &self.program else {
-            return;
-        };
-        let is_packaged = is_same_file(program, packaged.program.as_ref());
-        if is_packaged && self.unit.is_none() {
-            self.unit = Some(packaged.unit.to_owned());
-        }
-        if packaged.versions.is_empty() {
-            // One package fits every build of Envoy.
-            self.has_package = Path::new("/etc/debian_version").exists();
-            return;
-        }
-        let executable = read_file(program);
-        self.nginx = NginxBuild::new(&executable);
-        // The packages of nginx.org have the same versions, but another directory.
-        let is_debians =
-            proxy != Program::Nginx || self.nginx.option("--prefix") == Some("/usr/share/nginx");
-        self.has_package = is_packaged
-            && is_debians
-            && read_file("/etc/os-release".as_ref())
-                .lines()
-                .any(|line| line == "ID=debian")
-            && packaged
-                .versions
-                .iter()
-                .any(|version| executable.contains(version));
     }
 
     /// Returns a sentence about the running process, if there is one.
@@ -345,22 +378,28 @@ fn is_trusted(process: &Process, all: &[Process]) -> bool {
     process.shares_namespace("user")
         && (process.uid == 0
             || process.uid == geteuid().as_raw()
-            || process.service().is_some() && leads_its_group(process, all)
+            || process.service().is_some()
+                && process
+                    .find_leader(all)
+                    .is_some_and(|it| it.pid == process.pid)
             || !process.shares_namespace("pid") && !process.is_in_session())
 }
 
-fn leads_its_group(process: &Process, all: &[Process]) -> bool {
-    let oldest = all.iter().find(|other| other.cgroup == process.cgroup);
-    oldest.is_some_and(|oldest| oldest.pid == process.pid)
-}
-
-/// Returns whether only root can replace the file at `path`.
-fn is_protected(path: &Path) -> bool {
-    let is_roots = |path: &Path| {
-        path.symlink_metadata()
-            .is_ok_and(|it| it.uid() == 0 && it.mode() & 0o022 == 0)
-    };
-    path.ancestors().all(is_roots)
+/// Returns a gap if `other` is a second proxy, and not a worker or a successor of `first`.
+fn describe_rival(first: &Instance, other: &Instance, all: &[Process]) -> Option<Gap> {
+    let (own, process) = (&first.process, &other.process);
+    // A reload of HAProxy without a master, and a hot restart of Envoy, start an unrelated process.
+    let is_successor =
+        matches!(first.proxy, Program::Haproxy | Program::Envoy) && own.cgroup == process.cgroup;
+    (!is_successor && !process.descends_from(own.pid, all)).then(|| {
+        Gap::new(
+            format!(
+                "both process {} and process {} load this file",
+                own.pid, process.pid
+            ),
+            "select one with --proxy-unit; an edit of the file affects both",
+        )
+    })
 }
 
 /// Returns the mounts for `agent.toml`, which every server of the POP uses: the one that contains

@@ -1,10 +1,14 @@
 //! Reads the facts about running processes from /proc.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use watchfire_config::followed::Mounts;
 
+/// The maximum number of symlinks in one path, as in Linux.
+const SYMLINKS: usize = 40;
+
+#[derive(Clone, Debug)]
 pub(super) struct Process {
     pub(super) pid: u32,
     pub(super) parent: u32,
@@ -32,7 +36,7 @@ fn read_text(path: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned())
 }
 
-pub(super) fn is_same_file(left: &Path, right: &Path) -> bool {
+pub(in crate::cli::init) fn is_same_file(left: &Path, right: &Path) -> bool {
     let identify = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
     identify(left).is_some_and(|id| identify(right) == Some(id))
 }
@@ -72,7 +76,7 @@ impl Process {
         format!("/proc/{}/{name}", self.pid).into()
     }
 
-    /// Returns the path of the executable. After an upgrade, that path has the new version.
+    /// Returns the path of the executable. After an upgrade, that path can have another version.
     pub(super) fn program(&self) -> Option<PathBuf> {
         let link = self.entry("exe").read_link().ok()?;
         Some(link.to_str()?.trim_end_matches(" (deleted)").into())
@@ -86,15 +90,91 @@ impl Process {
             .collect()
     }
 
-    /// Returns the process's `path` as an absolute one.
+    /// Returns whether the process has replaced its command line with a title that fills all the memory of
+    /// its arguments and its environment.
+    pub(super) fn has_truncated_title(&self) -> bool {
+        let stat = read_text(&format!("/proc/{}/stat", self.pid)).unwrap_or_default();
+        // The fields are numbered as in proc_pid_stat(5), and the third follows the name.
+        let read = |number: usize| {
+            let field = stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)?;
+            field.parse::<usize>().ok()
+        };
+        let capacity = read(51).zip(read(48));
+        let capacity = capacity.and_then(|(end, start)| end.checked_sub(start + 2));
+        let title = self.command_line().swap_remove(0);
+        title.starts_with("nginx: ") && capacity.is_some_and(|bytes| title.len() >= bytes)
+    }
+
+    /// Returns the value that the environment variable `name` had at the start.
+    pub(super) fn find_variable(&self, name: &str) -> Option<String> {
+        let text = read_text(&format!("/proc/{}/environ", self.pid))?;
+        let mut entries = text.split('\0');
+        let value = entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='));
+        value.map(str::to_owned)
+    }
+
+    /// Returns the working directory, as the process sees it.
+    pub(super) fn directory(&self) -> Option<PathBuf> {
+        let read = |name| self.entry(name).read_link().ok();
+        let (directory, root) = (read("cwd")?, read("root")?);
+        Some(Path::new("/").join(directory.strip_prefix(root).ok()?))
+    }
+
+    /// Returns the process's `path` as an absolute one, if its working directory is known.
     pub(super) fn resolve(&self, path: &Path) -> PathBuf {
-        self.entry("cwd").read_link().unwrap_or_default().join(path)
+        let path = self.directory().unwrap_or_default().join(path);
+        path.components().collect()
+    }
+
+    /// Returns the process's absolute `path` without symlinks. Below /proc/PID/root, the kernel would
+    /// follow an absolute symlink back to the root of this process.
+    pub(super) fn canonicalize(&self, path: &Path) -> PathBuf {
+        let (root, mut links) = (self.entry("root"), 0);
+        let (mut resolved, mut rest) = (PathBuf::new(), path.to_owned());
+        loop {
+            let mut components = rest.components();
+            let Some(first) = components.next() else {
+                return Path::new("/").join(resolved);
+            };
+            let mut next = components.as_path().to_owned();
+            match first {
+                Component::RootDir => resolved.clear(),
+                Component::ParentDir => _ = resolved.pop(),
+                Component::Normal(name) => match root.join(&resolved).join(name).read_link() {
+                    Ok(target) if links < SYMLINKS => {
+                        (next, links) = (target.join(next), links + 1)
+                    }
+                    _ => resolved.push(name),
+                },
+                Component::CurDir | Component::Prefix(_) => {}
+            }
+            rest = next;
+        }
     }
 
     /// Returns a path at which this process sees the other's absolute `path`.
     pub(super) fn enter(&self, path: &Path) -> PathBuf {
+        let path = self.canonicalize(path);
         self.entry("root")
-            .join(path.strip_prefix("/").unwrap_or(path))
+            .join(path.strip_prefix("/").unwrap_or(&path))
+    }
+
+    /// Returns the oldest of `all` processes in the same control group.
+    pub(super) fn find_leader<'a>(&self, all: &'a [Self]) -> Option<&'a Self> {
+        all.iter().find(|other| other.cgroup == self.cgroup)
+    }
+
+    pub(super) fn descends_from(&self, ancestor: u32, all: &[Self]) -> bool {
+        let find_parent = |child: &&Self| all.iter().find(|it| it.pid == child.parent);
+        let mut lineage = std::iter::successors(Some(self), find_parent).take(all.len());
+        lineage.any(|process| process.parent == ancestor)
+    }
+
+    /// Returns whether the process is in a nested PID namespace. Any user can read that.
+    pub(super) fn has_nested_pid(&self) -> bool {
+        let mut lines = self.status.lines();
+        let pids = lines.find_map(|line| line.strip_prefix("NSpid:"));
+        pids.is_some_and(|pids| pids.split_whitespace().count() > 1)
     }
 
     pub(super) fn shares_namespace(&self, kind: &str) -> bool {

@@ -64,7 +64,7 @@ pub(super) fn plan(
     }
     let setup = &import.setup;
     let known = main
-        .zip(setup.program.as_deref())
+        .zip(setup.verified_program())
         .zip(setup.unit.as_deref());
     let mut steps = vec![match known {
         Some(((file, program), unit)) => prepare(import, file, program, unit, host),
@@ -99,8 +99,10 @@ pub(super) fn plan(
     // Only a bootstrap file can be validated. Envoy itself rejects an invalid CDS file.
     if let Some(((file, program), unit)) = known.filter(|_| import.converted.is_bootstrap) {
         let file = quote_path(file);
+        let directory = setup.directory.as_deref().map(quote_path);
+        let directory = directory.map_or_else(String::new, |path| format!("env -C {path} "));
         let test = format!(
-            "{SEARCH_PATH} {} {file}",
+            "{directory}{SEARCH_PATH} {} {file}",
             format_command(
                 program,
                 &["--mode", "validate", "-c"],

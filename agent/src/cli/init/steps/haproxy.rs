@@ -44,6 +44,17 @@ pub(super) fn plan(
         let lines = "global\n    stats socket /var/lib/haproxy/admin.sock mode 660 level admin\n";
         return vec![Step::manual(Phase::Trial, text, "global", lines.to_owned())];
     }
+    // The socket in these files may belong to another process.
+    if setup.has_other_files && !setup.is_in_container {
+        let text = format!(
+            "Give HAProxy an admin socket like this one, unless it has one, and start {} and later {}. {}",
+            UNITS[0],
+            UNITS[1],
+            explain_manual_step(setup, true)
+        );
+        let lines = socket_lines(DEFAULT_SOCKET);
+        return vec![Step::manual(Phase::Trial, text, "global", lines)];
+    }
     let (path, group) = best.unwrap_or_else(|| {
         let is_taken = host.has_file(DEFAULT_SOCKET)
             || sockets.iter().any(|socket| socket.path == DEFAULT_SOCKET);
@@ -138,7 +149,8 @@ fn add_socket(path: &str, files: &[PathBuf], setup: &Setup) -> Step {
     let lines = socket_lines(path);
     let file = files.iter().find(|file| file.is_file()).cloned();
     let file = file.or_else(|| Some(files.first()?.join("watchfire.cfg")));
-    let (Some(file), Some(program), Some(unit)) = (file, &setup.program, &setup.unit) else {
+    let (Some(file), Some(program), Some(unit)) = (file, setup.verified_program(), &setup.unit)
+    else {
         let text = format!(
             "Add an admin socket for Watchfire. Test the configuration with `haproxy -c`, and then reload HAProxy. {}",
             explain_manual_step(setup, !files.is_empty())
@@ -153,11 +165,12 @@ fn add_socket(path: &str, files: &[PathBuf], setup: &Setup) -> Step {
     } else {
         &setup.files
     };
-    let options = loaded
-        .iter()
-        .map(|file| format!(" -f {}", quote_path(file)));
+    let directory = setup.directory.iter().map(|path| ("-C", path));
+    let options = (loaded.iter().map(|file| ("-f", file)).chain(directory))
+        .map(|(option, path)| format!(" {option} {}", quote_path(path)));
+    let arguments = [vec!["-c"], setup.arguments.select(&["-L"])].concat();
     let test =
-        format_command(program, &["-c"], setup.master.as_ref()) + &String::from_iter(options);
+        format_command(program, &arguments, setup.master.as_ref()) + &String::from_iter(options);
     Step::new(
         Phase::Trial,
         "Add an admin socket that Watchfire can open, and reload HAProxy. After a failure, the last command undoes the change.",

@@ -20,7 +20,7 @@ use nix::unistd::Group;
 use serde::Serialize;
 use watchfire_convert::Program;
 
-use super::setup::{Identity, Setup};
+use super::setup::{Identity, Setup, explain_gaps};
 use super::{Import, Options, PACKAGED_DIR};
 use crate::cli::text::{MANUAL_DIR, shell_quote};
 use crate::cli::transcript::{escape_controls, is_unsafe_for_terminal};
@@ -200,6 +200,8 @@ fn plan_for_proxy(import: &Import, options: &Options, host: &dyn Host) -> Vec<St
 fn explain_manual_step(setup: &Setup, has_file: bool) -> String {
     if setup.is_in_container {
         format!("The proxy runs in a container, which {MANUAL_DIR}/start/containers.md describes.")
+    } else if !setup.gaps.is_empty() {
+        explain_gaps(&setup.gaps)
     } else if has_file {
         "For exact commands, run `watchfire init` as root while the proxy is running, or add --proxy-program \
          and --proxy-unit."

@@ -39,7 +39,7 @@ pub(super) fn plan(
     }
     let is_editable = |block: &&NginxBlock| block.file.is_file();
     let has_files = !blocks.is_empty() && blocks.iter().all(is_editable);
-    let Some(program) = setup.program.as_deref().filter(|_| has_files) else {
+    let Some(program) = setup.verified_program().filter(|_| has_files) else {
         let text = format!(
             "Install and load the nginx module, and add these directives to the `http` block. A `stream` \
              block needs the first two. Run `nginx -t` before you reload nginx. {}",
@@ -78,7 +78,12 @@ pub(super) fn plan(
         steps.push(Step::new(Phase::Steering, text, preparations));
     }
 
-    let mut arguments = setup.arguments.select(&["-p", "-e", "-g"]);
+    let prefix = setup.nginx_prefix();
+    let prefix = prefix.as_deref().and_then(Path::to_str);
+    let mut arguments = Vec::from_iter(prefix.into_iter().flat_map(|prefix| ["-p", prefix]));
+    arguments.extend(setup.arguments.select(&["-e", "-g"]));
+    // Relative paths start from the directory in which the running nginx finds the file.
+    let main = setup.files.first().map(PathBuf::as_path).or(main);
     // A dump from `nginx -T` describes the default file.
     let main = main.filter(|_| !layout.is_dump).and_then(Path::to_str);
     if let Some(main) = main.filter(|main| Some(*main) != setup.nginx.option("--conf-path")) {
@@ -138,7 +143,7 @@ fn install_modules(
     setup: &Setup,
     host: &dyn Host,
 ) -> (Vec<String>, Vec<String>) {
-    let directory = setup.nginx.modules_dir();
+    let directory = setup.nginx_modules_dir();
     let (mut packages, mut loaders) = (Vec::new(), Vec::new());
     for block in blocks {
         let file = format!("ngx_{}_watchfire_module.so", block.name);

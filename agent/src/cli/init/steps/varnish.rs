@@ -9,6 +9,7 @@ use super::modules::{build_with_kit, install_packages};
 use super::{
     Host, MARK, Phase, Setup, Step, explain_manual_step, format_command, grant_access, quote_path,
 };
+use crate::cli::init::setup::is_same_file;
 
 /// The jail's worker user.
 const USER: &str = "vcache";
@@ -32,7 +33,8 @@ pub(super) fn plan(
     if converted.uses_module && !converted.layout.has_dry_run {
         return Vec::new();
     }
-    let (Some(file), Some(program), Some(unit)) = (main, &setup.program, &setup.unit) else {
+    let (Some(file), Some(program), Some(unit)) = (main, setup.verified_program(), &setup.unit)
+    else {
         let text = format!(
             "Install the VMOD, and add these lines before your own `vcl_init`. Test the VCL with `varnishd -C` \
              before you restart Varnish, which empties its cache. For a trial, pass `{DRY_RUN}` to `attach()`. {}",
@@ -82,7 +84,9 @@ pub(super) fn plan(
 
 /// Returns the command that compiles `file`.
 fn format_test(program: &Path, file: &Path, setup: &Setup) -> String {
-    let file = quote_path(file);
+    // Relative paths start from the directory in which the running Varnish finds the file.
+    let own = setup.files.last().filter(|it| is_same_file(it, file));
+    let file = quote_path(own.map_or(file, |it| it));
     if setup.pid.is_none() {
         let compiler = format_command(program, &["-C", "-f"], setup.master.as_ref());
         return format!("{compiler} {file} 2> /dev/null");
