@@ -171,6 +171,12 @@ pub const INQUIRY_TRIES: u32 = 5;
 /// a higher epoch to withdraw. If the other agent still responds after that, this agent withdraws.
 pub const NAME_CONFLICT_PERIODS: u32 = 5;
 
+/// Maximum number of duplicate names that an agent reports. A further one replaces the oldest.
+pub const DUPLICATE_NAMES: usize = 16;
+
+/// Time for which a duplicate name is reported after the last message from the second agent.
+pub const DUPLICATE_NAME_MEMORY: Duration = Duration::from_secs(60);
+
 /// Minimum interval between checks for another live agent with the same name.
 pub const INQUIRY_GAP: Duration = Duration::from_secs(3);
 

@@ -54,6 +54,8 @@ use self::dissemination::Dissemination;
 use self::identity::Identity;
 use self::identity::admit::Admission;
 use self::identity::conflict::NameConflicts;
+pub use self::identity::duplicates::DuplicateName;
+use self::identity::duplicates::Duplicates;
 use self::identity::join::Joining;
 use self::identity::leave::Presence;
 use self::local::LocalMember;
@@ -100,6 +102,7 @@ impl Membership {
                 presence: Presence::Active,
                 admission: Admission::new(rng.random_bytes()),
                 name_conflicts: NameConflicts::new(now),
+                duplicates: Duplicates::default(),
             },
             local: LocalMember::new(me, profile),
             epoch_max: limits::EPOCH_MAX,
@@ -151,9 +154,8 @@ impl Membership {
         out: &mut Vec<Output>,
     ) {
         if let Some(sender) = self.record_packet_and_identify_sender(now, from, sender, out) {
-            let known_addr = sender.known_addr();
             self.router
-                .apply_rumors(now, known_addr, rumors, Delivery::Gossip, out);
+                .apply_rumors(now, sender, rumors, Delivery::Gossip, out);
             self.flush_and_reschedule(now, out);
         }
     }
@@ -217,6 +219,8 @@ impl Membership {
         if is_known_addr && self.is_living(actor) {
             (self.router.detector.sources).on_advertised_address(actor.node);
             self.router.on_packet_from_member(now, actor, out);
+            let margin = self.router.shared.config.period;
+            (self.router.identity.duplicates).confirm_claims(now, (actor.node, addr), margin);
         }
         Some(Sender {
             actor,
@@ -240,6 +244,21 @@ impl Membership {
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.router.members.get(node)
+    }
+
+    /// Returns the names that two running agents have recently used. A conflict ends early if the
+    /// member stops, or if the other agent joins under any name.
+    pub fn duplicate_names(&self, now: Time) -> impl Iterator<Item = DuplicateName> {
+        let living_at = move |addr: SocketAddr| {
+            let members = self.members();
+            members.filter(move |member| member.addr == addr && member.state.is_living())
+        };
+        let confirmed = self.router.identity.duplicates.list_confirmed(now);
+        confirmed.filter(move |name| {
+            let is_held = name.node == self.actor().node
+                || living_at(name.addr).any(|member| member.actor.node == name.node);
+            is_held && living_at(name.other_addr).next().is_none()
+        })
     }
 
     /// Returns the number of other members that are alive or suspect.

@@ -2,7 +2,7 @@
 
 use core::net::SocketAddr;
 
-use watchfire_wire::message::swim::{ArchivedRumor, ArchivedSwim};
+use watchfire_wire::message::swim::{ArchivedNews, ArchivedRumor, ArchivedSwim};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::anti_entropy;
@@ -43,6 +43,7 @@ impl Router {
         out: &mut Vec<Output>,
     ) {
         let (sender, addr) = (from.actor, from.addr);
+        self.record_duplicate_of_own_name(now, from, body);
         let Parts {
             mut outbox,
             identity,
@@ -70,32 +71,65 @@ impl Router {
                     token: token.to_native(),
                     found_no_conflict: *asked,
                 };
+                let (admission, duplicates) = (&identity.admission, &mut identity.duplicates);
                 let newcomer =
-                    identity
-                        .admission
-                        .validate_join(&mut outbox, addr, sender, proof, rumors);
+                    admission.validate_join(&mut outbox, duplicates, addr, sender, proof, rumors);
                 if let Some(newcomer) = newcomer {
                     let alive_rumor = core::slice::from_ref(newcomer.alive_rumor);
-                    self.apply_rumors(now, None, alive_rumor, Delivery::Gossip, out);
+                    let from = Sender {
+                        is_known_addr: false,
+                        ..from
+                    };
+                    self.apply_rumors(now, from, alive_rumor, Delivery::Gossip, out);
                     newcomer.send_welcome(&mut self.borrow_parts(now, out).outbox);
                 }
             }
             ArchivedSwim::Welcome { nonce, epoch_floor } => {
                 let (nonce, floor) = (nonce.to_native(), epoch_floor.to_native());
                 if identity.joining.accept_seed_reply(&mut outbox, addr, nonce) {
-                    self.apply_rumors(now, Some(addr), rumors, Delivery::MemberList, out);
-                    self.on_welcome(floor, out);
+                    let from = Sender {
+                        is_known_addr: true,
+                        ..from
+                    };
+                    self.apply_rumors(now, from, rumors, Delivery::MemberList, out);
+                    self.on_welcome(floor, self.is_own_name_taken(rumors), out);
                 }
             }
             ArchivedSwim::Roster => {
                 if self.members.get_living(sender).is_some() {
-                    self.apply_rumors(now, from.known_addr(), rumors, Delivery::MemberList, out);
+                    self.apply_rumors(now, from, rumors, Delivery::MemberList, out);
                 }
             }
             _ => {
-                self.apply_rumors(now, from.known_addr(), rumors, Delivery::Gossip, out);
+                self.apply_rumors(now, from, rumors, Delivery::Gossip, out);
                 self.dispatch_member_message(now, from, body, out);
             }
+        }
+    }
+
+    /// Returns whether `rumors` report a living instance of this node's name at another address.
+    fn is_own_name_taken(&self, rumors: &[ArchivedRumor]) -> bool {
+        rumors.iter().any(|rumor| {
+            Actor::from(&rumor.about).node == self.local.node()
+                && matches!(&rumor.news, ArchivedNews::Alive(profile)
+                    if SocketAddr::from(&profile.addr) != self.local.profile().addr)
+        })
+    }
+
+    /// Records a conflict if another process with this node's name has sent `body`, and `body`
+    /// belongs to that process's inquiry or join.
+    fn record_duplicate_of_own_name(&mut self, now: Time, from: Sender, body: &ArchivedSwim) {
+        let (me, addr) = (self.local.actor(), self.local.profile().addr);
+        if from.actor.node != me.node || from.actor.boot == me.boot || from.addr == addr {
+            return;
+        }
+        let is_evidence = match body {
+            ArchivedSwim::Ping { to, .. } => NodeId::from(to) == me.node,
+            ArchivedSwim::JoinAsk { .. } => true,
+            _ => false,
+        };
+        if is_evidence {
+            (self.identity.duplicates).record_claim(now, (me.node, addr), from.addr, true);
         }
     }
 

@@ -26,6 +26,7 @@ use super::members::merge::compare_instances;
 use super::members::suspicion::Suspicion;
 use super::outbox::Outbox;
 use super::output::Output;
+use super::receive::Sender;
 use super::timer::Timer;
 use crate::budget::Class;
 use crate::mutations::Mutation;
@@ -134,9 +135,10 @@ impl Router {
                 detector.relays.send_due_messages(&mut outbox, timeout);
             }
             Timer::NameConflict => {
-                if let Some(holder) = identity.name_conflicts.advance_inquiry(&mut outbox) {
+                if let Some(silent) = identity.name_conflicts.advance_inquiry(&mut outbox) {
                     identity.joining.retry_without_conflict(now);
-                    if compare_instances(holder, self.local.actor()).is_gt() {
+                    let (holder, me) = (silent.holder, self.local.actor());
+                    if silent.is_known_to_pop && compare_instances(holder, me).is_gt() {
                         self.request_higher_epoch(holder.epoch, out);
                     }
                 }
@@ -167,12 +169,11 @@ impl Router {
         }
     }
 
-    /// Applies the rumors of one packet. `known_addr` is the packet's source address if that is the
-    /// sender's known address, and `None` otherwise.
+    /// Applies the rumors of one packet from `sender`.
     pub(super) fn apply_rumors(
         &mut self,
         now: Time,
-        known_addr: Option<SocketAddr>,
+        sender: Sender,
         rumors: &[ArchivedRumor],
         delivery: Delivery,
         out: &mut Vec<Output>,
@@ -184,7 +185,7 @@ impl Router {
             if is_banned || about.epoch > self.epoch_max || incarnation == u32::MAX {
                 self.shared.counters.rumors_refused += 1;
             } else if about.node == self.local.node() {
-                self.on_rumor_about_self(now, known_addr, about, incarnation, &rumor.news, out);
+                self.on_rumor_about_self(now, sender, about, incarnation, &rumor.news, out);
             } else if self.apply_update(now, &Update::from_rumor(rumor, delivery), out)
                 && delivery == Delivery::MemberList
                 && disputed.len() < DISPUTED
@@ -221,7 +222,7 @@ impl Router {
     fn on_rumor_about_self(
         &mut self,
         now: Time,
-        known_addr: Option<SocketAddr>,
+        sender: Sender,
         about: Actor,
         incarnation: u32,
         news: &ArchivedNews,
@@ -241,6 +242,7 @@ impl Router {
         {
             return;
         }
+        let known_addr = sender.known_addr();
         let is_leaving = self.identity.presence != Presence::Active;
         match self
             .local
@@ -259,11 +261,10 @@ impl Router {
             }
             Reaction::RaiseEpoch { above } => self.request_higher_epoch(above, out),
             Reaction::NameConflict { at } => {
+                let is_known_to_pop = sender.actor.node != about.node;
                 let parts = &mut self.borrow_parts(now, out);
-                parts
-                    .identity
-                    .name_conflicts
-                    .start_inquiry(&mut parts.outbox, about, at);
+                let name_conflicts = &mut parts.identity.name_conflicts;
+                name_conflicts.start_inquiry(&mut parts.outbox, about, at, is_known_to_pop);
             }
         }
     }
@@ -343,13 +344,13 @@ impl Router {
     }
 
     /// Handles a seed's reply to a join. The join completes unless this node first needs an epoch
-    /// above `epoch_floor` or is still resolving a name conflict.
-    pub(super) fn on_welcome(&mut self, epoch_floor: u64, out: &mut Vec<Output>) {
+    /// above `epoch_floor`, the seed reports that the name `is_taken`, or an inquiry is pending.
+    pub(super) fn on_welcome(&mut self, epoch_floor: u64, is_taken: bool, out: &mut Vec<Output>) {
         if epoch_floor >= self.local.actor().epoch && epoch_floor < self.epoch_max {
             self.request_higher_epoch(epoch_floor, out);
         }
-        if !self.local.is_awaiting_new_epoch() && !self.identity.name_conflicts.is_inquiry_pending()
-        {
+        let is_contested = is_taken || self.identity.name_conflicts.is_inquiry_pending();
+        if !self.local.is_awaiting_new_epoch() && !is_contested {
             self.complete_join(out);
         }
     }

@@ -11,9 +11,11 @@ use watchfire_wire::limits::MEMBERS;
 use watchfire_wire::message::swim::{ArchivedNews, ArchivedRumor, Rumor, Swim as Body};
 use watchfire_wire::{Actor, Time};
 
+use super::duplicates::Duplicates;
 use crate::budget::Class;
 use crate::swim::dissemination::pack::pack_rumors;
 use crate::swim::limits::{TOKEN_WINDOW, WELCOME_DATAGRAMS, WELCOME_SHARE};
+use crate::swim::members::member::State;
 use crate::swim::outbox::Outbox;
 use crate::swim::output::Output;
 
@@ -69,6 +71,7 @@ impl Admission {
     pub(crate) fn validate_join<'a>(
         &self,
         outbox: &mut Outbox<'_>,
+        duplicates: &mut Duplicates,
         from: SocketAddr,
         sender: Actor,
         proof: AddressProof,
@@ -99,8 +102,16 @@ impl Admission {
         }
         let known = outbox.members.get(sender.node);
         if let Some(member) = known.filter(|member| member.actor != sender) {
-            let is_elsewhere = member.addr != SocketAddr::from(&profile.addr);
-            if member.state.is_living() && is_elsewhere && !proof.found_no_conflict {
+            let new_addr = SocketAddr::from(&profile.addr);
+            // The joiner's unanswered pings do not suffice, because a firewall may drop them.
+            let is_gone = proof.found_no_conflict && member.state == State::Suspect;
+            if member.state.is_living() && member.addr != new_addr && !is_gone {
+                duplicates.record_claim(
+                    outbox.ctx.now,
+                    (sender.node, member.addr),
+                    new_addr,
+                    false,
+                );
                 let holder = member.to_rumor(outbox.local.node());
                 return welcome.send_deferral(outbox, vec![holder]);
             }

@@ -30,6 +30,15 @@ struct ConflictTest {
     next: Time,
     /// Whether the other process has already answered once and was given time to withdraw.
     has_answered_before: bool,
+    is_known_to_pop: bool,
+}
+
+/// An instance with this node's name that has answered no ping of an inquiry.
+pub(crate) struct SilentHolder {
+    pub(crate) holder: Actor,
+    /// Whether a third node has reported the instance. An instance that only announced itself has
+    /// not displaced this node, which therefore needs no higher epoch.
+    pub(crate) is_known_to_pop: bool,
 }
 
 impl NameConflicts {
@@ -51,15 +60,20 @@ impl NameConflicts {
         self.inquiry.is_some()
     }
 
-    /// Starts pinging `holder`, which is reported to use this node's name at `addr`. Does nothing
-    /// if an inquiry is pending or one started recently.
+    /// Starts pinging `holder`, which is reported to use this node's name at `addr`, unless an
+    /// inquiry is pending or one started recently. `is_known_to_pop` specifies whether the report
+    /// came from a third node.
     pub(crate) fn start_inquiry(
         &mut self,
         outbox: &mut Outbox<'_>,
         holder: Actor,
         addr: SocketAddr,
+        is_known_to_pop: bool,
     ) {
         let now = outbox.ctx.now;
+        if let Some(inquiry) = self.inquiry.as_mut().filter(|it| it.holder == holder) {
+            inquiry.is_known_to_pop |= is_known_to_pop;
+        }
         if self.inquiry.is_some() || !self.cooldown.has_elapsed(now) {
             return;
         }
@@ -71,20 +85,24 @@ impl NameConflicts {
             tries: 0,
             next: now,
             has_answered_before: false,
+            is_known_to_pop,
         });
         self.advance_inquiry(outbox);
     }
 
     /// Sends the inquiry's next ping if it is due. If all pings went unanswered, ends the inquiry
     /// and returns the instance that did not answer.
-    pub(crate) fn advance_inquiry(&mut self, outbox: &mut Outbox<'_>) -> Option<Actor> {
+    pub(crate) fn advance_inquiry(&mut self, outbox: &mut Outbox<'_>) -> Option<SilentHolder> {
         let now = outbox.ctx.now;
         let inquiry = self
             .inquiry
             .as_mut()
             .filter(|inquiry| inquiry.next <= now)?;
         if inquiry.tries >= INQUIRY_TRIES {
-            return self.inquiry.take().map(|inquiry| inquiry.holder);
+            return self.inquiry.take().map(|inquiry| SilentHolder {
+                holder: inquiry.holder,
+                is_known_to_pop: inquiry.is_known_to_pop,
+            });
         }
         inquiry.tries += 1;
         inquiry.next = now + outbox.ctx.shared.config.period;
@@ -94,7 +112,8 @@ impl NameConflicts {
             digest: 0,
             view: 0,
         };
-        outbox.send_with_rumors(Class::Retry, inquiry.addr, body, Vec::new());
+        // A piggybacked rumor about a newcomer would make a holder that runs 0.6.0 raise its epoch.
+        outbox.send_without_rumors(Class::Retry, inquiry.addr, body);
         None
     }
 
@@ -132,6 +151,7 @@ impl NameConflicts {
                 tries: 0,
                 next: outbox.ctx.now + shared.config.period * NAME_CONFLICT_PERIODS,
                 has_answered_before: true,
+                is_known_to_pop: inquiry.is_known_to_pop && inquiry.holder == sender,
             });
         }
         None

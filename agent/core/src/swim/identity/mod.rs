@@ -1,13 +1,15 @@
 //! This node's own membership: joining ([`join`]), admitting other nodes ([`admit`]), leaving
-//! ([`leave`]) and resolving name conflicts ([`conflict`]).
+//! ([`leave`]), resolving name conflicts ([`conflict`]) and reporting them ([`duplicates`]).
 
 pub(crate) mod admit;
 pub(crate) mod conflict;
+pub(crate) mod duplicates;
 pub(crate) mod join;
 pub(crate) mod leave;
 
 use self::admit::Admission;
 use self::conflict::NameConflicts;
+use self::duplicates::Duplicates;
 use self::join::Joining;
 use self::leave::Presence;
 
@@ -18,4 +20,5 @@ pub(crate) struct Identity {
     pub(crate) presence: Presence,
     pub(crate) admission: Admission,
     pub(crate) name_conflicts: NameConflicts,
+    pub(crate) duplicates: Duplicates,
 }

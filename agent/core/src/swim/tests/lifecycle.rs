@@ -214,6 +214,55 @@ fn a_repeatedly_restarted_clone_does_not_displace_the_original() {
     assert!(world.membership(0).is_living(old));
 }
 
+/// Returns the running nodes that report a duplicate name.
+fn find_reporters(world: &World) -> Vec<usize> {
+    let reports = |index: &usize| world.membership(*index).duplicate_names(world.now).count() > 0;
+    world.running_nodes().into_iter().filter(reports).collect()
+}
+
+#[test]
+fn a_clone_is_reported_and_the_original_keeps_its_epoch() {
+    // The clone's clock is later or earlier than the original's.
+    for epoch in [5_000, 5] {
+        let mut world = World::new_converged(5, 5);
+        let original = world.membership(4).actor();
+        world.seeds = vec![node_addr(0)];
+        let clone = world.add_node("n4", node_addr(50), epoch);
+        for start in 1..5 {
+            // A new profile queues a rumor about the clone, as in a real agent.
+            let mut profile = make_profile("n4", node_addr(50));
+            profile.draining = true;
+            world.with_membership(clone, |swim, now, out| swim.set_profile(now, profile, out));
+            world.run_for(Duration::from_secs(4));
+            world.crash_node(clone);
+            world.start_node(clone, epoch + start);
+        }
+        world.crash_node(clone);
+        assert_eq!(world.membership(4).actor(), original);
+        assert_eq!(find_reporters(&world), [0, 4]);
+        for index in [0, 4] {
+            let name = world.membership(index).duplicate_names(world.now).next();
+            let addresses = name.map(|name| (name.addr, name.other_addr));
+            assert_eq!(addresses, Some((node_addr(4), node_addr(50))));
+        }
+        world.run_for(crate::swim::limits::DUPLICATE_NAME_MEMORY + Duration::from_secs(1));
+        assert!(find_reporters(&world).is_empty());
+    }
+}
+
+#[test]
+fn a_restart_at_any_address_is_no_duplicate_name() {
+    for (addr, epoch) in [(4, 5_000), (4, 5), (50, 5_000), (50, 5)] {
+        let mut world = World::new_converged(5, 5);
+        world.crash_node(4);
+        world.add_node("n4", node_addr(addr), epoch);
+        for _ in 0..50 {
+            world.run_for(Duration::from_millis(100));
+            assert!(find_reporters(&world).is_empty());
+        }
+    }
+}
+
 #[test]
 fn exactly_one_of_two_nodes_with_the_same_name_stays() {
     for seed in 0..20_u8 {
