@@ -104,6 +104,31 @@ pub(crate) const EGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// POP after a restart.
 pub(crate) const PEERS_PERSIST_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Duration from which a write shows the state directory to be slow.
+pub(crate) const STATE_WRITE_SLOW: Duration = Duration::from_secs(2);
+
+/// Time from the end of a slow write to the next test of the state directory.
+pub(crate) const STATE_WRITE_TEST_DELAY: Duration = Duration::from_secs(10);
+
+/// Maximum time that the agent waits for a generated origins file to reach the disk. After that, it
+/// loads the file anyway.
+pub(crate) const STATE_SYNC_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Maximum time that a stopping agent waits for its queued writes to the state directory, and for
+/// each thread that writes events. After that, the agent continues to stop.
+pub(crate) const STATE_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum number of origins files whose last valid content waits to be written to the state
+/// directory. The agent logs a warning and skips further files.
+pub(crate) const STATE_COPIES_QUEUED: usize = 65_536;
+
+/// Maximum number of senders of rejected gossip that the agent reports. A further one replaces a
+/// sender that has stopped, or else the one with the fewest messages.
+pub(crate) const REJECTED_SENDERS: usize = 16;
+
+/// Time after its last message until which the log names a sender of rejected gossip.
+pub(crate) const REJECTED_SENDER_MEMORY: Duration = Duration::from_secs(70);
+
 /// Maximum number of tenant and destination pairs that are listed when checks exceed the
 /// per-destination probe rate limit. Further pairs are only counted.
 pub(crate) const RATE_LIMIT_WARNINGS_MAX: usize = 5;

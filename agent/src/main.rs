@@ -30,6 +30,7 @@ mod reports;
 mod sources;
 mod state;
 mod sync_monitor;
+mod threads;
 mod unix_socket;
 mod version;
 

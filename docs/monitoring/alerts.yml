@@ -186,6 +186,17 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The agent at {{ $labels.instance }} is receiving gossip messages that are encrypted with a key that it does not have."
+      - alert: WatchfireDuplicateName
+        expr: max by (pop, member, address, other_address) (max_over_time(watchfire_members_duplicate_name[5m])) == 1
+        labels: { severity: ticket }
+        annotations:
+          summary: "Two servers use the name {{ $labels.member }}: the member at {{ $labels.address }}, and the agent at {{ $labels.other_address }}."
+      - alert: WatchfireStateDirectorySlow
+        expr: watchfire_state_directory_slow == 1
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Writes to the state directory of the agent at {{ $labels.instance }} are slow or do not finish."
       - alert: WatchfireTableWritesFail
         expr: increase(watchfire_table_writes_failed_total[10m]) > 0
         labels: { severity: page }

@@ -61,6 +61,8 @@ tests:
       - { eval_time: 15m, alertname: WatchfireConfigBehind, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireFramesForged, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireUnknownKey, exp_alerts: [] }
+      - { eval_time: 15m, alertname: WatchfireDuplicateName, exp_alerts: [] }
+      - { eval_time: 15m, alertname: WatchfireStateDirectorySlow, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireTableWritesFail, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireLogLost, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireEventsUndelivered, exp_alerts: [] }
@@ -341,6 +343,33 @@ tests:
         exp_alerts:
           - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket"}
             exp_annotations: { summary: "The agent at a:9946 is receiving gossip messages that are encrypted with a key that it does not have." }
+  - name: WatchfireDuplicateName
+    interval: 1m
+    input_series:
+      - series: 'watchfire_members_duplicate_name{member="c",address="c:7946",other_address="d:7946",instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1 1 stale"
+      - series: 'watchfire_members_duplicate_name{member="c",address="c:7946",other_address="d:7946",instance="c:9946",job="watchfire",pop="ams"}'
+        values: "1 1 stale"
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: WatchfireDuplicateName
+        exp_alerts:
+          - exp_labels: {"member": "c", "address": "c:7946", "other_address": "d:7946", "pop": "ams", "severity": "ticket"}
+            exp_annotations: { summary: "Two servers use the name c: the member at c:7946, and the agent at d:7946." }
+      - { eval_time: 8m, alertname: WatchfireDuplicateName, exp_alerts: [] }
+  - name: WatchfireStateDirectorySlow
+    interval: 1m
+    input_series:
+      - series: 'watchfire_state_directory_slow{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_state_directory_slow{instance="b:9946",job="watchfire",pop="ams"}'
+        values: "0x7 1 0x20"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: WatchfireStateDirectorySlow
+        exp_alerts:
+          - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket"}
+            exp_annotations: { summary: "Writes to the state directory of the agent at a:9946 are slow or do not finish." }
   - name: WatchfireTableWritesFail
     interval: 1m
     input_series:

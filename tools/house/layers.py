@@ -44,7 +44,7 @@ MODULES = {
         "deprecated",
     ],
     "agent/src/": [
-        "bridges clock file_list gossip_port limits unix_socket version",
+        "bridges clock file_list gossip_port limits threads unix_socket version",
         "phrases state",
         "links overview",
         "credentials http_client labels sync_monitor",

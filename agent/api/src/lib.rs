@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod client;
+mod conditions;
 mod events;
 mod gossip;
 mod host;
@@ -21,6 +22,7 @@ mod status;
 mod why;
 
 pub use client::{AdminError, call_agent, fetch_host_diagnosis};
+pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
 pub use events::{Flapper, MemberVote, Record};
 pub use gossip::GossipFault;
 pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};

@@ -61,6 +61,15 @@ pub struct LocalStatus {
     /// The number of this agent's checks that other members can still take over. Only the status of a draining agent has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checks_to_hand_over: Option<usize>,
+    /// The names that two agents have used in the last minute, if there are any. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub duplicate_names: Vec<crate::DuplicateName>,
+    /// Up to 16 senders of rejected gossip, the most recent first, if there are any. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rejected_senders: Vec<crate::RejectedSender>,
+    /// The write that shows the state directory to be slow, if it is. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow_write: Option<crate::SlowWrite>,
     /// The followed proxies, if there are any. Only the status has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followed: Vec<crate::FollowedProxy>,

@@ -40,8 +40,8 @@ pub struct OverrideResponse {
     pub until_ms: Option<u64>,
     /// The number of server clocks from which the agent derived the current time for this request.
     pub clocks: usize,
-    /// A warning message if the operation is active but the agent failed to persist it, and
-    /// otherwise null.
+    /// A warning message if the operation is active but the agent failed to persist it, has no
+    /// contact with another member, or lists dead members. It is otherwise null.
     pub warning: Option<String>,
 }
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use watchfire_api::{OverrideRequest, OverrideResponse};
+use watchfire_api::{OverrideRequest, OverrideResponse, Status};
 use watchfire_core::overrides::{Decided, DecisionRequest, Op, POP, member_key};
 
 use crate::gossip::command::{Command, CommandSender};
+use crate::overview::{LISTED, is_alone};
 use crate::state::overrides::PersistResult;
 
 /// The maximum time that an override request waits for the change to be persisted.
@@ -37,7 +38,7 @@ impl OverridesHandle {
     }
 
     /// Sends the override in `input` to the gossip thread on behalf of `user`, and waits until it
-    /// is persisted. A failure to persist it becomes a warning in the result.
+    /// is persisted. The result has a warning if that fails, or if a member cannot receive it.
     pub(crate) async fn apply_override(
         &self,
         input: OverrideRequest,
@@ -70,7 +71,15 @@ impl OverridesHandle {
             .send_and_await_reply(|reply| Command::Decide(request, reply));
         let decided = decided.await.ok_or("the agent is shutting down")?;
         let (decided, unknown_here) = decided.map_err(|refused| refused.to_string())?;
-        let warning = wait_until_persisted(self.on_disk.clone(), &decided).await;
+        let snapshot = self.gossip.send_and_await_reply(Command::Status).await;
+        let removed = match op {
+            Op::Evict | Op::Forget => input.names.as_slice(),
+            _ => &[],
+        };
+        let unreached = snapshot.and_then(|it| describe_unreached(&it.status, removed));
+        let unpersisted = wait_until_persisted(self.on_disk.clone(), &decided).await;
+        let warnings = Vec::from_iter(unreached.into_iter().chain(unpersisted));
+        let warning = (!warnings.is_empty()).then(|| warnings.join("; in addition, "));
         Ok(OverrideResponse {
             op: op.as_str().to_owned(),
             names: input.names.len(),
@@ -80,6 +89,32 @@ impl OverridesHandle {
             warning,
         })
     }
+}
+
+/// Returns a warning if this agent is alone or lists dead members other than the `removed` ones.
+fn describe_unreached(status: &Status, removed: &[String]) -> Option<String> {
+    const REMEDY: &str = "run `watchfire doctor --pop`";
+    if is_alone(status) {
+        return Some(format!(
+            "this agent has no contact with another member, so the change applies only to this \
+             server until contact is restored; repeat the command on a connected server, and \
+             {REMEDY} here"
+        ));
+    }
+    let dead =
+        (status.members.iter()).filter(|it| it.state == "dead" && !removed.contains(&it.name));
+    let mut dead = Vec::from_iter(dead.map(|member| format!("{} ({})", member.name, member.addr)));
+    if let more @ 1.. = dead.len().saturating_sub(LISTED) {
+        dead.truncate(LISTED);
+        dead.push(format!("and {more} more"));
+    }
+    (!dead.is_empty()).then(|| {
+        format!(
+            "the change does not reach these dead members until they return: {}; if their proxies \
+             still serve requests, repeat the command there, and {REMEDY}",
+            dead.join(", ")
+        )
+    })
 }
 
 /// Waits until the override `decided` is written to disk. Returns a warning if the write fails or

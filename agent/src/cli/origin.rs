@@ -221,6 +221,12 @@ fn override_origins(
     if json {
         return print_json(&json!({ "op": op, "names": names, "decisions": done }));
     }
+    // Each batch repeats a warning about the agent.
+    let mut warnings = BTreeSet::new();
+    for done in &mut done {
+        done.warning
+            .take_if(|warning| !warnings.insert(warning.clone()));
+    }
     let Some(first) = done.first() else {
         return Ok(());
     };

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use watchfire_config::{AgentConfig, ConfigErrors, GossipConfig, IpVersion, LocalAddress};
+use watchfire_core::swim::State;
 
 use crate::dns::resolve_join_version;
 use crate::gossip::command::{Command, CommandSender};
@@ -75,7 +76,7 @@ async fn wait_for_version_change(config: &AgentConfig, commands: &CommandSender)
 
 async fn is_alone(commands: &CommandSender) -> bool {
     let peers = commands.send_and_await_reply(Command::Peers).await;
-    peers.is_some_and(|peers| peers.is_empty())
+    peers.is_some_and(|peers| peers.iter().all(|peer| peer.state != State::Alive))
 }
 
 /// Waits until the detection selects a different address. An agent with live peers keeps its

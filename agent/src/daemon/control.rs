@@ -1,8 +1,9 @@
-//! Runs the control thread's event loop, which handles signals, reloads, writes to the state
-//! directory and the listeners for the admin API, metrics and HAProxy.
+//! Runs the control thread's event loop, which handles signals, reloads and the listeners for the
+//! admin API, metrics and HAProxy.
 //!
-//! The loop runs on a single-threaded tokio runtime, so that the gossip thread never waits for the
-//! disk or for a client. The loop makes no decisions about verdicts or membership.
+//! The loop runs on a single-threaded tokio runtime, so that the gossip thread never waits for a
+//! client. It only queues writes to the state directory, and makes no decisions about verdicts or
+//! membership.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use watchfire_config::AgentConfig;
 use watchfire_table::{Reader, TableError};
 use watchfire_wire::NodeId;
 
+use super::disk_monitor::DiskMonitor;
 use super::error::ControlError;
 use super::listeners::Listeners;
 use super::signals::{SignalAction, Signals};
@@ -27,9 +29,7 @@ use crate::admin::screen::ScreenService;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::{ExitReason, Gossip};
 use crate::history::Recorder;
-use crate::limits::{
-    COMMANDS, EGRESS_CHECK_INTERVAL, LEAVE_TIMEOUT, PEERS_PERSIST_INTERVAL, SOCKET_CHECK_INTERVAL,
-};
+use crate::limits::{COMMANDS, EGRESS_CHECK_INTERVAL, LEAVE_TIMEOUT, SOCKET_CHECK_INTERVAL};
 use crate::links::Links;
 use crate::sources::added::AddedOrigins;
 use crate::sources::reload::Configuration;
@@ -46,6 +46,7 @@ pub(super) struct Services {
     pub(super) configuration: Configuration,
     pub(super) gossip: Gossip,
     pub(super) listeners: Listeners,
+    pub(super) peers: Peers,
     pub(super) recorder: Recorder,
     /// The number of log lines that were dropped because the log queue was full.
     pub(super) lines_lost: ErrorCounter,
@@ -127,6 +128,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
         mut configuration,
         mut gossip,
         listeners,
+        peers,
         stops_on_hangup,
         ..
     } = parts;
@@ -141,12 +143,13 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     tokio::pin!(supervision, renumbered);
     let mut socket_timer = new_interval(SOCKET_CHECK_INTERVAL);
     let mut egress_timer = new_interval(EGRESS_CHECK_INTERVAL);
-    spawn_membership_tasks(config, &commands);
+    spawn_membership_tasks(config, peers, &gossip);
     let links = configuration.sync_monitor().links;
     tokio::spawn(test_connections(links.clone(), commands.clone()));
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
-    let mut decisions = DecisionsFile::new(&config.state_dir, &config.name);
+    let decisions = DecisionsFile::new(&config.state_dir, &config.name);
+    let mut disk_monitor = DiskMonitor::new(config);
     let names = configuration.names_view();
     let announcements = links.address_events;
     let mut announcement_timer = new_interval(std::time::Duration::from_secs(1));
@@ -164,7 +167,10 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
                 ControlRequest::Read(scope, reply) => configuration.request_reload(Some(reply), scope),
                 ControlRequest::Diff(reply) => configuration.request_diff(reply),
             },
-            _ = socket_timer.tick() => sockets.recreate_deleted_sockets(),
+            _ = socket_timer.tick() => {
+                sockets.recreate_deleted_sockets();
+                disk_monitor.poll();
+            }
             Some(changes) = gossip.name_demand.recv() => configuration.set_name_demand(&changes),
             () = names.wait_for_change() => configuration.apply_name_changes(&gossip.commands).await,
             () = announcements.notified() => configuration.apply_announcements(&gossip.commands).await,
@@ -184,10 +190,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
                 let epoch = *epochs.borrow_and_update();
                 epoch::store(&config.state_dir, &config.name, epoch);
             }
-            Ok(()) = kept.changed() => {
-                let kept = kept.borrow_and_update().clone();
-                disk.send_replace(decisions.store(&kept));
-            }
+            Ok(()) = kept.changed() => decisions.queue_write(kept.borrow_and_update().clone(), &disk),
             () = &mut supervision => {}
             ip = &mut renumbered, if shutdown.deadline.is_none() => {
                 shutdown.restart(&commands, ip).await;
@@ -301,30 +304,25 @@ fn build_handles(
     })
 }
 
-/// Starts the tasks that persist the addresses of members and resolve the names in `gossip.join`.
-fn spawn_membership_tasks(config: &AgentConfig, gossip: &CommandSender) {
-    let (peers, persisted) = Peers::load(config);
-    tokio::spawn(persist_peers(peers, gossip.clone()));
+/// Starts the tasks that persist the addresses of members and keep the seeds current.
+fn spawn_membership_tasks(config: &AgentConfig, peers: Peers, gossip: &Gossip) {
+    let (sender, persisted) = watch::channel(peers.seeds());
+    let (overrides, commands) = (gossip.kept.clone(), &gossip.commands);
+    tokio::spawn(seeds::keep_peers_updated(
+        peers,
+        overrides,
+        gossip.departures.clone(),
+        sender,
+        commands.clone(),
+    ));
     tokio::spawn(seeds::keep_seeds_updated(
         Arc::new(config.clone()),
         persisted,
-        gossip.clone(),
+        commands.clone(),
     ));
 }
 
-/// Persists the addresses of the live members until the gossip thread ends.
-async fn persist_peers(mut peers: Peers, gossip: CommandSender) {
-    let mut period = new_interval(PEERS_PERSIST_INTERVAL);
-    loop {
-        period.tick().await;
-        let Some(alive) = gossip.send_and_await_reply(Command::Peers).await else {
-            return;
-        };
-        peers.store(alive);
-    }
-}
-
-fn new_interval(period: Duration) -> tokio::time::Interval {
+pub(super) fn new_interval(period: Duration) -> tokio::time::Interval {
     let mut every = tokio::time::interval(period);
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
     every

@@ -2,6 +2,7 @@
 
 mod address;
 mod control;
+mod disk_monitor;
 mod error;
 mod listeners;
 mod log;

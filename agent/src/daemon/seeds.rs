@@ -4,13 +4,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use watchfire_config::{AgentConfig, GossipConfig, JoinName};
+use watchfire_core::overrides::PersistedOverrides;
 use watchfire_wire::timing::Backoff;
 
 use crate::dns::resolve_join_name;
 use crate::gossip::command::{Command, CommandSender};
-use crate::limits::{JOIN_LOOKUPS, JOIN_RESOLVE_MAX, JOIN_RESOLVE_MIN};
+use crate::limits::{JOIN_LOOKUPS, JOIN_RESOLVE_MAX, JOIN_RESOLVE_MIN, PEERS_PERSIST_INTERVAL};
+use crate::state::peers::Peers;
 
 /// The index of a name in `gossip.join`, and its addresses unless the lookup failed.
 type Lookup = (usize, Option<Vec<SocketAddr>>);
@@ -35,11 +37,40 @@ pub(super) fn combine_seeds(
     seeds
 }
 
+/// Persists the addresses of the live members, and sends the loaded peers that remain seeds to
+/// `seeds`, until the gossip thread ends.
+pub(super) async fn keep_peers_updated(
+    mut peers: Peers,
+    mut overrides: watch::Receiver<Arc<PersistedOverrides>>,
+    mut departures: watch::Receiver<()>,
+    seeds: watch::Sender<Vec<SocketAddr>>,
+    commands: CommandSender,
+) {
+    let mut period = super::control::new_interval(PEERS_PERSIST_INTERVAL);
+    loop {
+        tokio::select! {
+            _ = period.tick() => match commands.send_and_await_reply(Command::Peers).await {
+                Some(members) => peers.apply_members(&members),
+                None => return,
+            },
+            Ok(()) = departures.changed() => {
+                let members = commands.send_and_await_reply(Command::Peers).await;
+                peers.update_seeds(&members.unwrap_or_default());
+            }
+            Ok(()) = overrides.changed() => {
+                let overrides = Arc::clone(&overrides.borrow_and_update());
+                peers.apply_overrides(&overrides);
+            }
+        }
+        seeds.send_if_modified(|old| std::mem::replace(old, peers.seeds()) != *old);
+    }
+}
+
 /// Resolves the names in `gossip.join` repeatedly, and sends each new list of seed addresses to the
-/// gossip thread. `persisted` holds the member addresses that the previous run saved.
+/// gossip thread. `persisted` holds the seeds among the addresses that the previous run saved.
 pub(super) async fn keep_seeds_updated(
     config: Arc<AgentConfig>,
-    persisted: Vec<SocketAddr>,
+    mut persisted: watch::Receiver<Vec<SocketAddr>>,
     commands: CommandSender,
 ) {
     let gossip = &config.gossip;
@@ -58,13 +89,19 @@ pub(super) async fn keep_seeds_updated(
     let mut latest: Vec<Option<Vec<SocketAddr>>> = vec![None; gossip.join_names.len()];
     let mut is_pending = vec![true; latest.len()];
     let mut sent = None;
-    while let Some((index, addresses)) = lookups.recv().await {
-        is_pending[index] = false;
-        if addresses.is_some() {
-            latest[index] = addresses;
+    loop {
+        tokio::select! {
+            Some((index, addresses)) = lookups.recv() => {
+                is_pending[index] = false;
+                if addresses.is_some() {
+                    latest[index] = addresses;
+                }
+            }
+            Ok(()) = persisted.changed() => {}
+            else => return,
         }
         let resolved: Vec<_> = latest.iter().flatten().flatten().copied().collect();
-        let seeds = combine_seeds(gossip, &resolved, &persisted);
+        let seeds = combine_seeds(gossip, &resolved, &persisted.borrow());
         // An empty list would make the agent start alone before a slower name has resolved.
         if seeds.is_empty() && is_pending.contains(&true) {
             continue;

@@ -29,7 +29,7 @@ use crate::sources::reload::Configuration;
 use crate::state::last_good::LastGood;
 use crate::state::overrides::DecisionsFile;
 use crate::state::peers::Peers;
-use crate::state::{epoch, lock};
+use crate::state::{background, epoch, lock};
 
 /// Loads and validates the configuration in `file` as the agent does at startup, without side
 /// effects. Root reads the files as the agent's user.
@@ -99,8 +99,8 @@ fn reexec_process() -> String {
 
 fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Error>> {
     // SIGHUP would terminate the process by default, so it stays blocked until the control loop can
-    // handle it. The log thread inherits the mask and never receives a signal. This thread unblocks
-    // SIGTERM and SIGINT below, because reading the files can hang indefinitely.
+    // handle it. The log and state threads inherit the mask and never receive a signal. This thread
+    // unblocks SIGTERM and SIGINT below, because reading the files can hang indefinitely.
     block_signals()?;
     // Exceeding the file size limit must cause a write error, like a full disk, and not kill the
     // agent.
@@ -111,10 +111,13 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     let (_log, lines_lost) = if options.is_temporary {
         log::start_quiet_logging(options.log_format, &options.journal)
     } else {
-        let log = log::start(options.log_format, &options.journal);
-        unblock_thread_signals(&[Signal::SIGTERM, Signal::SIGINT])?;
-        log
+        log::start(options.log_format, &options.journal)
     };
+    let writer = background::Writer::start()
+        .map_err(|error| format!("failed to start the thread for the state directory: {error}"))?;
+    if !options.is_temporary {
+        unblock_thread_signals(&[Signal::SIGTERM, Signal::SIGINT])?;
+    }
     let (began, agent) = (clock::now(), load_agent_config(file)?);
     let kept = Some(LastGood::new(&agent.state_dir, &agent.name));
     let errors = preflight::collect_errors(&agent);
@@ -126,7 +129,9 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
         .expect("the initial load always reads the keys");
 
     let _state_lock = lock::lock_state_dir(&config.state_dir, &config.name)?;
-    let node = build_node(&config, keys)?;
+    // The queued writes must end before the lock is released.
+    let _writer = writer;
+    let (node, peers) = build_node(&config, keys)?;
     // From here on, the agent creates things that it must clean up before it exits.
     block_thread_signals(&[Signal::SIGTERM, Signal::SIGINT])?;
     // The table comes last: a start that fails leaves nothing behind.
@@ -154,6 +159,7 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
         configuration,
         gossip,
         listeners,
+        peers,
         recorder,
         lines_lost,
         stops_on_hangup: options.is_temporary,
@@ -166,8 +172,9 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
 }
 
 /// Creates the protocol core from `config` and the state that earlier runs persisted.
-fn build_node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error>> {
-    let (_, known) = Peers::load(config);
+fn build_node(config: &AgentConfig, keys: Sealing) -> Result<(Node, Peers), Box<dyn Error>> {
+    let overrides = DecisionsFile::new(&config.state_dir, &config.name).load();
+    let peers = Peers::load(config, &overrides);
     let persisted_epoch = epoch::load(&config.state_dir, &config.name);
     epoch::log_if_clock_is_behind(persisted_epoch, clock::wall_ms());
     let mut random = [0; 40];
@@ -180,8 +187,8 @@ fn build_node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error
         persisted_epoch,
         wall_at_zero_ms: clock::wall_clock_at_monotonic_zero().at_zero_ms,
         wall_synchronised: clock::wall_clock_at_monotonic_zero().synchronised,
-        overrides: DecisionsFile::new(&config.state_dir, &config.name).load(),
-        seeds: seeds::combine_seeds(&config.gossip, &[], &known),
+        overrides,
+        seeds: seeds::combine_seeds(&config.gossip, &[], &peers.seeds()),
         awaits_seeds: !config.gossip.join_names.is_empty(),
         capacity: config.capacity,
         keys,
@@ -192,7 +199,7 @@ fn build_node(config: &AgentConfig, keys: Sealing) -> Result<Node, Box<dyn Error
     .with_period(config.gossip.period);
     node_config.ownership.brake = config.brake.clone();
 
-    Ok(Node::new(node_config, now))
+    Ok((Node::new(node_config, now), peers))
 }
 
 fn open_table(config: &AgentConfig, actor: Actor) -> Result<TableWriter, String> {

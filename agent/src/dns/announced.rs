@@ -19,7 +19,7 @@ use super::subscriptions::Subscriptions;
 use crate::bridges::Bridges;
 use crate::limits::{ANNOUNCEMENT_WAIT, NAME_CHANGES_PER_TURN};
 use crate::links::Links;
-use crate::state::write_atomically;
+use crate::state::background;
 
 /// The number of templates whose missing routes are tested again per second.
 const ROUTE_TESTS: usize = 256;
@@ -64,12 +64,8 @@ impl Announced {
     pub(super) fn persist(&self) {
         if !self.subscriptions.is_empty()
             && let Some(text) = self.links.export_announcements()
-            && let Err(error) = write_atomically(&self.file, text)
         {
-            tracing::warn!(
-                "failed to write {}: {error}; check node.state_dir",
-                self.file.display()
-            );
+            background::write_or_warn(&self.file, text);
         }
     }
 

@@ -18,6 +18,7 @@ use super::queries;
 use super::status::Snapshot;
 use super::why::Explanation;
 use crate::limits::COMMANDS;
+use crate::state::peers::KnownMember;
 
 /// A request to the gossip thread.
 pub(crate) enum Command {
@@ -64,8 +65,8 @@ pub(crate) enum Command {
     Drain(bool),
     /// Requests a snapshot of the agent's status and counters.
     Status(oneshot::Sender<Box<Snapshot>>),
-    /// Requests the gossip addresses of the other members that are alive.
-    Peers(oneshot::Sender<Vec<SocketAddr>>),
+    /// Requests the other members, including the dead and departed ones.
+    Peers(oneshot::Sender<Vec<KnownMember>>),
     /// Requests the summary of the POP for the status page and `watchfire top`.
     Summary(oneshot::Sender<Box<AgentSummary>>),
     /// Requests the explanation of the named origin's verdict. The reply is `None` if the origin is

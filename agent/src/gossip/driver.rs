@@ -48,7 +48,9 @@ pub(super) struct GossipDriver {
     pub(super) host: Host<FileStorage>,
     pub(super) sources: super::local::SourceAddresses,
     pub(super) avoidance_log: super::local::AvoidanceLog,
+    pub(super) rejected_senders: super::conditions::RejectedSenders,
     pub(super) epoch: watch::Sender<u64>,
+    pub(super) departures: watch::Sender<()>,
     pub(super) kept: watch::Sender<Arc<PersistedOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,
     /// Whether `gossip.join` refers to any agent other than this one.

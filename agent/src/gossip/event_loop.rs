@@ -19,6 +19,7 @@ use watchfire_wire::limits::DATAGRAM_READ_BYTES;
 
 use super::bulk::StreamEvent;
 use super::command::CommandReceiver;
+use super::conditions::count_rejections;
 use super::datagrams::Received;
 use super::driver::{ExitReason, GossipDriver, LoopResult};
 use super::executor::Executor;
@@ -229,9 +230,11 @@ impl LoopState {
             match self.driver.udp.receive(buffer) {
                 Ok(Some(Received { bytes, from, age })) => {
                     let bytes = &mut buffer[..bytes];
-                    self.driver
-                        .host
-                        .handle(clock::now(), Input::Datagram { from, bytes, age });
+                    let (host, rejected) =
+                        (&mut self.driver.host, &mut self.driver.rejected_senders);
+                    let before = count_rejections(host.node());
+                    host.handle(clock::now(), Input::Datagram { from, bytes, age });
+                    rejected.record_if_rejected(from, before, host.node());
                     self.execute_effects()?;
                 }
                 Ok(None) => {

@@ -15,7 +15,7 @@ use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 
 use super::command::Command;
 use super::driver::{ExitReason, GossipDriver, LoopResult};
-use super::members::{alive_peer_addrs, member_name};
+use super::members::{list_peers, member_name};
 use super::observer::TableChange;
 use super::periodic::PeriodicTasks;
 use super::queries::OpenQueries;
@@ -102,6 +102,9 @@ impl Executor {
                 }
                 Effect::Event(event) => {
                     driver.observer.on_event(clock::now(), &event);
+                    if matches!(event, Event::Left(_)) {
+                        driver.departures.send_replace(());
+                    }
                     if event.evicts(&driver.name)
                         && let Event::Decided { decision, .. } = &event
                     {
@@ -117,7 +120,7 @@ impl Executor {
                     if let Event::Opinions(check, said) = event {
                         record_opinions(driver, check, said);
                     } else {
-                        log::log_event(event, &driver.host);
+                        log::log_event(event, &driver.host, &driver.rejected_senders);
                     }
                 }
                 Effect::Trouble(trouble) => log::log_host_error(trouble),
@@ -216,7 +219,7 @@ impl Executor {
                 let generations = self.periodic_tasks.config_generations(driver);
                 drop(reply.send(Box::new(status::build_snapshot(driver, generations))));
             }
-            Command::Peers(reply) => drop(reply.send(alive_peer_addrs(driver.host.node()))),
+            Command::Peers(reply) => drop(reply.send(list_peers(driver.host.node()))),
             Command::Why(name, reply) => {
                 driver.host.request_name_resolution(now, &name);
                 drop(reply.send(explain_verdict(&name, driver)));

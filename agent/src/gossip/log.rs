@@ -8,10 +8,11 @@ use watchfire_core::overrides::{Decision, Op, POP, member_name_from_key};
 use watchfire_host::{Host, TableProblem};
 use watchfire_table::FileStorage;
 
+use super::conditions::RejectedSenders;
 use super::members::member_name;
 
 /// Logs an event that the sans-IO protocol core has emitted.
-pub(super) fn log_event(event: Event, host: &Host<FileStorage>) {
+pub(super) fn log_event(event: Event, host: &Host<FileStorage>, rejected: &RejectedSenders) {
     let node = host.node();
     match event {
         Event::Joined(actor, addr) => {
@@ -85,6 +86,7 @@ pub(super) fn log_event(event: Event, host: &Host<FileStorage>) {
         Event::DecisionEnded { decision, names } => log_override_expiry(&decision, &names),
         Event::UnknownKey(id) => tracing::warn!(
             key = id,
+            senders = rejected.format_recent("unknown_key"),
             "received gossip that is encrypted with an unknown key; if the POP's keys were \
              rotated, copy the current key file to this server"
         ),

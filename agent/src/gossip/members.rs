@@ -1,26 +1,26 @@
 //! Lists the members of the POP as this agent sees them.
 
-use std::net::SocketAddr;
-
 use watchfire_api::MemberStatus;
 use watchfire_core::node::Node;
-use watchfire_core::swim::{Member, State};
+use watchfire_core::swim::Member;
 use watchfire_wire::NodeId;
 
 use crate::clock;
+use crate::state::peers::KnownMember;
 
 /// Returns the members that are alive or suspect.
 pub(super) fn living_members(node: &Node) -> impl Iterator<Item = &Member> {
     node.members().filter(|member| member.state.is_living())
 }
 
-/// Returns the gossip addresses of the other members that are alive.
-pub(super) fn alive_peer_addrs(node: &Node) -> Vec<SocketAddr> {
-    let alive = node
-        .membership()
-        .members()
-        .filter(|it| it.state == State::Alive);
-    alive.map(|member| member.profile.addr).collect()
+/// Returns the other members, including the dead and departed ones.
+pub(super) fn list_peers(node: &Node) -> Vec<KnownMember> {
+    let describe = |member: &Member| KnownMember {
+        node: member.actor.node,
+        addr: member.profile.addr,
+        state: member.state,
+    };
+    node.membership().members().map(describe).collect()
 }
 
 /// Returns the status of every member, sorted by name.

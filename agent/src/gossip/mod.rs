@@ -6,6 +6,7 @@
 
 mod bulk;
 pub(crate) mod command;
+mod conditions;
 mod datagrams;
 mod driver;
 mod event_loop;
@@ -78,6 +79,8 @@ pub(crate) struct Gossip {
     pub(crate) epoch: watch::Receiver<u64>,
     /// The latest overrides, which the control thread must persist.
     pub(crate) kept: watch::Receiver<Arc<PersistedOverrides>>,
+    /// Changes whenever a member has left the POP.
+    pub(crate) departures: watch::Receiver<()>,
     /// Changes in the set of checks whose host names this member must resolve.
     pub(crate) name_demand: mpsc::Receiver<Vec<(CheckId, NameDemand)>>,
     /// The statistics of the probe threads.
@@ -143,6 +146,7 @@ impl Gossip {
         let expects_peers = config.gossip.joins_others();
         let (epoch_sender, epoch) = watch::channel(0);
         let (kept_sender, kept) = watch::channel(Arc::new(PersistedOverrides::default()));
+        let (departure_sender, departures) = watch::channel(());
         let (demand_sender, name_demand) = mpsc::channel(DEMAND_BATCHES);
         let (ending, ended) = oneshot::channel();
         let thread = thread::Builder::new()
@@ -160,8 +164,10 @@ impl Gossip {
                     host,
                     sources,
                     avoidance_log: local::AvoidanceLog::default(),
+                    rejected_senders: conditions::RejectedSenders::default(),
                     epoch: epoch_sender,
                     kept: kept_sender,
+                    departures: departure_sender,
                     name_demand: demand_sender,
                     expects_peers,
                     observer,
@@ -176,6 +182,7 @@ impl Gossip {
             statistics,
             timings,
             kept,
+            departures,
             name_demand,
             ended,
             thread,

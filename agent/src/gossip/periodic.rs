@@ -16,8 +16,8 @@ use watchfire_wire::{Time, Unmeasured};
 use super::driver::{ExitReason, GossipDriver, LoopResult};
 use super::faults::FaultLog;
 use super::generations::Generations;
-use super::log;
 use super::members::living_members;
+use super::{conditions, log};
 use crate::clock;
 use crate::limits::{DIGEST_SCAN_INTERVAL, WALL_CLOCK_CHECK_INTERVAL};
 
@@ -44,6 +44,7 @@ pub(super) struct PeriodicTasks {
     next_wall: Time,
     next_warning: Time,
     forged_seen: u64,
+    logged_duplicates: Vec<watchfire_api::DuplicateName>,
     /// The tenants whose probes were skipped at the concurrency limit since the last warning.
     throttled_tenants: BTreeSet<Arc<str>>,
 }
@@ -58,6 +59,7 @@ impl PeriodicTasks {
             next_wall: clock::now() + WALL_CLOCK_CHECK_INTERVAL,
             next_warning: clock::now() + FIRST_WARNING_DELAY,
             forged_seen: 0,
+            logged_duplicates: Vec::new(),
             throttled_tenants: BTreeSet::new(),
         }
     }
@@ -109,6 +111,7 @@ impl PeriodicTasks {
         }
         Self::monitor_prober_health(now, driver);
         Self::monitor_overload(now, driver);
+        conditions::log_new_duplicate_names(driver.host.node(), &mut self.logged_duplicates);
         if now >= self.next_digest_scan {
             self.next_digest_scan = now + DIGEST_SCAN_INTERVAL;
             let statistics = driver.prober.statistics();
@@ -138,8 +141,10 @@ impl PeriodicTasks {
         if forged > self.forged_seen {
             tracing::warn!(
                 frames = forged - self.forged_seen,
+                senders = driver.rejected_senders.format_recent("forged"),
                 "received gossip messages that failed authentication although their key ID is \
-                 known; check that every agent in the POP has the same key file"
+                 known; check that every agent in the POP has the same key file, and that no agent \
+                 of another POP contacts this one"
             );
             self.forged_seen = forged;
         }

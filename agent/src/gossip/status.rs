@@ -57,6 +57,8 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
     local.foreign_probes_per_hour = Some(host.foreign_probes_per_hour());
     local.measured_probes_per_hour = node.measured_probes_per_hour();
     local.checks_to_hand_over = node.count_checks_to_hand_over(crate::clock::now());
+    local.duplicate_names = super::conditions::list_duplicate_names(node);
+    local.rejected_senders = driver.rejected_senders.list();
     let status = Status {
         version: crate::version::VERSION.to_owned(),
         node: driver.name.clone(),

@@ -42,7 +42,7 @@ use crate::clock;
 use crate::labels::Labels;
 use crate::limits::{
     FIRST_VERDICTS_PER_MINUTE, HISTORY_BYTES, RECORDER_QUEUE_MESSAGES, RESEND_WINDOW_MS,
-    TRANSITIONS,
+    STATE_FLUSH_TIMEOUT, TRANSITIONS,
 };
 
 /// The interval at which failed writes are retried, and the log summary is emitted.
@@ -123,8 +123,7 @@ impl Drop for Recording {
     fn drop(&mut self) {
         let _ = self.quit.try_send(());
         if let Some(thread) = self.thread.take() {
-            // If the thread panicked, the panic hook has already reported it.
-            let _ = thread.join();
+            crate::threads::join_within(thread, STATE_FLUSH_TIMEOUT);
         }
     }
 }
@@ -467,7 +466,8 @@ impl RecorderWorker {
         }
         // The history is written last, so that after a crash it implies that the events were
         // queued.
-        self.history.flush();
+        let file = self.history.path().to_owned();
+        crate::state::latency::measure(&file, || self.history.flush());
     }
 }
 

@@ -59,6 +59,10 @@ impl RotatingFile {
         !self.waiting.is_empty()
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Writes the buffered lines. Logs once when writing starts to fail, and once when it recovers.
     pub(super) fn flush(&mut self) {
         let written = self.write_buffered_lines();

@@ -1,9 +1,9 @@
-//! The thread that serves the links. It may block while it looks up a user or writes a file.
+//! The thread that serves the links. It may block while it looks up a user or reads a file.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -20,8 +20,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::peer::{self, Kind, Peer};
 use super::users::TrustedUsers;
 use super::{Links, ProxyKind};
-use crate::limits::LINKS;
-use crate::state::write_atomically;
+use crate::limits::{LINKS, STATE_FLUSH_TIMEOUT};
+use crate::state::background;
+use crate::threads::join_within;
 use crate::unix_socket::{SocketFile, SocketSpec};
 
 /// The maximum size of a message from an untrusted user, which suffices for `hello`.
@@ -88,7 +89,9 @@ impl Drop for LinkServer {
         state.wake_server();
         state.waker = None;
         drop(state);
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            join_within(thread, STATE_FLUSH_TIMEOUT);
+        }
     }
 }
 
@@ -110,15 +113,6 @@ struct Context {
 impl Context {
     fn trials_file(&self) -> PathBuf {
         self.state_dir.join(format!("{}.trials.json", self.node))
-    }
-}
-
-fn persist(file: &Path, json: Vec<u8>) {
-    if let Err(error) = write_atomically(file, json) {
-        tracing::warn!(
-            "failed to write {}: {error}; check node.state_dir",
-            file.display()
-        );
     }
 }
 
@@ -317,7 +311,7 @@ impl Connection {
 
     /// Returns the persisted records. Their loss only makes the integration repeat its comparisons.
     fn read_memory(&self) -> BTreeMap<String, String> {
-        serde_json::from_slice(&std::fs::read(&self.memory_file).unwrap_or_default())
+        serde_json::from_slice(&background::read(&self.memory_file).unwrap_or_default())
             .unwrap_or_default()
     }
 
@@ -346,7 +340,7 @@ impl Connection {
         let trials = state.update_trial(self.id);
         drop(state);
         if let Some(json) = trials {
-            persist(&context.trials_file(), json);
+            background::write_or_warn(&context.trials_file(), json);
         }
         self.is_trusted = true;
         // The hosts of Envoy's clusters show which versions it runs.
@@ -364,7 +358,7 @@ impl Connection {
             memory.extend(of_kind(Kind::Memory).map(|&(_, key, value)| (key.into(), value.into())));
             memory.retain(|_, value| !value.is_empty());
             let json = serde_json::to_vec(&memory).expect("all map keys are strings");
-            persist(&self.memory_file, json);
+            background::write_or_warn(&self.memory_file, json);
         }
         Some(())
     }

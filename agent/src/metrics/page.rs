@@ -2,6 +2,7 @@
 //!
 //! The help texts become the descriptions in `docs/reference/metrics.md`.
 
+mod conditions;
 mod local;
 mod origins;
 mod probes;
@@ -425,6 +426,7 @@ impl Collector for Page {
         let writer = &mut FamilyWriter(&mut encoder);
         self.encode_agent_state(writer)?;
         local::encode(&self.status.local, writer)?;
+        conditions::encode(&self.status.local, writer)?;
         self.encode_event_delivery(writer)?;
         self.encode_members(writer)?;
         self.encode_origin_counts(writer)?;

@@ -2,6 +2,7 @@
 //! module does no IO.
 
 mod census;
+mod conditions;
 pub(crate) mod coverage;
 mod gossip;
 mod problems;
@@ -10,8 +11,11 @@ mod proxies;
 use watchfire_api::{FollowedProxy, Overview, Rows, Status};
 
 use self::census::Census;
+pub(crate) use self::conditions::{describe_duplicate_name, describe_slow_write};
 pub(crate) use self::gossip::describe_gossip_faults;
-pub(crate) use self::problems::{NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view};
+pub(crate) use self::problems::{
+    NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view, is_alone,
+};
 
 /// The default number of origins, files or members that are listed for each kind of problem.
 pub(crate) const LISTED: usize = 5;

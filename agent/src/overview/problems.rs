@@ -17,6 +17,7 @@ const STAGED_MS: u64 = 3_600_000;
 /// members of each kind are listed.
 pub(super) fn find(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Problem> {
     let mut problems = find_in_agent(status);
+    problems.extend(super::conditions::describe_conditions(&status.local));
     problems.extend(find_in_followed_proxies(status));
     problems.extend(find_in_overrides(status));
     problems.extend(describe_local_view(&status.local, limit));
@@ -230,6 +231,16 @@ pub(crate) fn describe_local_view(
     problems
 }
 
+/// Returns whether this agent should have contact with another member, and has none.
+pub(crate) fn is_alone(status: &Status) -> bool {
+    let states = status.members.iter().map(|member| &*member.state);
+    status.joins_others
+        && states
+            .filter(|it| matches!(*it, "alive" | "suspect"))
+            .count()
+            < 2
+}
+
 /// Returns the problems of this agent and of its proxies' integrations.
 fn find_in_agent(status: &Status) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -283,15 +294,7 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
             it.section,
         );
     }
-    let is_live = |state: &str| matches!(state, "alive" | "suspect");
-    if status.joins_others
-        && status
-            .members
-            .iter()
-            .filter(|it| is_live(&it.state))
-            .count()
-            < 2
-    {
+    if is_alone(status) {
         add(
             "ALONE",
             "this agent has no contact with another member".to_owned(),

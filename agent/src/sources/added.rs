@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use toml::{Table, Value as Toml};
 use watchfire_api::{AddedOrigin, NewOrigin, Status};
 use watchfire_config::{AgentConfig, untyped};
@@ -15,7 +15,7 @@ use watchfire_config::{AgentConfig, untyped};
 use super::request::{ControlRequest, ReloadScope, Requests};
 use super::source::{ActiveFile, OriginSource};
 use crate::state::last_good::LastGood;
-use crate::state::write_atomically;
+use crate::state::write_promptly;
 
 /// The source of the origins that were added through the admin API. It holds their file's path.
 pub(super) struct AddedFile(PathBuf);
@@ -50,12 +50,27 @@ impl OriginSource for AddedFile {
 
 /// Edits the file of origins that were added through the admin API, one request at a time.
 pub(crate) struct AddedOrigins {
+    requests: Requests,
+    /// An edit holds the lock throughout.
+    store: Arc<Mutex<Store>>,
+}
+
+/// The file of added origins. Its methods block, so [`access_store`] runs them on another thread.
+struct Store {
     file: PathBuf,
     /// The last valid content of the file, which is used if another process has damaged the file.
     last_good: LastGood,
-    requests: Requests,
-    /// The blocks of the file when it was last read or written. An edit holds the lock throughout.
-    blocks: Mutex<Vec<Arc<Block>>>,
+    /// The blocks of the file when it was last written.
+    blocks: Vec<Arc<Block>>,
+}
+
+/// Runs `action` on a blocking thread, which holds the lock even if the request is cancelled.
+async fn access_store<T: Send + 'static>(
+    mut store: OwnedMutexGuard<Store>,
+    action: impl FnOnce(&mut Store) -> Result<T, String> + Send + 'static,
+) -> Result<(OwnedMutexGuard<Store>, T), String> {
+    let task = tokio::task::spawn_blocking(move || action(&mut store).map(|it| (store, it)));
+    task.await.map_err(|_| "the agent is shutting down")?
 }
 
 /// One added origin and its text in the file.
@@ -86,12 +101,12 @@ impl Block {
 
 impl AddedOrigins {
     pub(crate) fn new(agent: &AgentConfig, requests: Requests) -> Self {
-        Self {
+        let store = Arc::new(Mutex::new(Store {
             file: AddedFile::new(agent).0,
             last_good: LastGood::new(&agent.state_dir, &agent.name),
-            requests,
-            blocks: Mutex::default(),
-        }
+            blocks: Vec::new(),
+        }));
+        Self { requests, store }
     }
 
     /// Returns the origins that have been added through the admin API.
@@ -100,7 +115,8 @@ impl AddedOrigins {
     ///
     /// Fails if the file of added origins cannot be read.
     pub(crate) async fn list(&self) -> Result<Vec<AddedOrigin>, String> {
-        let all = self.read_origins(&self.blocks.lock().await)?;
+        let store = Arc::clone(&self.store).lock_owned().await;
+        let (_, all) = access_store(store, |store| store.read_origins()).await?;
         let shown = all.iter().map(|origin| AddedOrigin {
             name: origin.name.clone(),
             address: origin.address.clone(),
@@ -161,28 +177,35 @@ impl AddedOrigins {
         &self,
         edit: impl FnOnce(&mut Vec<Arc<Block>>) -> Result<(), String>,
     ) -> Result<(), String> {
-        let mut blocks = self.blocks.lock().await;
-        let old = self.read_origins(&blocks)?;
+        let store = Arc::clone(&self.store).lock_owned().await;
+        let (store, old) = access_store(store, |store| store.read_origins()).await?;
         let mut new = old.clone();
         edit(&mut new)?;
-        self.write_origins(&new)?;
-        *blocks = new;
-        let read = self.request_reload().await;
+        let (store, ()) = access_store(store, |store| store.write_origins(new)).await?;
+        let read = self.request_reload(&store.file).await;
         if read.is_err() {
-            self.write_origins(&old)?;
-            *blocks = old;
+            let (store, ()) = access_store(store, |store| store.write_origins(old)).await?;
             // The restored content was already active, so the result of this reload is not needed.
-            let _ = self.request_reload().await;
+            let _ = self.request_reload(&store.file).await;
         }
         read
     }
 
-    /// Reads the file, and parses it unless it consists of the `expected` blocks.
-    fn read_origins(&self, expected: &[Arc<Block>]) -> Result<Vec<Arc<Block>>, String> {
+    /// Reloads the `file` of added origins. Errors in other origins files do not affect the result.
+    async fn request_reload(&self, file: &Path) -> Result<(), String> {
+        let read = |reply| ControlRequest::Read(ReloadScope::File(file.to_owned()), reply);
+        let answer = self.requests.send_and_await_reply(read).await;
+        answer.ok_or("the agent is shutting down")?.map(drop)
+    }
+}
+
+impl Store {
+    /// Reads the file, and parses it unless it consists of the blocks that were last written.
+    fn read_origins(&self) -> Result<Vec<Arc<Block>>, String> {
         let parse = |text: &str| toml::from_str::<Table>(text).map_err(|error| error.to_string());
         let read = match std::fs::read_to_string(&self.file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Ok(text) if text == render(expected) => return Ok(expected.to_vec()),
+            Ok(text) if text == render(&self.blocks) => return Ok(self.blocks.clone()),
             Ok(text) => parse(&text),
             Err(error) => Err(error.to_string()),
         };
@@ -203,9 +226,11 @@ impl AddedOrigins {
         }
     }
 
-    fn write_origins(&self, origins: &[Arc<Block>]) -> Result<(), String> {
-        write_atomically(&self.file, render(origins))
-            .map_err(|error| self.describe_write_error(error))
+    fn write_origins(&mut self, origins: Vec<Arc<Block>>) -> Result<(), String> {
+        write_promptly(&self.file, render(&origins))
+            .map_err(|error| self.describe_write_error(error))?;
+        self.blocks = origins;
+        Ok(())
     }
 
     fn describe_write_error(&self, error: impl std::fmt::Display) -> String {
@@ -214,13 +239,6 @@ impl AddedOrigins {
             "{file}: {error}\n  \
              help: check that the agent's user can write to the state directory (node.state_dir)"
         )
-    }
-
-    /// Reloads the file of added origins. Errors in other origins files do not affect the result.
-    async fn request_reload(&self) -> Result<(), String> {
-        let read = |reply| ControlRequest::Read(ReloadScope::File(self.file.clone()), reply);
-        let answer = self.requests.send_and_await_reply(read).await;
-        answer.ok_or("the agent is shutting down")?.map(drop)
     }
 }
 

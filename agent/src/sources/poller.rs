@@ -16,7 +16,7 @@ use watchfire_config::{ConfigError, ConfigErrors, OriginDefaults};
 use super::files::HeldFile;
 use super::notices::Notices;
 use super::source::ActiveFile;
-use crate::state::write_atomically;
+use crate::state::write_promptly;
 
 /// A client that fetches origins from one kind of provider, such as a control plane or a proxy.
 pub(super) trait Fetcher: Default + 'static {
@@ -222,7 +222,7 @@ impl<F: Fetcher> Poller<F> {
         let text = file.render(&F::kind_and_address(settings).1);
         // Rewriting an unchanged file would cause a reload.
         if !std::fs::read_to_string(path).is_ok_and(|old| old == text) {
-            write_atomically(path, &text).map_err(|error| {
+            write_promptly(path, &text).map_err(|error| {
                 fetcher.invalidate_cache();
                 FetchError::new(
                     format!("failed to write {}: {error}", path.display()),

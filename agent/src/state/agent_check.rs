@@ -4,7 +4,8 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use watchfire_config::AgentConfig;
@@ -12,7 +13,7 @@ use watchfire_haproxy::agent_check::SentStore;
 use watchfire_table::agentcheck::SentStates;
 use watchfire_table::{Reader, TableVerdict};
 
-use super::write_atomically;
+use super::{background, write_atomically};
 
 /// Minimum interval between attempts to write a file after a write has failed.
 const WRITE_RETRY: Duration = Duration::from_secs(1);
@@ -47,7 +48,8 @@ impl SentFiles {
 impl SentStore for SentFiles {
     fn load(&mut self) -> SentStates {
         let sent = SentStates::again(self.drains.read()).with_down_names(self.downs.read());
-        (self.drains.count, self.downs.count) = (sent.drained().len(), sent.down_names().len());
+        self.drains.adopt(sent.drained());
+        self.downs.adopt(sent.down_names());
         let sent = sent.with_down_names(std::mem::take(&mut self.inherited_downs));
         self.downs.persist_if_grown(sent.down_names(), None);
         sent
@@ -60,28 +62,38 @@ impl SentStore for SentFiles {
 }
 
 /// A file that persists a set of origin names, one per line. Names are added but never removed.
+#[derive(Clone)]
 struct NamesFile {
-    path: PathBuf,
+    path: Arc<Path>,
     /// Whether each append is synced to disk.
     sync: bool,
-    /// The number of names that were written successfully.
+    /// The lock is never held during IO.
+    lines: Arc<Mutex<Lines>>,
+}
+
+/// The intended content of a [`NamesFile`].
+#[derive(Default)]
+struct Lines {
+    text: Vec<u8>,
     count: usize,
-    /// Whether appending is safe, because this process wrote the whole file and its last line is
-    /// therefore complete.
-    can_append: bool,
-    /// The time of the last write, if it failed.
+    /// The number of bytes of `text` that this process has written. Appending is safe only if it is
+    /// not 0, because the last line may otherwise be incomplete.
+    written: usize,
+    /// The time of the last attempt, if writing has failed.
     failed_at: Option<Instant>,
 }
 
 impl NamesFile {
-    const fn new(path: PathBuf, sync: bool) -> Self {
+    fn new(path: PathBuf, sync: bool) -> Self {
         Self {
-            path,
+            path: path.into(),
             sync,
-            count: 0,
-            can_append: false,
-            failed_at: None,
+            lines: Arc::default(),
         }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Lines> {
+        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn read(&self) -> Vec<Vec<u8>> {
@@ -100,27 +112,60 @@ impl NamesFile {
         names.map(<[u8]>::to_vec).collect()
     }
 
-    /// Persists `names` if the set has grown. `newest` is the name that was added last, if known.
+    /// Sets the intended content to `names`, without writing it.
+    fn adopt<'a>(&self, names: impl ExactSizeIterator<Item = &'a [u8]>) {
+        *self.lock() = Lines {
+            count: names.len(),
+            text: names.flat_map(|name| [name, b"\n"].concat()).collect(),
+            ..Lines::default()
+        };
+    }
+
+    /// Queues a write if the set `names` has grown, or a failed write is due for a retry. `newest`
+    /// is the only name that can be new, or `None` before the first write.
     fn persist_if_grown<'a>(
-        &mut self,
+        &self,
         names: impl ExactSizeIterator<Item = &'a [u8]>,
         newest: Option<&[u8]>,
     ) {
-        let count = names.len();
-        if count == self.count || self.failed_at.is_some_and(|at| at.elapsed() < WRITE_RETRY) {
-            return;
-        }
-        let result = match newest {
-            Some(name) if self.can_append && self.append(name).is_ok() => Ok(()),
-            _ => {
-                let lines: Vec<u8> = names.flat_map(|name| [name, b"\n"].concat()).collect();
-                write_atomically(&self.path, lines)
+        let has_grown = names.len() != self.lock().count;
+        match newest {
+            _ if !has_grown => {}
+            Some(name) => {
+                let mut lines = self.lock();
+                lines.count = names.len();
+                lines.text.extend([name, b"\n"].concat());
             }
+            None => self.adopt(names),
+        }
+        let is_due = match &mut self.lock().failed_at {
+            Some(at) if at.elapsed() >= WRITE_RETRY => {
+                *at = Instant::now();
+                true
+            }
+            failed_at => has_grown && failed_at.is_none(),
         };
-        self.can_append = result.is_ok();
+        if is_due {
+            let file = self.clone();
+            background::update(&self.path, move || file.write_new_lines());
+        }
+    }
+
+    fn write_new_lines(&self) {
+        let copy_from = |start: usize| self.lock().text[start..].to_vec();
+        let written = self.lock().written;
+        let new = copy_from(written);
+        let result = if written > 0 && self.append(&new).is_ok() {
+            Ok(written + new.len())
+        } else {
+            let all = copy_from(0);
+            write_atomically(&self.path, &all).map(|()| all.len())
+        };
+        let mut lines = self.lock();
+        lines.written = *result.as_ref().unwrap_or(&0);
         match result {
-            Ok(()) => (self.count, self.failed_at) = (count, None),
-            Err(error) if self.failed_at.replace(Instant::now()).is_none() => tracing::warn!(
+            Ok(_) => lines.failed_at = None,
+            Err(error) if lines.failed_at.replace(Instant::now()).is_none() => tracing::warn!(
                 file = %self.path.display(), %error,
                 "failed to persist the states that were sent to HAProxy; if this agent restarts, \
                  a server can remain down or keep weight 0 until you reload HAProxy; check that \
@@ -130,9 +175,9 @@ impl NamesFile {
         }
     }
 
-    fn append(&self, name: &[u8]) -> io::Result<()> {
+    fn append(&self, lines: &[u8]) -> io::Result<()> {
         let mut file = File::options().append(true).open(&self.path)?;
-        file.write_all(&[name, b"\n"].concat())?;
+        file.write_all(lines)?;
         if self.sync { file.sync_data() } else { Ok(()) }
     }
 }
@@ -143,33 +188,33 @@ mod tests {
 
     const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
 
-    fn persist_first_names(file: &mut NamesFile, count: usize) {
+    fn persist_first_names(file: &NamesFile, count: usize) {
         file.persist_if_grown(NAMES[..count].iter().copied(), Some(NAMES[count - 1]));
     }
 
     #[test]
     fn an_incomplete_line_or_a_deleted_file_loses_no_name() {
         let dir = tempfile::tempdir().unwrap();
-        let mut file = NamesFile::new(dir.path().join("n.downs"), false);
+        let file = NamesFile::new(dir.path().join("n.downs"), false);
         fs::write(&file.path, "a").unwrap();
-        file.count = file.read().len();
-        persist_first_names(&mut file, 2);
-        persist_first_names(&mut file, 3);
+        file.adopt(NAMES[..1].iter().copied());
+        persist_first_names(&file, 2);
+        persist_first_names(&file, 3);
         assert_eq!(file.read(), NAMES[..3]);
         fs::remove_file(&file.path).unwrap();
-        persist_first_names(&mut file, 4);
+        persist_first_names(&file, 4);
         assert_eq!(file.read(), NAMES);
     }
 
     #[test]
     fn a_failed_write_is_retried() {
         let dir = tempfile::tempdir().unwrap();
-        let mut file = NamesFile::new(dir.path().join("n.downs"), false);
+        let file = NamesFile::new(dir.path().join("n.downs"), false);
         fs::create_dir(&file.path).unwrap();
-        persist_first_names(&mut file, 1);
+        persist_first_names(&file, 1);
         fs::remove_dir(&file.path).unwrap();
-        file.failed_at = file.failed_at.map(|at| at - WRITE_RETRY);
-        persist_first_names(&mut file, 1);
+        *file.lock().failed_at.as_mut().unwrap() -= WRITE_RETRY;
+        persist_first_names(&file, 1);
         assert_eq!(file.read(), NAMES[..1]);
     }
 }

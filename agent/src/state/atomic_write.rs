@@ -5,9 +5,38 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
-/// Atomically replaces `file` with `content`. Only the file's owner can read it, because the
-/// headers and steps of checks may contain secrets.
+use super::{background, latency};
+use crate::limits::STATE_SYNC_TIMEOUT;
+
+/// Atomically replaces `file` with `content`, however long the disk takes. Only the file's owner
+/// can read it, because the headers and steps of checks may contain secrets.
 pub(crate) fn write_atomically(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+    replace(file, content.as_ref(), |temporary, _| temporary.sync_all())
+}
+
+/// Replaces `file` like [`write_atomically`], but waits at most [`STATE_SYNC_TIMEOUT`] for the
+/// sync, and not at all if the state directory is known to be slow. The sync then finishes in the
+/// background, and a power failure before that can damage the file.
+pub(crate) fn write_promptly(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+    let sync = |writable: File, path: &Path| {
+        // The agent loads no origins file that is still open for writing.
+        drop(writable);
+        let temporary = File::open(path)?;
+        let (sender, result) = std::sync::mpsc::channel();
+        background::update(file, move || drop(sender.send(temporary.sync_all())));
+        match latency::find_slow_write() {
+            Some(_) => Ok(()),
+            None => result.recv_timeout(STATE_SYNC_TIMEOUT).unwrap_or(Ok(())),
+        }
+    };
+    latency::measure(file, || replace(file, content.as_ref(), sync))
+}
+
+fn replace(
+    file: &Path,
+    content: &[u8],
+    sync: impl FnOnce(File, &Path) -> io::Result<()>,
+) -> io::Result<()> {
     let folder = file.parent().unwrap_or(Path::new("."));
     fs::DirBuilder::new()
         .recursive(true)
@@ -23,8 +52,8 @@ pub(crate) fn write_atomically(file: &Path, content: impl AsRef<[u8]>) -> io::Re
         .mode(0o600)
         .open(&path)?;
     let written = temporary
-        .write_all(content.as_ref())
-        .and_then(|()| temporary.sync_all())
+        .write_all(content)
+        .and_then(|()| sync(temporary, &path))
         .and_then(|()| fs::rename(&path, file));
     if written.is_err() {
         // Ignore a failed cleanup, because the write error is the one to report.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::write_atomically;
+use super::background;
 
 /// Returns the persisted epoch of `node`, or 0 if the file is missing or invalid.
 pub(crate) fn load(dir: &Path, node: &str) -> u64 {
@@ -28,17 +28,24 @@ pub(crate) fn log_if_clock_is_behind(last: u64, wall_ms: u64) {
     }
 }
 
-/// Persists `epoch` atomically. A failure is only logged, because the wall clock and the other
+/// Queues a write of `epoch`. A failure is only logged, because the wall clock and the other
 /// members still ensure that the next epoch is higher.
 pub(crate) fn store(dir: &Path, node: &str, epoch: u64) {
-    if let Err(error) = write_atomically(&epoch_path(dir, node), format!("{epoch}\n")) {
-        tracing::warn!(
-            dir = %dir.display(),
-            %error,
-            "failed to persist the epoch; check that node.state_dir is writable and has free \
-             space"
-        );
-    }
+    let shown = dir.display().to_string();
+    background::write(
+        &epoch_path(dir, node),
+        format!("{epoch}\n"),
+        move |result| {
+            if let Err(error) = result {
+                tracing::warn!(
+                    dir = %shown,
+                    %error,
+                    "failed to persist the epoch; check that node.state_dir is writable and has free \
+                     space"
+                );
+            }
+        },
+    );
 }
 
 fn epoch_path(dir: &Path, node: &str) -> PathBuf {

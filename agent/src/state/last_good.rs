@@ -7,22 +7,24 @@
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use watchfire_config::Source;
 
-use super::write_atomically;
+use super::{background, write_atomically};
 
 /// The prefix of the first line of each persisted copy of an origins file. The original file's path
 /// follows the prefix.
 const HEADER_PREFIX: &str = "# last good content of ";
 
 /// The directory that holds a copy of the last valid content of each origins file.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct LastGood {
     folder: PathBuf,
     /// Whether a write failure has been logged since the last successful write.
-    has_logged_failure: bool,
+    has_logged_failure: Arc<AtomicBool>,
 }
 
 impl LastGood {
@@ -31,7 +33,7 @@ impl LastGood {
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
             folder: state_dir.join(format!("{node}.origins")),
-            has_logged_failure: false,
+            has_logged_failure: Arc::default(),
         }
     }
 
@@ -52,20 +54,33 @@ impl LastGood {
         read.collect()
     }
 
-    /// Atomically stores `text` as the last valid content of `path`. A failure is logged once and
-    /// otherwise ignored, because the copy is needed only if the agent starts while the origins
-    /// file is invalid.
-    pub(crate) fn store(&mut self, path: &Path, text: &str) {
-        self.log_first_failure(self.try_store(path, text));
+    /// Queues a write of the result of `text` as the last valid content of `path`. A failure is
+    /// logged once and otherwise ignored, because the copy is needed only if the agent starts while
+    /// the origins file is invalid.
+    pub(crate) fn store(&self, path: &Path, text: impl FnOnce() -> String + Send + 'static) {
+        self.queue(path, move |copies, path| copies.try_store(path, &text()));
     }
 
-    /// Deletes the copy of `path`, after that origins file has been removed.
-    pub(crate) fn remove(&mut self, path: &Path) {
-        let removed = fs::remove_file(self.folder.join(copy_file_name(path)));
-        self.log_first_failure(match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
+    /// Queues the deletion of the copy of `path`, after that origins file has been removed.
+    pub(crate) fn remove(&self, path: &Path) {
+        self.queue(path, |copies, path| {
+            match fs::remove_file(copies.folder.join(copy_file_name(path))) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => Ok(()),
+            }
         });
+    }
+
+    fn queue(
+        &self,
+        path: &Path,
+        update: impl FnOnce(&Self, &Path) -> io::Result<()> + Send + 'static,
+    ) {
+        let (copies, original) = (self.clone(), path.to_owned());
+        let run = move || copies.log_first_failure(update(&copies, &original));
+        if let Err(error) = background::update_copy(&self.folder.join(copy_file_name(path)), run) {
+            self.log_first_failure(Err(error));
+        }
     }
 
     fn try_store(&self, path: &Path, text: &str) -> io::Result<()> {
@@ -78,18 +93,16 @@ impl LastGood {
         write_atomically(&self.folder.join(copy_file_name(path)), &text)
     }
 
-    fn log_first_failure(&mut self, result: io::Result<()>) {
-        match result {
-            Ok(()) => self.has_logged_failure = false,
-            Err(error) if !self.has_logged_failure => {
-                self.has_logged_failure = true;
-                tracing::warn!(
-                    folder = %self.folder.display(), %error,
-                    "failed to persist the last valid content of an origins file; check that \
-                     node.state_dir is writable and has free space"
-                );
-            }
-            Err(_) => {}
+    fn log_first_failure(&self, result: io::Result<()>) {
+        let is_known = self
+            .has_logged_failure
+            .swap(result.is_err(), Ordering::Relaxed);
+        if let (Err(error), false) = (result, is_known) {
+            tracing::warn!(
+                folder = %self.folder.display(), %error,
+                "failed to persist the last valid content of an origins file; check that \
+                 node.state_dir is writable and has free space"
+            );
         }
     }
 }
@@ -106,12 +119,12 @@ mod tests {
     #[test]
     fn stored_contents_are_loaded_and_damaged_copies_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
-        let mut last_good = LastGood::new(dir.path(), "a");
+        let last_good = LastGood::new(dir.path(), "a");
         assert!(last_good.load().is_empty());
         let (one, two) = (Path::new("/etc/one.toml"), Path::new("/etc/two.toml"));
-        last_good.store(one, "x = 1\n");
-        last_good.store(two, "");
-        last_good.store(one, "x = 2\n");
+        last_good.store(one, || "x = 1\n".into());
+        last_good.store(two, String::new);
+        last_good.store(one, || "x = 2\n".into());
         let expected = BTreeMap::from([
             (one.to_owned(), "x = 2\n".to_owned()),
             (two.to_owned(), String::new()),

@@ -13,14 +13,20 @@
 //! | `.history`, `.webhook/`, `.nats/` | transitions and undelivered events | [`crate::history`] |
 //!
 //! The names and formats are stable: every release must read the files of every earlier one.
+//!
+//! The control and gossip threads never write here, and no reload waits for a sync. Use
+//! [`background`] for a file that only the next start needs, and [`write_promptly`] for a file that
+//! this process reads back. [`latency`] measures both.
 
 pub(crate) mod agent_check;
 mod atomic_write;
+pub(crate) mod background;
 pub(crate) mod epoch;
 pub(crate) mod last_good;
+pub(crate) mod latency;
 pub(crate) mod lock;
 pub(crate) mod names;
 pub(crate) mod overrides;
 pub(crate) mod peers;
 
-pub(crate) use self::atomic_write::write_atomically;
+pub(crate) use self::atomic_write::{write_atomically, write_promptly};

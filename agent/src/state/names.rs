@@ -9,12 +9,13 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use watchfire_host::dns::check_addresses::CheckAddresses;
 use watchfire_host::resolve::Resolution;
 use watchfire_probe_core::HostName;
 
-use super::write_atomically;
+use super::background;
 
 const LOCAL: &str = "local:";
 
@@ -24,7 +25,7 @@ pub(crate) struct ResolvedNamesFile {
     file: PathBuf,
     written: String,
     /// Whether a write failure has been logged since the last successful write.
-    has_logged_failure: bool,
+    has_logged_failure: Arc<AtomicBool>,
 }
 
 impl ResolvedNamesFile {
@@ -36,7 +37,7 @@ impl ResolvedNamesFile {
         let kept = Self {
             file,
             written,
-            has_logged_failure: false,
+            has_logged_failure: Arc::default(),
         };
         (kept, remembered)
     }
@@ -62,18 +63,17 @@ impl ResolvedNamesFile {
         if text == self.written {
             return;
         }
-        match write_atomically(&self.file, &text) {
-            Ok(()) => self.has_logged_failure = false,
-            Err(error) => {
-                if !std::mem::replace(&mut self.has_logged_failure, true) {
-                    tracing::warn!(
-                        file = %self.file.display(), %error,
-                        "failed to persist resolved DNS addresses for the next start; check that \
-                         node.state_dir is writable and has free space"
-                    );
-                }
+        let (file, has_logged) = (self.file.clone(), Arc::clone(&self.has_logged_failure));
+        background::write(&self.file, text.as_str(), move |result| {
+            let is_known = has_logged.swap(result.is_err(), Ordering::Relaxed);
+            if let (Err(error), false) = (result, is_known) {
+                tracing::warn!(
+                    file = %file.display(), %error,
+                    "failed to persist resolved DNS addresses for the next start; check that \
+                     node.state_dir is writable and has free space"
+                );
             }
-        }
+        });
         self.written = text;
     }
 }

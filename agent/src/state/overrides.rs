@@ -2,21 +2,23 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use watchfire_core::overrides::{Decision, DecisionId, Op, PersistedOverrides};
 use watchfire_wire::message::overrides as wire;
 use watchfire_wire::{Actor, NodeId};
 
-use super::write_atomically;
+use super::{background, write_atomically};
 
 /// The file that persists the overrides known to one agent.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct DecisionsFile {
     path: PathBuf,
     /// Whether a write failure has been logged since the last successful write.
-    has_logged_failure: bool,
+    has_logged_failure: Arc<AtomicBool>,
 }
 
 /// The result of the latest attempt to persist the overrides.
@@ -57,7 +59,7 @@ impl DecisionsFile {
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
             path: state_dir.join(format!("{node}.overrides")),
-            has_logged_failure: false,
+            has_logged_failure: Arc::default(),
         }
     }
 
@@ -91,17 +93,31 @@ impl DecisionsFile {
         }
     }
 
+    /// Queues a write of the overrides in `kept`, which sends its result to `results`.
+    pub(crate) fn queue_write(
+        &self,
+        kept: Arc<PersistedOverrides>,
+        results: &watch::Sender<PersistResult>,
+    ) {
+        let (file, results) = (self.clone(), results.clone());
+        background::update(&self.path, move || {
+            drop(results.send_replace(file.store(&kept)))
+        });
+    }
+
     /// Atomically replaces the file with the overrides in `kept`, and returns the result.
-    pub(crate) fn store(&mut self, kept: &PersistedOverrides) -> PersistResult {
+    fn store(&self, kept: &PersistedOverrides) -> PersistResult {
         let error = self.try_store(kept).err().map(|error| error.to_string());
-        if let Some(error) = error.as_ref().filter(|_| !self.has_logged_failure) {
+        let is_known = self
+            .has_logged_failure
+            .swap(error.is_some(), Ordering::Relaxed);
+        if let Some(error) = error.as_ref().filter(|_| !is_known) {
             tracing::error!(
                 file = %self.path.display(), error,
                 "failed to persist overrides for the next start; check that node.state_dir is \
                  writable and has free space"
             );
         }
-        self.has_logged_failure = error.is_some();
         PersistResult {
             version: kept.version,
             error,
@@ -216,7 +232,7 @@ mod tests {
     #[test]
     fn stored_overrides_are_loaded_again() {
         let dir = tempfile::tempdir().unwrap();
-        let mut file = DecisionsFile::new(&dir.path().join("state"), "a");
+        let file = DecisionsFile::new(&dir.path().join("state"), "a");
         assert_eq!(file.load(), PersistedOverrides::default());
         let stored = file.store(&sample_overrides());
         assert_eq!((stored.version, stored.error), (1, None));
@@ -241,7 +257,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let blocked = dir.path().join("no-folder");
         fs::write(&blocked, "").unwrap();
-        let mut file = DecisionsFile::new(&blocked, "a");
+        let file = DecisionsFile::new(&blocked, "a");
         assert!(file.store(&sample_overrides()).error.is_some());
     }
 }

@@ -267,6 +267,13 @@ fn small(at: SocketAddr) -> FaultyPop {
     trouble.start()
 }
 
+/// Starts an agent whose state directory hangs.
+fn hung_disk() -> FaultyPop {
+    let mut trouble = FaultyPop::new("disk", 1);
+    crate::slow_disk::hang_syncs(&mut trouble.pop.agents[0]);
+    trouble.start()
+}
+
 /// Stops a thread of an agent until the agent ends.
 fn stop_thread(agent: &Agent, thread: &str) -> Child {
     Command::new(repository().join("tools/package/stop-thread"))
@@ -327,6 +334,7 @@ fn every_alert_fires_for_its_cause() {
         keys(),
         waits(at),
         unloaded(at),
+        hung_disk(),
         busy.start(),
         hung.start(),
         blocked("denied", port, 1),
@@ -360,6 +368,8 @@ fn every_alert_fires_for_its_cause() {
         prometheus.ask(query)["result"].as_array().map(Vec::len) == Some(target_count)
     });
     silent.store(true, Ordering::Relaxed);
+    let original = &all[find("sorrow")].pop.agents[0];
+    crate::membership::clone_agent(original, original).agents[0].run_to_exit();
     let threads = &all[hung].pop.agents;
     let mut stopped = [
         stop_thread(&threads[0], "gossip"),

@@ -1,5 +1,6 @@
 //! `watchfire doctor`: diagnoses problems on this host and in the POP, and suggests remedies.
 
+mod conditions;
 mod gossip;
 mod host;
 mod join;
@@ -53,6 +54,7 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
             findings.push(Finding::ok("agent", pop::summarize_agent(status)));
             findings.extend(pop::diagnose_agent(status));
             findings.extend(gossip::diagnose_faults(status));
+            findings.extend(conditions::diagnose_conditions(&status.local));
             findings.extend(proxies::diagnose_modules(status));
             findings.extend(proxies::diagnose_integrations(status));
             findings.extend(proxies::diagnose_coverage(status));

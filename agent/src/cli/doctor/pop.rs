@@ -294,10 +294,12 @@ fn check_gossip_keys(status: &Status) -> Finding {
         "keys",
         format!(
             "gossip messages rejected since the agent started: {unknown} with an unknown key \
-             ID, {forged} with failed authentication, {unsealed} without encryption"
+             ID, {forged} with failed authentication, {unsealed} without encryption{}",
+            super::conditions::format_rejected_senders(&status.local)
         ),
         "install the same key file on every member; if a key rotation is in progress, complete \
-         the rotation",
+         the rotation; if a sender belongs to another POP, remove this server from its \
+         gossip.join, and run `watchfire member forget` there",
     )
 }
 

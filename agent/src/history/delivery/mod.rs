@@ -16,7 +16,7 @@ mod webhook;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use tokio::sync::Notify;
@@ -26,7 +26,7 @@ use self::retry::RetryState;
 use self::spool::Spool;
 pub(crate) use self::transport::mark_as_possible_duplicate;
 use self::transport::{DeliveryFailure, EventKey, Rejection, SizeFault, Transport};
-use crate::limits::DELIVERY_SHUTDOWN_GRACE;
+use crate::limits::{DELIVERY_SHUTDOWN_GRACE, STATE_FLUSH_TIMEOUT};
 
 /// A handle for queueing events for one destination.
 #[derive(Clone, Debug)]
@@ -45,6 +45,9 @@ struct Shared {
     is_stopping: AtomicBool,
     shutdown: Notify,
     delivered: AtomicU64,
+    /// The numbers of pending and dropped events. A scrape reads this copy, because the spool is
+    /// locked during IO.
+    counts: [AtomicU64; 2],
 }
 
 /// The delivery thread of one destination. Dropping it stops the thread after a short grace period,
@@ -61,8 +64,7 @@ impl Drop for DeliveryThread {
         self.shared.wakeup.notify_one();
         self.shared.shutdown.notify_one();
         if let Some(thread) = self.thread.take() {
-            // If the thread panicked, the panic hook has already reported it.
-            let _ = thread.join();
+            crate::threads::join_within(thread, DELIVERY_SHUTDOWN_GRACE + STATE_FLUSH_TIMEOUT);
         }
     }
 }
@@ -85,7 +87,9 @@ pub(crate) fn start_delivery_threads(
             is_stopping: AtomicBool::new(false),
             shutdown: Notify::new(),
             delivered: AtomicU64::new(0),
+            counts: Default::default(),
         });
+        shared.with_spool(|_| {});
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -121,34 +125,38 @@ pub(crate) fn start_delivery_threads(
 impl DeliveryQueue {
     /// Queues `event`, which is one line of JSON without the trailing newline.
     pub(crate) fn push(&self, event: String) {
-        self.shared.lock_spool().push(event);
+        self.shared.with_spool(|spool| spool.push(event));
     }
 
     /// Writes the queued events to the spool's files and wakes the delivery thread.
     pub(crate) fn flush(&self) {
-        let mut spool = self.shared.lock_spool();
-        if spool.has_unwritten() {
-            spool.flush();
+        if !self.is_written() {
+            self.shared.with_spool(Spool::flush);
             self.shared.wakeup.notify_one();
         }
     }
 
     /// Returns whether every queued event has been written to disk or delivered.
     pub(crate) fn is_written(&self) -> bool {
-        !self.shared.lock_spool().has_unwritten()
+        !self.shared.with_spool(|spool| spool.has_unwritten())
     }
 
     /// Returns the numbers of delivered, pending and dropped events, in this order.
     pub(crate) fn event_counts(&self) -> (u64, u64, u64) {
-        let spool = self.shared.lock_spool();
-        let delivered = self.shared.delivered.load(Ordering::Relaxed);
-        (delivered, spool.len(), spool.lost)
+        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        let [pending, lost] = self.shared.counts.each_ref().map(read);
+        (read(&self.shared.delivered), pending, lost)
     }
 }
 
 impl Shared {
-    fn lock_spool(&self) -> MutexGuard<'_, Spool> {
-        self.spool.lock().unwrap_or_else(PoisonError::into_inner)
+    fn with_spool<T>(&self, action: impl FnOnce(&mut Spool) -> T) -> T {
+        let mut spool = self.spool.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = action(&mut spool);
+        for (count, value) in self.counts.iter().zip([spool.len(), spool.lost]) {
+            count.store(value, Ordering::Relaxed);
+        }
+        result
     }
 
     /// Delivers events until the agent stops, and then for a short grace period.
@@ -174,13 +182,13 @@ impl Shared {
         mut transport: impl Transport,
         on_delivered: impl Fn(BTreeSet<String>),
     ) {
-        let mut retry = RetryState::new(self.lock_spool().len() > 0);
+        let mut retry = RetryState::new(self.with_spool(|spool| spool.len() > 0));
         // The reason that was logged last, while delivery fails.
         let mut logged = None;
         // A long backlog is split again whenever the batch limit has grown.
         let mut has_split = false;
         loop {
-            let lines = self.lock_spool().peek_batch(retry.batch_limit);
+            let lines = self.with_spool(|spool| spool.peek_batch(retry.batch_limit));
             let count = lines.len();
             if count == 0 {
                 if self.is_stopping.load(Ordering::Relaxed) {
@@ -196,7 +204,7 @@ impl Shared {
                     for rejection in &batch.rejected {
                         self.store_rejected_event(name, rejection);
                     }
-                    self.lock_spool().acknowledge_batch();
+                    self.with_spool(Spool::acknowledge_batch);
                     self.delivered.fetch_add(delivered, Ordering::Relaxed);
                     on_delivered(batch.origins);
                     retry.record_success(count);
@@ -205,7 +213,7 @@ impl Shared {
                     }
                 }
                 Err(failure) => {
-                    self.lock_spool().requeue_batch();
+                    self.with_spool(Spool::requeue_batch);
                     let random = getrandom::u32().unwrap_or_default();
                     let delay = retry.record_failure(count, &failure, random);
                     let splits = failure.size == SizeFault::Certain && count > 1;
@@ -235,7 +243,7 @@ impl Shared {
     /// Appends an undeliverable event to the file of rejected events. Logs the whole event instead
     /// if that write fails.
     fn store_rejected_event(&self, name: &'static str, Rejection { event, reason }: &Rejection) {
-        let stored = self.lock_spool().store_rejected_event(event);
+        let stored = self.with_spool(|spool| spool.store_rejected_event(event));
         match stored {
             Ok(file) => tracing::error!(
                 to = name, error = %reason, bytes = event.len(), file = %file.display(),

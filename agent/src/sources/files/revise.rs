@@ -255,10 +255,13 @@ impl OriginsFileReader {
                 Some(source) => self.converted.insert(path.clone(), source.into()),
                 None => self.converted.remove(path),
             };
-            if let Some(last_good) = &mut self.last_good {
+            if let Some(last_good) = &self.last_good {
                 match (&active, &before.good) {
                     (Some(new), Some(old)) if new.has_text_of(old) => {}
-                    (Some(new), _) => last_good.store(path, &new.text()),
+                    (Some(new), _) => {
+                        let new = Arc::clone(new);
+                        last_good.store(path, move || new.text());
+                    }
                     (None, Some(_)) => last_good.remove(path),
                     (None, None) => {}
                 }

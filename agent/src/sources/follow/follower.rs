@@ -25,7 +25,7 @@ use crate::sources::briefing::ConvertedFile;
 use crate::sources::files::{HeldFile, ReadMode};
 use crate::sources::notices::Notices;
 use crate::sources::source::Refreshed;
-use crate::state::write_atomically;
+use crate::state::{background, write_promptly};
 
 const STAGED: &str = "the files differ from the version that the proxy is known to have loaded; \
                       reload the proxy, and run `watchfire reload` if this warning remains";
@@ -122,7 +122,10 @@ impl Follower {
             }
             let record = serde_json::to_vec(&self.loaded).expect("all map keys are strings");
             // Without this record, the next start only doubts a load that it cannot date.
-            let _ = write_if_changed(&self.origins_file.with_extension("load"), &record);
+            let file = self.origins_file.with_extension("load");
+            if !background::read(&file).is_ok_and(|old| old == record) {
+                background::write(&file, record, drop);
+            }
             // All sections for one kind of proxy share a marker, so it cannot date one of several.
             let kind = followed.proxy.kind;
             if agent
@@ -148,9 +151,9 @@ impl Follower {
     pub(super) fn discard(&self) {
         // The files are absent if no version was ever valid.
         let _ = std::fs::remove_file(&self.loaded_file);
-        for extension in ["load", "retained"] {
-            let _ = std::fs::remove_file(self.origins_file.with_extension(extension));
-        }
+        let _ = std::fs::remove_file(self.origins_file.with_extension("retained"));
+        let record = self.origins_file.with_extension("load");
+        background::update(&record.clone(), move || drop(std::fs::remove_file(record)));
     }
 
     /// Adds the changes that a reload would make to `refreshed`.
@@ -418,7 +421,7 @@ fn write_if_changed(path: &Path, content: &[u8]) -> Result<bool, ConfigError> {
     if std::fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);
     }
-    write_atomically(path, content).map(|()| true).map_err(|error| {
+    write_promptly(path, content).map(|()| true).map_err(|error| {
         let hint =
             "check that the agent's user can write to node.state_dir, then run `watchfire reload`";
         ConfigError::for_file(path, format!("failed to write the file: {error}"), hint)

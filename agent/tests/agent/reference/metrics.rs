@@ -32,7 +32,7 @@ The type and the labels of each metric follow its name. The [glossary](../../GLO
 const AREAS: &[(&str, &str)] = &[
     (
         "Agent and configuration",
-        "build uptime config draining log_ members_behind table_",
+        "build uptime config draining log_ members_behind state_ table_",
     ),
     ("Origins and checks", "origin checks reference"),
     ("Probes", "probe"),
@@ -152,6 +152,8 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     sync.args(["sync", "haproxy", "absent", "--table"]);
     let _sync =
         crate::support::program::Running(sync.arg(agent.home.join("table")).spawn().unwrap());
+
+    crate::membership::clone_agent(agent, agent).agents[0].run_to_exit();
 
     let mut families = BTreeMap::new();
     agent.wait("a series in every family", Duration::from_secs(30), || {

@@ -1,0 +1,28 @@
+//! The findings of `watchfire doctor` about duplicate names, rejected gossip and the state directory.
+
+use watchfire_api::LocalStatus;
+
+use super::finding::Finding;
+use crate::overview::{describe_duplicate_name, describe_slow_write};
+use crate::phrases::format_age;
+
+/// Returns a finding for each duplicate name in `local`, and one for a slow state directory.
+pub(super) fn diagnose_conditions(local: &LocalStatus) -> Vec<Finding> {
+    let names = local.duplicate_names.iter().map(describe_duplicate_name);
+    let names = names.map(|(found, next)| Finding::problem("name", found, next));
+    let disk = local.slow_write.iter().map(describe_slow_write);
+    let disk = disk.map(|(found, next)| Finding::problem("disk", found, next));
+    names.chain(disk).collect()
+}
+
+/// Returns the senders of rejected gossip as the end of a sentence, or nothing if none is known.
+pub(super) fn format_rejected_senders(local: &LocalStatus) -> String {
+    let senders = Vec::from_iter(local.rejected_senders.iter().map(|sender| {
+        let (address, age) = (&sender.address, format_age(sender.last_ms));
+        format!("{address} ({}, last {age} ago)", sender.reason)
+    }));
+    match senders.is_empty() {
+        true => String::new(),
+        false => format!("; sent by {}", senders.join(", ")),
+    }
+}
