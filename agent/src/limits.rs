@@ -413,6 +413,10 @@ pub(crate) const LINK_STATE_BYTES: usize = 128 << 20;
 /// limit, the next line counts the omitted ones.
 pub(crate) const AVOIDANCE_LINES_PER_S: u32 = 1;
 
+/// Maximum number of log lines per second about local probes that are not measured. The burst is 20 times
+/// that. At the limit, the next line counts the omitted ones.
+pub(crate) const UNMEASURED_LINES_PER_S: u32 = 1;
+
 /// Maximum number of waiting requests from the integrations to test a connection. A further origin stays
 /// Down after the proxy's reload.
 pub(crate) const CONNECTION_TESTS: usize = 256;

@@ -1,6 +1,9 @@
-//! Plurals and times in text for people.
+//! Plurals, times and remedies in text for people.
 
+use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use watchfire_wire::Unmeasured;
 
 use crate::clock;
 
@@ -39,5 +42,27 @@ pub(crate) fn format_reason_suffix(why: &str) -> String {
     match why {
         "" => String::new(),
         why => format!(" ({why})"),
+    }
+}
+
+/// Returns whether the reason key `reason` means that this server has no route to an origin.
+pub(crate) fn is_missing_route(reason: &str) -> bool {
+    [Unmeasured::NetUnreachable, Unmeasured::NetDown]
+        .iter()
+        .any(|cause| cause.key() == reason)
+}
+
+/// Returns the remedy for a probe of the socket address `address` that was not measured for `reason`.
+pub(crate) fn suggest_probe_remedy(reason: &str, address: &str) -> String {
+    let ip = address
+        .parse::<SocketAddr>()
+        .map(|target| target.ip().to_string());
+    let lookup = format!("`ip route get {}`", ip.as_deref().unwrap_or("ADDRESS"));
+    if is_missing_route(reason) {
+        format!("restore the route, and verify it with {lookup}")
+    } else if reason == Unmeasured::NotPermitted.key() {
+        format!("check this server's firewall and {lookup}")
+    } else {
+        format!("see {reason} in the runbook")
     }
 }

@@ -20,7 +20,7 @@ mod why;
 
 pub use client::{AdminError, call_agent};
 pub use events::{Flapper, MemberVote, Record};
-pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance};
+pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
 pub use overview::{

@@ -27,6 +27,12 @@ pub struct LocalStatus {
     /// The origins of those checks. The list has the same limits as `down`.
     #[serde(default)]
     pub avoided: Vec<AvoidedOrigin>,
+    /// The number of checks whose verdicts are not current here, because their local probes are not measured.
+    #[serde(default)]
+    pub checks_unmeasured: usize,
+    /// The origins of those checks, if there are any. The list has the same limits as `down`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmeasured: Vec<UnmeasuredOrigin>,
     /// The names in `origins` that belong to groups of service discovery, if there are any. They do not count as
     /// origins. Only `/v1/screen` has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -72,6 +78,18 @@ pub struct AvoidedOrigin {
     pub origin: String,
     /// True if only this server avoids the origin.
     pub local: bool,
+}
+
+/// An origin that the local proxy has reported, and that this server cannot probe.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct UnmeasuredOrigin {
+    /// The origin's name.
+    pub origin: String,
+    /// The IP address and port that the server cannot probe.
+    pub address: String,
+    /// The reason key of the last probe, such as `net_unreachable`.
+    pub reason: String,
 }
 
 /// A period in which this server's table has flagged an origin as avoided.

@@ -10,6 +10,7 @@ mod extra_probes;
 mod local;
 mod reports;
 mod results;
+mod routes;
 #[cfg(test)]
 mod tests;
 
@@ -469,7 +470,10 @@ impl<H: Storage> Host<H> {
                 })
             }
             Output::Resolve { .. } | Output::Ask { .. } => return None,
-            Output::Stop { check } => Effect::Probe(ProbeEffect::Stop(check)),
+            Output::Stop { check } => {
+                self.publisher.view.owned_unmeasured.remove(&check);
+                Effect::Probe(ProbeEffect::Stop(check))
+            }
             Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),
             Output::Expedite { check } if !self.admit(now, check, Purpose::EarlyProbe) => {
                 return None;
@@ -481,11 +485,11 @@ impl<H: Storage> Host<H> {
                 // The table must not show Up between a local Down and a shared one.
                 let is_up = what.is_some_and(|it| it.verdict == Verdict::Up);
                 if is_up {
-                    self.observe_shared_verdict(now, check, true);
+                    self.observe_shared_verdict(now, check, what);
                 }
                 let effect = self.publish_verdict(check, what, wall_ms);
                 if !is_up {
-                    self.observe_shared_verdict(now, check, false);
+                    self.observe_shared_verdict(now, check, what);
                 }
                 effect
             }

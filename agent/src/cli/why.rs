@@ -15,7 +15,9 @@ use super::text::{
     runbook_reference,
 };
 use crate::clock;
-use crate::overview::{NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view};
+use crate::overview::{
+    NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_dispute, describe_local_view,
+};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -329,6 +331,7 @@ fn select_runbook_section(why: &Why) -> &str {
         (!why.local.down.is_empty(), "WatchfireOriginDownLocally"),
         (why.local.cut_off, "WatchfireServerCutOff"),
         (!why.local.unreachable.is_empty(), NO_ORIGIN_REACHABLE),
+        (!why.local.unmeasured.is_empty(), UNMEASURED_LOCALLY),
         (why.decides.held, "WatchfireBraked"),
     ];
     let state = states.into_iter().find(|it| it.0);

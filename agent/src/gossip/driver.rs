@@ -48,6 +48,7 @@ pub(super) struct GossipDriver {
     pub(super) host: Host<FileStorage>,
     pub(super) sources: super::local::SourceAddresses,
     pub(super) avoidance_log: super::local::AvoidanceLog,
+    pub(super) unmeasured_log: super::unmeasured::UnmeasuredLog,
     pub(super) epoch: watch::Sender<u64>,
     pub(super) kept: watch::Sender<Arc<PersistedOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,

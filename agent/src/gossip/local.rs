@@ -12,8 +12,10 @@ use watchfire_probe::CheckSpec;
 use watchfire_wire::CheckId;
 
 use super::driver::GossipDriver;
+use super::unmeasured;
 use crate::clock;
 use crate::limits::AVOIDANCE_LINES_PER_S;
+use crate::phrases::{is_missing_route, suggest_probe_remedy};
 
 /// Limits the log lines about avoidances.
 pub(super) struct AvoidanceLog {
@@ -112,12 +114,23 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
         LocalChange::Down(check, reason) => {
             let spec = catalogue.unpack_spec(check);
             let source = spec.map(|it| driver.sources.find(&it)).unwrap_or_default();
+            let address = unmeasured::format_target(driver, check);
+            let explanation = match is_missing_route(reason.key()) {
+                true => format!(
+                    "this server has no route to it; {}",
+                    suggest_probe_remedy(reason.key(), &address)
+                ),
+                false => {
+                    "other members reach it; check the origin's allow-list and this server's route"
+                        .to_owned()
+                }
+            };
             tracing::warn!(
                 origin = origin_of(check),
                 source,
                 reason = reason.key(),
-                "origin marked Down on this server only, because other members reach it; check \
-                 the origin's allow-list and this server's route"
+                address,
+                "origin marked Down on this server only, because {explanation}"
             );
             driver.sources.of_downs.insert(check, source);
         }
@@ -128,6 +141,8 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
             );
             driver.sources.of_downs.remove(&check);
         }
+        LocalChange::Unmeasured(check, cause) => unmeasured::log_change(driver, check, Some(cause)),
+        LocalChange::UnmeasuredEnded(check) => unmeasured::log_change(driver, check, None),
         LocalChange::Avoided(record) => {
             let log = &mut driver.avoidance_log;
             if !log.rate.try_acquire(clock::now()) {
@@ -177,8 +192,7 @@ pub(super) fn describe(
         {
             let mut down = LocalDown::default();
             (down.origin, down.node) = (origin.to_string(), driver.name.clone());
-            let spec = host.catalogue().unpack_spec(check);
-            down.address = spec.map(|it| it.target.to_string()).unwrap_or_default();
+            down.address = unmeasured::format_target(driver, check);
             down.source = driver
                 .sources
                 .of_downs
@@ -202,6 +216,7 @@ pub(super) fn describe(
             status.avoided.push(avoided);
         }
     }
+    unmeasured::describe(driver, &mut status, limit, is_wanted);
     status.avoided.sort_by(|a, b| a.origin.cmp(&b.origin));
     status.avoided.dedup_by(|a, b| a.origin == b.origin);
     status.down.sort_by(|a, b| a.origin.cmp(&b.origin));

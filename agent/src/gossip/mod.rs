@@ -23,7 +23,8 @@ mod sockets;
 pub(crate) mod status;
 mod summary;
 pub(crate) mod timeout_advice;
-pub(crate) mod why;
+pub(crate) mod unmeasured;
+mod why;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -157,6 +158,7 @@ impl Gossip {
                     host,
                     sources,
                     avoidance_log: local::AvoidanceLog::default(),
+                    unmeasured_log: unmeasured::UnmeasuredLog::default(),
                     epoch: epoch_sender,
                     kept: kept_sender,
                     name_demand: demand_sender,

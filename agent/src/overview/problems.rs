@@ -213,13 +213,14 @@ pub(crate) fn describe_local_view(
     }
     for it in local.down.iter().take(limit) {
         let text = format!(
-            "{} has failed to reach {} ({}) from {} for {}: {}",
+            "{} has failed to reach {} ({}) from {} for {}: {}{}",
             it.node,
             it.origin,
             it.address,
             it.source,
             format_age(it.since_ms),
-            it.reason
+            it.reason,
+            super::unmeasured::format_remedy_suffix(it)
         );
         problems.push(Problem::new("LOCAL DOWN", text, SECTION));
     }
@@ -227,6 +228,7 @@ pub(crate) fn describe_local_view(
         let text = format!("{rest} more, which `watchfire status --all` lists");
         problems.push(Problem::new("LOCAL DOWN", text, SECTION));
     }
+    problems.extend(super::unmeasured::describe(local, limit));
     problems
 }
 

@@ -40,8 +40,8 @@ pub enum ReportScenario {
     Mass,
     /// The proxies keep reporting origins while the faults of `--faults` occur.
     Faults,
-    /// Clients provoke error responses from some origins, which then block single servers. Later,
-    /// one server loses its uplink.
+    /// Clients provoke error responses from some origins, which then block single servers or lose
+    /// their routes there. Later, one server loses its uplink.
     Blocked,
     /// The uplink loses 30 % of the packets, and the proxies report the origins.
     UplinkLossy,

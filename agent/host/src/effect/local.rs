@@ -17,6 +17,11 @@ pub enum LocalChange {
     /// The [test of a connection](crate::Host::test_connection) with this ID has ended, and whether the
     /// origin has accepted the connection.
     ConnectionTested(u64, bool),
+    /// The check's verdict is not current on this server, because its local probes are not measured for the
+    /// given cause.
+    Unmeasured(CheckId, Cause),
+    /// The check is no longer [unmeasured](Self::Unmeasured), and has not become Down on this server.
+    UnmeasuredEnded(CheckId),
 }
 
 /// The evidence for an early avoidance.

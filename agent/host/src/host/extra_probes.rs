@@ -8,13 +8,14 @@ use watchfire_probe_core::Outcome;
 use watchfire_probe_core::check::CheckDraft;
 use watchfire_table::Storage;
 use watchfire_table::limits::CONNECTION_TEST_TIMEOUT;
-use watchfire_wire::{CheckId, Time, Unmeasured, Vote};
+use watchfire_wire::{CheckId, Time, Vote};
 
 use super::Host;
 use crate::effect::local::LocalChange;
 use crate::effect::{Effect, ProbeEffect};
 use crate::view::PendingProbe;
 use crate::view::admission::{Purpose, Request};
+use crate::view::local_check::unmeasured::is_missing_route;
 use crate::view::suspect::{Event, Source};
 
 /// The time beyond a probe's timeouts after which its result counts as lost.
@@ -122,9 +123,8 @@ impl<H: Storage> Host<H> {
             // Other members accept the certificate, so the agent's trust store or clock is at fault.
             Outcome::Fail(reason) if reason.depends_on_verifier() => outcome = Outcome::Pass,
             Outcome::Fail(_) => self.node.explain_reports(now, check),
-            // The agent may have no scheduled probe that reveals the missing route.
-            Outcome::NotMeasured(Unmeasured::NetUnreachable | Unmeasured::NetDown) => {
-                self.node.clear_failure(check, now, false);
+            Outcome::NotMeasured(cause) if is_missing_route(cause) => {
+                self.observe_missing_route(now, check);
             }
             _ => {}
         }

@@ -27,10 +27,21 @@ impl<H: Storage> Host<H> {
         }
     }
 
-    /// Returns the checks that are Down in this server's table although the POP considers them Up.
+    /// Returns the checks that are Down in this server's table although the POP considers them Up. If a
+    /// missing route is the reason, the table has `host_unreachable` in place of the probe's cause.
     pub fn local_downs(&self) -> impl Iterator<Item = (CheckId, Published)> + '_ {
         let checks = self.publisher.view.list_findings();
-        checks.filter_map(|(check, findings)| Some((check, findings.down?)))
+        checks
+            .filter_map(|(check, findings)| Some((check, self.explain_down(check, findings.down?))))
+    }
+
+    /// Returns the local `down` of `check`, with the precise cause if that is a missing route.
+    fn explain_down(&self, check: CheckId, mut down: Published) -> Published {
+        let local = self.publisher.view.local_check(check);
+        if let Some(cause) = local.and_then(|local| local.route_of_down()) {
+            down.reason = cause.cause();
+        }
+        down
     }
 
     /// Returns whether this server reaches practically no origin, for IPv4 and for IPv6.
@@ -70,7 +81,7 @@ impl<H: Storage> Host<H> {
             .published_verdict(check)
             .is_some_and(|shown| !shown.frozen)
             && self.node.check_meta(check).is_some_and(|meta| meta.able)
-            && !self.unreachable_families()[self.family_of(check)]
+            && !self.is_behind_dead_path(check)
             && let Some(mut local) = self.open_local_check(now, check, capacity_for(finding))
         {
             local.on_report(now, finding, || {
@@ -96,10 +107,21 @@ impl<H: Storage> Host<H> {
         self.store_local_check(now, check, Some(local));
     }
 
-    /// Stops or resumes the local check of `check`, whose shared verdict has changed.
-    pub(super) fn observe_shared_verdict(&mut self, now: Time, check: CheckId, is_up: bool) {
+    /// Stops or resumes the local check of `check`, whose verdict has changed to `shared`.
+    pub(super) fn observe_shared_verdict(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        shared: Option<Published>,
+    ) {
         if let Some(local) = self.publisher.view.local_check(check) {
-            self.store_local_check(now, check, local.on_shared_verdict(now, is_up));
+            let continues = match shared.map(|shared| shared.verdict) {
+                Some(Verdict::Up) => true,
+                // No other member may have a route either.
+                Some(Verdict::Unknown) => local.route_of_down().is_some(),
+                _ => false,
+            };
+            self.store_local_check(now, check, local.on_shared_verdict(now, continues));
         }
     }
 
@@ -141,6 +163,13 @@ impl<H: Storage> Host<H> {
         let step = local.on_timer(now, self.node.avoided_checks().contains(&check));
         let clearance = match step {
             Step::End => return self.store_local_check(now, check, None),
+            // The dead path has ended the currency of all entries.
+            _ if local.missing_route().is_some()
+                && local.down_reason().is_none()
+                && self.is_behind_dead_path(check) =>
+            {
+                return self.store_local_check(now, check, None);
+            }
             Step::Wait => None,
             Step::TestPath(decision) => {
                 clear_failure(&mut self.node, now, check, decision);
@@ -156,6 +185,11 @@ impl<H: Storage> Host<H> {
             Step::First(_) | Step::Probe => Some(Clearance::Granted),
             // A test of the path would add to the load, and the probe may get an answer, which needs none.
             Step::Decide(_) if self.is_overloaded(now) => Some(Clearance::Granted),
+            Step::Decide(_)
+                if local.missing_route().is_some() && self.reaches_other_family(check) =>
+            {
+                Some(Clearance::Granted)
+            }
             Step::Decide(decision) => match clear_failure(&mut self.node, now, check, decision) {
                 // Probes continue beside the test and under packet loss, and one pass ends the check.
                 Clearance::Pending if decision.failures.is_some_and(Failures::is_timeout) => {
@@ -201,8 +235,14 @@ impl<H: Storage> Host<H> {
             local.repeat_probe(now, outcome);
             return self.store_local_check(now, check, Some(local));
         }
+        // A missing route is certain, so its Down only requires that this server reaches some origins.
+        let is_cleared =
+            matches!(outcome, Outcome::NotMeasured(_)) && self.reaches_other_family(check);
         let has_room = || self.publisher.view.admit_failure(&local);
-        let clearance = |decision| clear_failure(&mut self.node, now, check, decision);
+        let clearance = |decision| match is_cleared {
+            true => Clearance::Granted,
+            false => clear_failure(&mut self.node, now, check, decision),
+        };
         let after = local.on_result(now, outcome, has_room, clearance);
         self.store_local_check(now, check, after);
         if let Some(failures) = after.and_then(|local| local.failures()) {
@@ -211,8 +251,8 @@ impl<H: Storage> Host<H> {
         }
     }
 
-    /// Returns the local check of `check`, if another member probes it and the POP considers it Up. A new
-    /// one requires that there are fewer than `capacity`.
+    /// Returns the local check of `check`, if the POP considers it Up and no scheduled probe of this agent
+    /// measures it. A new one requires that there are fewer than `capacity`.
     fn open_local_check(
         &mut self,
         now: Time,
@@ -221,7 +261,7 @@ impl<H: Storage> Host<H> {
     ) -> Option<LocalCheck> {
         let view = &mut self.publisher.view;
         if view.is_disabled
-            || self.node.is_probing(check)
+            || self.node.is_probing(check) && !view.owned_unmeasured.contains(&check)
             || self.node.published_verdict(check)?.verdict != Verdict::Up
         {
             return None;
@@ -243,10 +283,19 @@ impl<H: Storage> Host<H> {
         if reason != before.and_then(|before| before.down_reason()) {
             self.set_local_down(now, check, reason);
         }
+        let [unmeasured_before, unmeasured] =
+            [before, local].map(|local| local?.unmeasured_cause());
         self.publisher
             .update_findings(check, self.wall_ms(now), |findings| {
                 findings.is_throttled = local.is_some_and(|local| local.is_throttled());
+                findings.unmeasured = unmeasured;
             });
+        let change = match (unmeasured_before, unmeasured) {
+            (None, Some(cause)) => LocalChange::Unmeasured(check, cause.cause()),
+            (Some(_), None) if reason.is_none() => LocalChange::UnmeasuredEnded(check),
+            _ => return,
+        };
+        self.out.push_back(Effect::Local(change));
     }
 
     pub(super) fn set_local_down(&mut self, now: Time, check: CheckId, reason: Option<Reason>) {
@@ -261,10 +310,11 @@ impl<H: Storage> Host<H> {
         });
         self.publisher
             .update_findings(check, wall_ms, |findings| findings.down = down);
-        self.out.push_back(Effect::Local(match down {
-            Some(down) => LocalChange::Down(check, down.reason),
+        let change = match down {
+            Some(down) => LocalChange::Down(check, self.explain_down(check, down).reason),
             None => LocalChange::Ended(check),
-        }));
+        };
+        self.out.push_back(Effect::Local(change));
     }
 
     pub(super) fn is_overloaded(&self, now: Time) -> bool {

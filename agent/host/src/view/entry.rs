@@ -60,13 +60,15 @@ pub(crate) fn derive_entry(
         _ => shared,
     };
 
-    // Not current: the proxy may have another check, a local probe is outstanding, or a check that
-    // decides the verdict is unverified.
+    // Not current: the proxy may have another check, a local probe is outstanding or not measured, or a
+    // check that decides the verdict is unverified.
+    let is_unmeasured = |id: CheckId| view.findings(id).unmeasured.is_some();
     let is_verified = |id: CheckId| !view.findings(id).is_unverified;
     let is_carried = shared.flags.contains(Flags::CARRIED);
     let is_current = match shared.verdict {
         _ if is_unconfirmed(name, view) => false,
         _ if ids.iter().any(|&id| view.findings(id).is_throttled) => false,
+        _ if ids.iter().any(|&id| is_unmeasured(id)) => false,
         TableVerdict::Down if !is_carried => ids.iter().any(|&id| is_down(id) && is_verified(id)),
         TableVerdict::Up if local_down.is_some() => true,
         _ => ids.iter().all(|&id| is_verified(id)),

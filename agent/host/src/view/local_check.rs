@@ -5,6 +5,8 @@
 //! It ends after a real failure would have produced the shared Down, and after other origins have
 //! proved that this server's path works.
 
+pub(crate) mod unmeasured;
+
 use std::time::Duration;
 
 use watchfire_core::limits::REPORT_MEMORY;
@@ -14,8 +16,9 @@ use watchfire_core::reports::Holdoff;
 use watchfire_probe_core::check::HealthRule;
 use watchfire_probe_core::{CheckSpec, Outcome};
 use watchfire_wire::timing::Backoff;
-use watchfire_wire::{Finding, Reason, Severity, Time};
+use watchfire_wire::{Finding, Reason, Severity, Time, Unmeasured};
 
+use self::unmeasured::{Streak, classify_failure};
 use crate::limits::{LOCAL_BACKOFF_MAX, LOCAL_CHECKS, LOCAL_CLEARANCE_WAIT, LOCAL_UNMEASURED_MAX};
 
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
@@ -97,6 +100,8 @@ pub(crate) enum Step {
 enum State {
     /// The last probe passed, or none has finished. A probe follows only a report, such as this one.
     Passing(Finding),
+    /// The probes are not measured, or their missing route may not become a Down. They continue without reports.
+    Unmeasured,
     /// This number of probes has failed, the last ones possibly without a response.
     Failing(u8, Option<Failures>),
     /// Only the deciding probe is missing.
@@ -124,7 +129,7 @@ pub(crate) struct LocalCheck {
     started_at: Option<Time>,
     due: Time,
     reported_at: Time,
-    /// The end of the last probe that passed or failed.
+    /// The end of the last probe that passed or failed, or that keeps the check [unmeasured](State::Unmeasured).
     measured_at: Time,
     /// The time before which no error response causes a probe.
     rests_until: Time,
@@ -132,6 +137,9 @@ pub(crate) struct LocalCheck {
     delays: [ReportDelay; 2],
     /// Whether a limit or this agent's delay has denied the check a result since it was last idle.
     is_throttled: bool,
+    streak: Option<Streak>,
+    /// The cause of the probe that has decided the last Down, if it had no route.
+    deciding_route: Option<Unmeasured>,
     mutations: Mutations,
 }
 
@@ -158,6 +166,8 @@ impl LocalCheck {
             rests_until: Time::ZERO,
             delays: [ReportDelay::default(); 2],
             is_throttled: false,
+            streak: None,
+            deciding_route: None,
             mutations,
         }
     }
@@ -179,7 +189,7 @@ impl LocalCheck {
     }
 
     pub(crate) const fn is_failing(&self) -> bool {
-        !matches!(self.state, State::Passing(_))
+        !matches!(self.state, State::Passing(_) | State::Unmeasured)
     }
 
     /// Returns whether the next failure would make the check Down.
@@ -245,6 +255,7 @@ impl LocalCheck {
         };
         if !is_up {
             self.started_at = None;
+            self.streak = None;
             self.is_throttled = false;
         }
         Some(self)
@@ -319,7 +330,11 @@ impl LocalCheck {
                 // A reset can fail a probe at once, so the probes need a pause.
                 self.due = (now + RETRY / 5).max(self.measured_at + RETRY);
             }
-            _ => self.back_off(now, DISCARDED, BACKOFF_FIRST),
+            _ => {
+                if !self.retry_unmeasured(now) {
+                    self.back_off(now, DISCARDED, BACKOFF_FIRST);
+                }
+            }
         }
     }
 
@@ -335,11 +350,15 @@ impl LocalCheck {
         let Some(started_at) = self.started_at.take() else {
             return Some(self);
         };
-        if !matches!(outcome, Outcome::NotMeasured(_)) {
+        self.streak = Streak::extend(self.streak, now, outcome);
+        let failure = classify_failure(outcome);
+        if failure.is_some() || outcome == Outcome::Pass {
             self.measured_at = now;
         }
-        match (self.state, outcome) {
-            (State::Down { passes, .. }, Outcome::Pass) if passes + 1 >= self.pace.rise => {
+        match (self.state, failure) {
+            (State::Down { passes, .. }, _)
+                if outcome == Outcome::Pass && passes + 1 >= self.pace.rise =>
+            {
                 return None;
             }
             (State::Down { passes, reason }, _) => {
@@ -349,13 +368,14 @@ impl LocalCheck {
                 };
                 (self.state, self.due) = (State::Down { passes, reason }, started_at + gap);
             }
-            (State::Deciding(mut decision), Outcome::Fail(reason)) => {
-                decision.failures = Symptom::of(reason)
-                    .map(|symptom| Failures::extend(decision.failures, now, symptom));
+            (State::Deciding(mut decision), Some((reason, symptom))) => {
+                decision.failures =
+                    symptom.map(|symptom| Failures::extend(decision.failures, now, symptom));
                 self.state = State::Deciding(decision);
                 match clearance(decision) {
                     Clearance::Granted => {
                         self.state = State::Down { passes: 0, reason };
+                        self.deciding_route = self.missing_route();
                         self.due = started_at + self.pace.down;
                         if self.mutations.is_enabled(Mutation::LocalDownNeverEnds) {
                             self.due = Time::NEVER;
@@ -364,8 +384,8 @@ impl LocalCheck {
                     clearance => self.defer(now, clearance),
                 }
             }
-            (_, Outcome::Fail(reason)) if has_room() => {
-                self.record_failure(started_at, now, reason);
+            (_, Some(failure)) if has_room() => {
+                self.record_failure(started_at, now, failure);
             }
             (state, _) => {
                 let finding = match state {
@@ -373,7 +393,9 @@ impl LocalCheck {
                     _ => DISCARDED,
                 };
                 let gap = self.delays[usize::from(finding.is_connect_failure)].gap;
-                self.back_off(now, finding, BACKOFF.after(gap));
+                if !self.retry_unmeasured(now) {
+                    self.back_off(now, finding, BACKOFF.after(gap));
+                }
             }
         }
         Some(self)
@@ -436,12 +458,17 @@ impl LocalCheck {
     }
 
     /// Counts the failure of a probe that ran from `started_at` to `now`, and schedules the next.
-    fn record_failure(&mut self, started_at: Time, now: Time, reason: Reason) {
+    fn record_failure(
+        &mut self,
+        started_at: Time,
+        now: Time,
+        (reason, symptom): (Reason, Option<Symptom>),
+    ) {
         let (count, earlier) = match self.state {
             State::Failing(count, earlier) => (count + 1, earlier),
             _ => (1, None),
         };
-        let failures = Symptom::of(reason).map(|symptom| Failures::extend(earlier, now, symptom));
+        let failures = symptom.map(|symptom| Failures::extend(earlier, now, symptom));
         (self.state, self.due) = (State::Failing(count, failures), now + self.pace.fast);
         if count + 1 >= self.pace.fall {
             // The owner probes at the same pace. With `fall = 1`, its vote takes the time of another probe.

@@ -23,7 +23,7 @@ use std::time::Duration;
 use watchfire_core::io::Published;
 use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_wire::timing::Deadlines;
-use watchfire_wire::{CheckId, Time};
+use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use self::admission::{Admission, Purpose};
 use self::history::AvoidanceHistory;
@@ -57,6 +57,8 @@ pub(crate) struct Findings {
     pub(crate) is_unverified: bool,
     /// A limit or this agent's delay keeps a local check, which may be failing, from its result.
     pub(crate) is_throttled: bool,
+    /// The cause for which the probes of a local check cannot verify the origin's state.
+    pub(crate) unmeasured: Option<Unmeasured>,
     /// The owner or this server's own suspect has flagged the check, and this server's path works.
     pub(crate) is_avoided: bool,
     /// The check is Down because this server has no route to its announced address.
@@ -78,7 +80,7 @@ struct Counts {
     /// The local checks that are failing or Down.
     failing: usize,
     suspects: usize,
-    /// The checks that are unverified or throttled.
+    /// The checks that are unverified, throttled or unmeasured.
     doubtful: usize,
 }
 
@@ -110,6 +112,10 @@ pub(crate) struct LocalView {
     probes: BTreeMap<u64, PendingProbe>,
     /// The origins for which the proxy may have loaded another check.
     pub(crate) unconfirmed: BTreeSet<Arc<str>>,
+    /// The checks that this agent probes on their schedule, and whose last such probe was not measured.
+    pub(crate) owned_unmeasured: BTreeSet<CheckId>,
+    /// Whether the last probe of the path had no route, for IPv4 and for IPv6.
+    pub(crate) lacks_route: [bool; 2],
     pub(crate) admission: Admission,
     pub(crate) history: AvoidanceHistory,
     pub(crate) counters: LocalCounters,
@@ -147,8 +153,8 @@ impl LocalView {
         let before = self.update(check, |record| {
             std::mem::replace(&mut record.findings, findings)
         });
-        let [was_doubtful, is_doubtful] =
-            [before, findings].map(|state| state.is_unverified || state.is_throttled);
+        let [was_doubtful, is_doubtful] = [before, findings]
+            .map(|state| state.is_unverified || state.is_throttled || state.unmeasured.is_some());
         adjust_count(&mut self.counts.doubtful, was_doubtful, is_doubtful);
     }
 

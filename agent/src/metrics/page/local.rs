@@ -17,6 +17,11 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
             local.checks_avoided,
         ),
         (
+            "checks_local_unmeasured",
+            "Number of checks whose verdicts are not current on this server, because their local probes are not measured.",
+            local.checks_unmeasured,
+        ),
+        (
             "unreachable",
             "1 if this server reaches practically no origin of an address family, otherwise 0.",
             usize::from(!local.unreachable.is_empty()),
@@ -27,6 +32,7 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
             usize::from(local.cut_off),
         ),
     ])?;
+    encode_unmeasured(local, writer)?;
     let series = local.down.iter().map(|it| {
         let labels = [
             ("origin", &it.origin),
@@ -43,6 +49,26 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
         "origin_local_down",
         "1 for each `origin` that this server cannot reach from the address `source`, although \
          the POP considers it Up. An agent exports at most 1,000 of these series.",
+        &series,
+    )
+}
+
+fn encode_unmeasured(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+    let series = local.unmeasured.iter().map(|entry| {
+        let labels = [
+            ("origin", &entry.origin),
+            ("address", &entry.address),
+            ("reason", &entry.reason),
+        ];
+        (labels.map(|(key, value)| (key, value.as_str())), 1)
+    });
+    let mut series: Vec<_> = series.collect();
+    series.sort_unstable();
+    series.dedup();
+    writer.write_labelled_gauge(
+        "origin_local_unmeasured",
+        "1 for each reported `origin` that this server cannot probe at `address`, so that its verdict \
+         is not current here. An agent exports at most 1,000 of these series.",
         &series,
     )
 }

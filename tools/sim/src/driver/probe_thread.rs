@@ -14,10 +14,13 @@ use crate::world::World;
 use crate::world::addresses::check_index_at;
 use crate::world::event::{ProcessEvent, WorldEvent};
 use crate::world::host::SimHost;
+use crate::world::reach::Reach;
 
 const EMFILE: i32 = 24;
 
 const EADDRNOTAVAIL: i32 = 99;
+
+const ENETUNREACH: i32 = 101;
 
 const ECONNREFUSED: i32 = 111;
 
@@ -165,6 +168,9 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
     }
     if let Some(addresses) = &world.script.addresses {
         let route = (host, addresses.indices[&target]);
+        if addresses.reach(host, route.1, world.now_us) == Reach::NoRoute {
+            return Some((1, SocketEvent::Failed(During::Route, ENETUNREACH)));
+        }
         world.script.connections[route.1] += 1;
         let (took_us, is_accepted) = addresses.connect(route, world.now_us, &mut world.rng)?;
         let refused = SocketEvent::Failed(During::Connect, ECONNREFUSED);
@@ -201,6 +207,9 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
     let result = match outcome {
         SimOutcome::NotMeasured(Unmeasured::OutOfFiles) => {
             return Some((took_us, SocketEvent::Failed(During::Open, EMFILE)));
+        }
+        SimOutcome::NotMeasured(Unmeasured::NetUnreachable) => {
+            return Some((took_us, SocketEvent::Failed(During::Route, ENETUNREACH)));
         }
         SimOutcome::NotMeasured(_) => {
             return Some((took_us, SocketEvent::Failed(during, EADDRNOTAVAIL)));

@@ -72,6 +72,9 @@ pub(crate) fn simulate_probe(world: &mut World, host: usize, check: u32) -> (Sim
     }
     if world.oracles.local.blocked.contains(&(host, check)) {
         return match check.is_multiple_of(2) {
+            _ if check.is_multiple_of(3) => {
+                (SimOutcome::NotMeasured(Unmeasured::NetUnreachable), 10)
+            }
             true => (SimOutcome::Fail(Reason::ConnectTimeout), timeout_us),
             false => (SimOutcome::Fail(Reason::ConnectRefused), LATENCY_US.0),
         };

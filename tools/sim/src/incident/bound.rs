@@ -19,7 +19,7 @@ const ROUNDING_S: f64 = 0.11;
 const DETECTION_US: u64 = 3 * SECOND_US;
 
 /// A period in which Watchfire exceeded the bound. Failures are in seconds of the pool's traffic.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Excess {
     pub(super) during_us: Range<u64>,
     pub(super) failed_s: f64,

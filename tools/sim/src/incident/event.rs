@@ -66,6 +66,11 @@ pub(super) enum Fault {
     Uplink {
         reach: Reach,
     },
+    /// The server has no route to the origins.
+    NoRoute {
+        server: usize,
+        origins: Vec<usize>,
+    },
 }
 
 /// One fault, with times that count from the start of the incident.
@@ -209,6 +214,7 @@ impl Fault {
                 reach: Reach::Lossy,
             } => "lossy uplink",
             Self::Uplink { .. } => "dead uplink",
+            Self::NoRoute { .. } => "missing route",
         }
     }
 
@@ -234,6 +240,7 @@ impl Fault {
             | Self::RollingRestart { origins }
             | Self::Replace { origins }
             | Self::MoveEarly { origins }
+            | Self::NoRoute { origins, .. }
             | Self::Blocked { origins, .. } => Some(origins),
             Self::Agents { .. } | Self::Gossip { .. } | Self::Uplink { .. } => None,
         }
@@ -260,6 +267,7 @@ const fn describe(reach: Reach) -> &'static str {
         Reach::Hangs => "hang after the handshake",
         Reach::Refused => "refuse connections",
         Reach::Dropped => "drop packets",
+        Reach::NoRoute => "have no route",
     }
 }
 
@@ -316,6 +324,10 @@ impl fmt::Display for Event {
                 reach: Reach::Lossy,
             } => "the uplink loses 30 % of the packets".to_owned(),
             Fault::Uplink { .. } => "the uplink is dead".to_owned(),
+            Fault::NoRoute { server, origins } => format!(
+                "edge-{server} has no route to the origins {}",
+                list("s", origins)
+            ),
         };
         let (start, end) = (seconds(self.start_us), seconds(self.end_us));
         write!(f, "From {start} s to {end} s, {text}.")

@@ -44,7 +44,9 @@ impl Incident {
                     let indices = rng.sample(holders.len(), servers.len());
                     *servers = indices.into_iter().map(|index| holders[index]).collect();
                 }
-                Fault::Gossip { server, .. } => *server = holders[rng.index(holders.len())],
+                Fault::Gossip { server, .. } | Fault::NoRoute { server, .. } => {
+                    *server = holders[rng.index(holders.len())]
+                }
                 _ => {}
             }
         }

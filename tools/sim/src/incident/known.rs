@@ -38,6 +38,10 @@ pub enum KnownIncident {
     FlakyNeighboursAndBlock,
     /// Three of 24 servers have the addresses, and one origin of each pool refuses one of the three.
     BlockedHolder,
+    /// One server has no route to half of the origins for three minutes.
+    LostRoute,
+    /// One server has no route to half of the origins for 2 s.
+    BriefRouteLoss,
 }
 
 impl KnownIncident {
@@ -55,6 +59,7 @@ impl KnownIncident {
             Self::AgentsStart => (1, 2, 1),
             Self::DeadHost | Self::NewAddresses | Self::CutOff => (1, 3, 1),
             Self::PartialRecovery => (1, 9, 9),
+            Self::LostRoute | Self::BriefRouteLoss => (2, 4, 4),
             Self::Reunion | Self::BlockedHolder => (12, 2, 2),
             Self::TenthDown | Self::Crash | Self::AgentRestart => (10, 5, 5),
             Self::FlakyNeighbours | Self::FlakyNeighboursAndBlock => (60, 2, 2),
@@ -135,6 +140,15 @@ impl KnownIncident {
                     reach: Reach::Refused,
                 },
             )],
+            Self::LostRoute | Self::BriefRouteLoss => {
+                let end_ms = if self == Self::LostRoute {
+                    180_000
+                } else {
+                    2_000
+                };
+                let (server, origins) = (0, vec![0, 1, 4, 5]);
+                vec![event(0, end_ms, Fault::NoRoute { server, origins })]
+            }
             Self::BriefError => vec![event(0, 3_400, fail(&[0], Reach::Error))],
             Self::AgentsStart => vec![
                 event(0, 9_000, fail(&[0], Reach::Error)),

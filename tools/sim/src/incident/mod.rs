@@ -12,6 +12,7 @@ mod haproxy;
 mod holders;
 mod known;
 mod pop;
+mod route;
 mod server;
 mod shrink;
 mod site;
@@ -110,6 +111,8 @@ pub struct Violation {
     pool: usize,
     /// The times count from the start of the incident.
     excess: Excess,
+    /// The origin that has no current Up at the end, although the server's route to it has returned.
+    unrestored: Option<usize>,
     /// Whether the brake's waits cause the violation: a brake was engaged at the time, or the
     /// violation disappears if the brake is disabled.
     pub is_due_to_brake: bool,
@@ -137,7 +140,8 @@ impl Incident {
     pub fn draw(seed: u64, settings: Settings) -> Self {
         let root = SeededRng::new(seed);
         let site = Site::draw(&mut root.fork(10), settings);
-        let events = event::draw_events(&mut root.fork(11), &site);
+        let mut events = event::draw_events(&mut root.fork(11), &site);
+        events.extend(route::draw_event(&mut root.fork(21), &site, &events));
         Self { seed, site, events }
     }
 
@@ -230,6 +234,7 @@ impl<'a> Run<'a> {
         // A recovery can take one more reaction of a restarted agent.
         let end_us = self.timeline.end_us + 2 * episode_us + self.site.agent_interval_us();
         self.run_until(end_us);
+        self.check_restored_routes();
         let addresses = &self.timeline.addresses;
         let healthy = (0..addresses.outages.len()).step_by(2).filter(|&index| {
             addresses.outages[index].is_empty() && !addresses.services[index].is_flaky
@@ -408,6 +413,7 @@ impl<'a> Run<'a> {
             server,
             pool,
             excess,
+            unrestored: None,
             is_due_to_brake,
         });
     }
@@ -437,6 +443,12 @@ impl Violation {
             allowance_s,
             false_downs,
         } = &self.excess;
+        if let Some(origin) = self.unrestored {
+            let (server, end) = (self.server, seconds(during_us.end));
+            return format!(
+                "At {end} s, edge-{server} has no current Up for s{origin}, although its route has returned."
+            );
+        }
         let origins = &incident.site.pools[self.pool].origins;
         let holders = incident.site.describe_holders(self.pool);
         format!(

@@ -46,7 +46,7 @@ pub(super) struct ProxyServer {
     index: usize,
     pub(super) origins: Vec<OriginState>,
     /// The names and addresses that the sync process reads from the driven proxy.
-    listed: Vec<ModelledServer>,
+    pub(super) listed: Vec<ModelledServer>,
     pub(super) sync: ModelledSync,
     /// The table's version when it was last applied, or `None` if it must be applied again.
     applied_version: Option<u64>,
@@ -186,8 +186,10 @@ impl ProxyServer {
             let fails = has_requests && !state.reach.works();
             state.failing_since_us = fails.then(|| state.failing_since_us.unwrap_or(now_us));
             // HAProxy counts a dropped connection or an unanswered request only after a timeout.
-            let delay_us = u64::from(!matches!(state.reach, Reach::Error | Reach::Refused))
-                * site.timing.timeout_connect_us;
+            let delay_us = u64::from(!matches!(
+                state.reach,
+                Reach::Error | Reach::Refused | Reach::NoRoute
+            )) * site.timing.timeout_connect_us;
             let tries = match state.failing_since_us {
                 _ if !has_requests || !is_due => continue,
                 Some(since_us) if now_us <= since_us + delay_us => continue,

@@ -92,7 +92,7 @@ impl Incident {
                     servers.sort_unstable();
                     servers.dedup();
                 }
-                Fault::Gossip { server, .. } => *server %= count,
+                Fault::Gossip { server, .. } | Fault::NoRoute { server, .. } => *server %= count,
                 _ => {}
             }
         }

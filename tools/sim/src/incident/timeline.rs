@@ -157,6 +157,9 @@ impl Timeline {
                     .extend((*reach == Reach::Lossy).then(|| during_us.clone()));
                 self.fail(&all, u32::MAX, during_us, *reach);
             }
+            Fault::NoRoute { server, origins } => {
+                self.fail(origins, 1 << server, during_us, Reach::NoRoute)
+            }
         }
     }
 
@@ -229,7 +232,7 @@ impl Timeline {
         let attempts_s: &[u64] = match reach {
             Reach::Healthy | Reach::Lossy => return false,
             Reach::Error | Reach::Hangs => &[],
-            Reach::Refused => &REFUSED_ATTEMPTS_S,
+            Reach::Refused | Reach::NoRoute => &REFUSED_ATTEMPTS_S,
             Reach::Dropped => &DROPPED_ATTEMPTS_S,
         };
         let address = self.address_in_use(origin, at_us);

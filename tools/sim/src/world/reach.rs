@@ -33,6 +33,8 @@ pub(crate) enum Reach {
     Hangs,
     Refused,
     Dropped,
+    /// The host has no route to the address, so no packet leaves it.
+    NoRoute,
 }
 
 impl Reach {
@@ -95,7 +97,8 @@ impl Reachability {
         SYN_TIMES_S.into_iter().find_map(|after_s| {
             let after_us = after_s * SECOND_US;
             match self.reach(host, address, at_us + after_us) {
-                Reach::Dropped => None,
+                Reach::NoRoute if after_s == 0 => Some((0, false)),
+                Reach::Dropped | Reach::NoRoute => None,
                 Reach::Lossy if loses_round_trip(rng) => None,
                 reach => Some((
                     after_us + self.services[address].round_trip_us,

@@ -106,3 +106,22 @@ fn a_dead_host_costs_no_more_than_with_the_proxy_alone_and_far_less_with_avoidan
         assert!(totals.avoidable_s.ratio() <= bound, "{avoids}: {totals:?}");
     }
 }
+
+#[test]
+fn a_server_without_a_route_stops_using_those_origins_until_it_returns() {
+    for outcome in outcomes(KnownIncident::LostRoute) {
+        assert_eq!(outcome.violations, []);
+        // Two pools lose half of their traffic, for at most three intervals and one poll of the counters.
+        assert!(outcome.totals.failed_s.watchfire <= 6.5, "{outcome:?}");
+        assert_eq!(outcome.resumed_probes[1..], [0; 3], "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_route_that_is_missing_for_two_seconds_costs_no_request() {
+    for outcome in outcomes(KnownIncident::BriefRouteLoss) {
+        assert_eq!(outcome.violations, []);
+        // HAProxy's retries outlast the fault, unless a Down empties the pool.
+        assert!(outcome.totals.failed_s.watchfire < 0.1, "{outcome:?}");
+    }
+}

@@ -241,3 +241,82 @@ fn a_local_down_waits_only_while_the_pop_avoids_the_origin() {
         assert!(subject.check().down_reason().is_some());
     }
 }
+
+const NO_ROUTE: Outcome = Outcome::NotMeasured(Unmeasured::NetUnreachable);
+const NOT_PERMITTED: Outcome = Outcome::NotMeasured(Unmeasured::NotPermitted);
+
+#[test]
+fn a_missing_route_ends_the_currency_and_counts_towards_fall() {
+    let subject = &mut Subject::default();
+    assert_eq!(
+        run(subject, 0..1, &[CONNECTION], NO_ROUTE),
+        (vec![0], vec![])
+    );
+    assert_eq!(
+        subject.check().unmeasured_cause(),
+        Some(Unmeasured::NetUnreachable)
+    );
+    let down = vec![Some(Reason::HostUnreachable)];
+    assert_eq!(run(subject, 1..4, &[], NO_ROUTE), (vec![1, 2], down));
+    assert_eq!(subject.check().unmeasured_cause(), None);
+    // The Down outlasts `LOCAL_UNMEASURED_MAX`, and ends with the return of the route.
+    assert_eq!(run(subject, 4..600, &[], NO_ROUTE).1, []);
+    assert_eq!(
+        subject.check().route_of_down(),
+        Some(Unmeasured::NetUnreachable)
+    );
+    assert_eq!(
+        run(subject, 600..610, &[], Outcome::Pass),
+        (vec![602, 603], vec![None])
+    );
+}
+
+#[test]
+fn a_route_that_returns_within_fall_causes_no_down() {
+    let subject = &mut Subject::default();
+    assert_eq!(
+        run(subject, 0..2, &[CONNECTION], NO_ROUTE),
+        (vec![0, 1], vec![])
+    );
+    assert_eq!(run(subject, 2..10, &[], Outcome::Pass), (vec![2], vec![]));
+    assert!(subject.check().is_idle() && subject.check().unmeasured_cause().is_none());
+}
+
+#[test]
+fn a_missing_route_that_may_not_become_a_down_is_probed_until_it_returns() {
+    for has_room in [false, true] {
+        let subject = &mut Subject::default();
+        subject.report(Time::ZERO, CONNECTION);
+        for _ in 0..100 {
+            let now = subject.check().wakes_at();
+            assert_ne!(subject.poll(now), Some(Step::End));
+            subject.check().start_probe(now);
+            let deny = |check: LocalCheck| {
+                check.on_result(now, NO_ROUTE, || has_room, |_| Clearance::Denied)
+            };
+            assert_eq!(subject.apply(deny), None);
+            assert!(subject.check().unmeasured_cause().is_some());
+        }
+        let now = subject.check().wakes_at();
+        subject.check().start_probe(now);
+        subject.finish_probe(now, Outcome::Pass);
+        assert!(subject.check().is_idle() && subject.check().unmeasured_cause().is_none());
+    }
+}
+
+#[test]
+fn another_cause_ends_the_currency_only_if_it_repeats_and_never_makes_a_down() {
+    let subject = &mut Subject::default();
+    assert_eq!(run(subject, 0..1, &[CONNECTION], NOT_PERMITTED).0, [0]);
+    assert!(subject.check().is_idle() && subject.check().unmeasured_cause().is_none());
+    assert_eq!(run(subject, 1..2, &[CONNECTION], NOT_PERMITTED).0, [1]);
+    assert_eq!(run(subject, 2..600, &[], NOT_PERMITTED).1, []);
+    let (probes, changes) = run(subject, 600..1_200, &[], NOT_PERMITTED);
+    assert_eq!((probes.len(), changes), (10, vec![]));
+    assert_eq!(
+        subject.check().unmeasured_cause(),
+        Some(Unmeasured::NotPermitted)
+    );
+    assert_eq!(run(subject, 1_200..1_400, &[], Outcome::Pass).0.len(), 1);
+    assert!(subject.check.is_none());
+}
