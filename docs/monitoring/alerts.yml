@@ -134,11 +134,17 @@ groups:
         annotations:
           summary: "POP {{ $labels.pop }} has suspended new Down verdicts because a mass failure suggests that its own uplink is broken."
       - alert: WatchfireOriginDownLocally
-        expr: watchfire_origin_local_down == 1
+        expr: watchfire_origin_local_down{reason!~"net_unreachable|net_down"} == 1
         for: 1m
         labels: { severity: ticket }
         annotations:
           summary: "The server at {{ $labels.instance }} cannot reach origin {{ $labels.origin }} from {{ $labels.source }}, although other servers can (reason: {{ $labels.reason }})."
+      - alert: WatchfireOriginUnmeasuredLocally
+        expr: watchfire_origin_local_unmeasured == 1
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The server at {{ $labels.instance }} cannot probe origin {{ $labels.origin }} at {{ $labels.address }} because of a local problem, such as a missing route (reason: {{ $labels.reason }})."
       - alert: WatchfireServerCutOff
         expr: watchfire_cut_off == 1
         for: 30s

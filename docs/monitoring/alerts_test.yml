@@ -401,6 +401,22 @@ tests:
           - exp_labels: { severity: ticket, origin: shop, source: 192.0.2.1, reason: connect_timeout, instance: "a:9946", pop: ams }
             exp_annotations:
               summary: "The server at a:9946 cannot reach origin shop from 192.0.2.1, although other servers can (reason: connect_timeout)."
+  - name: WatchfireOriginUnmeasuredLocally
+    interval: 1m
+    input_series:
+      - series: 'watchfire_origin_local_unmeasured{origin="shop",address="192.0.2.9:80",reason="net_unreachable",instance="a:9946",pop="ams"}'
+        values: "_x5 1x10"
+      - series: 'watchfire_origin_local_down{origin="shop",source="unknown",reason="net_unreachable",instance="a:9946",pop="ams"}'
+        values: "_x5 1x10"
+    alert_rule_test:
+      - { eval_time: 8m, alertname: WatchfireOriginDownLocally, exp_alerts: [] }
+      - { eval_time: 5m, alertname: WatchfireOriginUnmeasuredLocally, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: WatchfireOriginUnmeasuredLocally
+        exp_alerts:
+          - exp_labels: { severity: ticket, origin: shop, address: "192.0.2.9:80", reason: net_unreachable, instance: "a:9946", pop: ams }
+            exp_annotations:
+              summary: "The server at a:9946 cannot probe origin shop at 192.0.2.9:80 because of a local problem, such as a missing route (reason: net_unreachable)."
   - name: WatchfireServerCutOff
     interval: 1m
     input_series:

@@ -471,7 +471,7 @@ impl<H: Storage> Host<H> {
             }
             Output::Resolve { .. } | Output::Ask { .. } => return None,
             Output::Stop { check } => {
-                self.publisher.view.owned_unmeasured.remove(&check);
+                self.publisher.view.owned.remove(&check);
                 Effect::Probe(ProbeEffect::Stop(check))
             }
             Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),

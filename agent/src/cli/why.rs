@@ -16,7 +16,7 @@ use super::text::{
 };
 use crate::clock;
 use crate::overview::{
-    NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_dispute, describe_local_view,
+    NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_dispute, describe_local_view, select_section,
 };
 
 #[derive(Args)]
@@ -326,9 +326,10 @@ fn format_timeout_advice(why: &CheckWhy) -> impl Iterator<Item = String> {
 
 /// Returns the section of the runbook for the state that decides the origin's entry on this server.
 fn select_runbook_section(why: &Why) -> &str {
+    let down = why.local.down.first();
     let states = [
         (why.operator.is_some(), "operator"),
-        (!why.local.down.is_empty(), "WatchfireOriginDownLocally"),
+        (down.is_some(), down.map_or("", select_section)),
         (why.local.cut_off, "WatchfireServerCutOff"),
         (!why.local.unreachable.is_empty(), NO_ORIGIN_REACHABLE),
         (!why.local.unmeasured.is_empty(), UNMEASURED_LOCALLY),

@@ -23,8 +23,8 @@ mod sockets;
 pub(crate) mod status;
 mod summary;
 pub(crate) mod timeout_advice;
-pub(crate) mod unmeasured;
-mod why;
+mod unmeasured;
+pub(crate) mod why;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

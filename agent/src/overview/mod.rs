@@ -11,7 +11,7 @@ use watchfire_api::{FollowedProxy, Overview, Rows, Status};
 
 use self::census::Census;
 pub(crate) use self::problems::{NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view};
-pub(crate) use self::unmeasured::UNMEASURED_LOCALLY;
+pub(crate) use self::unmeasured::{UNMEASURED_LOCALLY, select_section};
 
 /// The default number of origins, files or members that are listed for each kind of problem.
 pub(crate) const LISTED: usize = 5;

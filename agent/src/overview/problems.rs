@@ -222,7 +222,8 @@ pub(crate) fn describe_local_view(
             it.reason,
             super::unmeasured::format_remedy_suffix(it)
         );
-        problems.push(Problem::new("LOCAL DOWN", text, SECTION));
+        let section = super::unmeasured::select_section(it);
+        problems.push(Problem::new("LOCAL DOWN", text, section));
     }
     if let Some(rest @ 1..) = local.down.len().checked_sub(limit) {
         let text = format!("{rest} more, which `watchfire status --all` lists");

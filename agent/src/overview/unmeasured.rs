@@ -31,3 +31,11 @@ pub(super) fn format_remedy_suffix(down: &LocalDown) -> String {
         false => String::new(),
     }
 }
+
+/// Returns the runbook's section for `down`.
+pub(crate) fn select_section(down: &LocalDown) -> &'static str {
+    match is_missing_route(&down.reason) {
+        true => UNMEASURED_LOCALLY,
+        false => "WatchfireOriginDownLocally",
+    }
+}

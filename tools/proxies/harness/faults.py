@@ -77,6 +77,14 @@ def block_non_owner(bed: Testbed, how: str, pool: str, seconds: float) -> Steps:
     yield from block(bed, how, [host], seconds, server=0)
 
 
+def lose_routes(bed: Testbed, hosts: Hosts, seconds: float = math.inf, server: int = 0) -> Steps:
+    """Makes the route lookups of `server` for `hosts` fail with ENETUNREACH."""
+    for is_routed in (False, True):
+        for side in bed.sides:
+            network.set_routes(side.configs[server].server.host, hosts, is_routed)
+        yield 0 if is_routed else seconds
+
+
 def lose_packets(bed: Testbed, percent: int, hosts: Hosts = (), seconds: float = math.inf) -> Steps:
     """Drops a share of the packets to and from the origins, at their receivers."""
     rule = f"numgen random mod 100 < {percent} drop"

@@ -39,8 +39,12 @@ def list_rows() -> list[Row]:
 
 
 def is_in_gate(definition: Definition) -> bool:
-    """An upgrade would need the build of a release, and a large POP would need the whole machine."""
-    return definition.is_named and not definition.play.upgrades_from and definition.play != named.LARGE_POP
+    """An upgrade would need the build of a release, and a large POP would need the whole machine.
+
+    All plays of the gate run at once, so it has only one of those that lose routes.
+    """
+    omitted = [named.LARGE_POP, *(play for play in named.LOST_ROUTE if play.proxy != "haproxy")]
+    return definition.is_named and not definition.play.upgrades_from and definition.play not in omitted
 
 
 def read_results(rows: Sequence[Row], outcome: Outcome, columns: dict[str, str]) -> list[tuple[Row, str, Result, float | None]]:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from proxies.fixtures.network import CHECK_PORT
-from proxies.harness.scenario import Json, Member
+from proxies.harness.scenario import PROXIES, Json, Member
 from proxies.routing.pairs import ONCE, STEADY_ERRORS, add_past, make_full
 from proxies.routing.row import (
     ACTION_S,
@@ -13,6 +13,7 @@ from proxies.routing.row import (
     LAST_RELEASE,
     RELEASES,
     SETTLED_S,
+    TIMEOUTS,
     Definition,
     Play,
     Row,
@@ -25,6 +26,8 @@ HAPROXY_RELOAD, NGINX_RELOAD, VARNISH_RELOAD = (Play(proxy, "reload") for proxy 
 UPGRADE, UPGRADE_FROM_0_5 = (Play("haproxy", "upgrade", commit) for commit in (LAST_RELEASE, RELEASES["0.5.0"]))
 # No single server of this POP sees enough errors to notice a fault.
 LARGE_POP = Play("haproxy", servers=16, proxied=8)
+# A missing route makes its server test the path, which adds probes of the other pools.
+LOST_ROUTE = [Play(proxy, topic="lost-route") for proxy in PROXIES]
 
 ERROR = {"probe_status": 503, "client_status": 503}
 DEFINITIONS: list[Definition] = []
@@ -260,6 +263,34 @@ def restart_within_fall(row: Row) -> None:
     row.at(row.start_s, "rolling_restart", pool=pool.name, hosts=pool.hosts, how="stop", down_s=11.5, gap_s=8)
     row.at(END_S - 1, "count_local_downs", pool=pool.name)
     row.require("local Downs", 0, figures="local_down")
+
+
+# A missing route
+
+
+@named("route lost for good", *LOST_ROUTE)
+def lose_route(row: Row) -> None:
+    """The server is the owner of some of these checks."""
+    pool = row.add_pool(8, rate=16)
+    row.add_options(TIMEOUTS[row.proxy])
+    row.set_retries("none")
+    row.fail(pool.hosts[:4], "lose_routes")
+    # The proxies' own checks need up to three intervals.
+    row.require("seconds until the last failure", 8, reduction="last")
+
+
+@named("route lost for 2 s", *LOST_ROUTE)
+def lose_route_briefly(row: Row) -> None:
+    """A Down would empty the pool for longer than the fault lasts."""
+    pool = row.add_pool()
+    row.add_options(TIMEOUTS[row.proxy])
+    row.set_retries("none")
+    # nginx would otherwise keep both servers out for its `fail_timeout`.
+    for member in pool.members:
+        member.options = "max_fails=0" * (row.proxy == "nginx")
+    row.start_s = 30
+    row.at(row.start_s, "lose_routes", hosts=pool.hosts, seconds=2)
+    row.require("seconds until the last failure", 3, reduction="last")
 
 
 # An adjusted check

@@ -66,6 +66,8 @@ class Play(NamedTuple):
     upgrades_from: str = ""
     servers: int = 3
     proxied: int = 1
+    # Rows whose faults could affect the others have a play of their own, with this name.
+    topic: str = ""
 
     @property
     def has_examples(self) -> bool:
@@ -74,7 +76,7 @@ class Play(NamedTuple):
 
     @property
     def name(self) -> str:
-        words = ["routing", self.proxy, self.action, self.upgrades_from, f"{self.servers}-servers" * (self.servers > 3)]
+        words = ["routing", self.proxy, self.action, self.upgrades_from, self.topic, f"{self.servers}-servers" * (self.servers > 3)]
         return "-".join(filter(None, words))
 
 

@@ -148,6 +148,62 @@ class LocalVerdicts(PathTest):
         self.wait_for_downs([origin])
         self.assertEqual(json.loads(self.pop.command("status", "--json").stdout)["local"]["down"], [])
 
+    def remove_routes(self, stack, origins):
+        server, hosts = create_network()[0][0], [origin.host for origin in origins]
+        network.set_routes(server, hosts, is_routed=False)
+        stack.callback(network.set_routes, server, hosts, is_routed=True)
+
+    def test_each_reporting_proxy_avoids_origins_without_a_route_until_it_returns(self):
+        self.start_pop()
+        # The server's own agent probes the first origin of the pool.
+        self.pool[0] = next(it for it in self.origins if self.pop.owners()[it.address] == 0)
+        *unrouted, working = self.pool
+        for proxy in ("HAProxy", "nginx", "Varnish", "Envoy"):
+            with self.subTest(proxy), contextlib.ExitStack() as stack:
+                self.start_proxy(stack, proxy)
+                clients = stack.enter_context(traffic.clients(8000, rate=60))
+                self.assertEqual(clients.sample(12), traffic.addresses(self.pool))
+                with contextlib.ExitStack() as fault:
+                    self.remove_routes(fault, unrouted)
+                    for origin in unrouted:
+                        self.tables[0].wait_for(origin.address, DOWN)
+                        self.assertEqual(self.verdicts(origin), [DOWN, UP, UP])
+                    wait_until("requests to one origin", lambda clients=clients: clients.sample(30) == {working.address})
+                self.wait_for_downs([])
+
+    def assert_displays(self, origin, text, section):
+        for command in (["status"], ["why", origin.address], ["doctor"]):
+            self.assertIn(text, " ".join(self.pop.command(*command, check=False).stdout.split()))
+        self.assertIn(f'"{section}"', self.pop.command("why", origin.address).stdout)
+
+    def test_a_missing_route_is_shown_with_its_remedy(self):
+        self.start_pop()
+        origin = self.pool[0]
+        self.remove_routes(self.stack, [origin])
+        self.report_until_down(origin)
+        labels = f'origin="{origin.address}",address="{origin.address}",reason="net_unreachable"'
+        remedy = f"net_unreachable; restore the route, and verify it with `ip route get {origin.host}`"
+        self.assert_displays(origin, remedy, "WatchfireOriginUnmeasuredLocally")
+        self.assertIn(f'watchfire_origin_local_unmeasured{{{labels}}} 1', get("/metrics")[1])
+
+    def test_a_probe_that_stays_unmeasured_resumes_the_check_of_haproxy(self):
+        self.start_pop()
+        origin = self.pool[0]
+        self.start_proxy(self.stack, "HAProxy")
+        clients = self.stack.enter_context(traffic.clients(8000, rate=60))
+        wait_until("paused checks", lambda: json.loads(self.pop.command("status", "--json").stdout)["sync_processes"], 0.2)
+        series = f'watchfire_origin_local_unmeasured{{origin="{origin.address}",address="{origin.address}",reason="not_permitted"}} 1'
+        with contextlib.ExitStack() as fault:
+            network.run(["ip", "route", "add", "prohibit", origin.host])
+            fault.callback(network.run, ["ip", "route", "del", "prohibit", origin.host])
+            wait_until("an unmeasured origin", lambda: series in get("/metrics")[1], 0.2)
+            wait_until("HAProxy's own result", lambda: clients.sample(30) == traffic.addresses(self.pool[1:]))
+            self.assertEqual(self.verdicts(origin), [UP] * 3)
+            text = f"cannot probe {origin.address} ({origin.address}): not_permitted, so the verdict is not current here"
+            self.assert_displays(origin, text, "WatchfireOriginUnmeasuredLocally")
+        wait_until("a measured origin", lambda: "watchfire_checks_local_unmeasured 0" in get("/metrics")[1], 0.2)
+        wait_until("requests to all origins", lambda: clients.sample(30) == traffic.addresses(self.pool))
+
     def test_one_key_disables_local_probes(self):
         self.start_pop("local_verdicts = false\n")
         self.block(self.pool[0], REFUSE)

@@ -14,7 +14,7 @@ use crate::effect::local::LocalChange;
 use crate::limits::LOCAL_CHECKS;
 use crate::view::admission::Purpose;
 use crate::view::local_check::{Decision, LocalCheck, ProbeSettings, Step, capacity_for};
-use crate::view::{LocalCounters, Timer, suspect};
+use crate::view::{LocalCounters, OwnedCheck, Timer, suspect};
 
 impl<H: Storage> Host<H> {
     /// Enables or disables local Down verdicts. They are enabled by default.
@@ -75,6 +75,11 @@ impl<H: Storage> Host<H> {
             .is_enabled(Mutation::ErrorsDelayLocalProbes)
         {
             finding.is_connect_failure = false;
+        }
+        if self.is_measuring(check) {
+            let report = OwnedCheck::Reported(now, finding);
+            self.publisher.view.owned.insert(check, report);
+            return;
         }
         if self
             .node
@@ -259,9 +264,10 @@ impl<H: Storage> Host<H> {
         check: CheckId,
         capacity: usize,
     ) -> Option<LocalCheck> {
+        let is_measuring = self.is_measuring(check);
         let view = &mut self.publisher.view;
         if view.is_disabled
-            || self.node.is_probing(check) && !view.owned_unmeasured.contains(&check)
+            || is_measuring
             || self.node.published_verdict(check)?.verdict != Verdict::Up
         {
             return None;

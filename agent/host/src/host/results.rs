@@ -46,7 +46,7 @@ impl<H: Storage> Host<H> {
     /// Passes a probe report to its recipient, after per-address results have been combined. Returns
     /// whether that is the POP core.
     pub(super) fn route_report(&mut self, now: Time, report: engine::Report) -> bool {
-        self.observe_measurement(&report);
+        self.observe_measurement(now, &report);
         match report.kind {
             engine::ReportKind::Opinion { ask, outcome, .. }
                 if matches!(ProbePurpose::of(ask), ProbePurpose::Local { .. }) =>

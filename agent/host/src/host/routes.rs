@@ -1,5 +1,6 @@
 //! Handles the probes that this server cannot measure, above all because it has no route to their origin.
 
+use watchfire_core::limits::REPORT_MEMORY;
 use watchfire_core::ownership::PathState;
 use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::Outcome;
@@ -8,6 +9,7 @@ use watchfire_table::Storage;
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
 use super::Host;
+use crate::view::OwnedCheck;
 use crate::view::local_check::unmeasured::is_missing_route;
 
 impl<H: Storage> Host<H> {
@@ -19,7 +21,7 @@ impl<H: Storage> Host<H> {
     }
 
     /// Records whether the scheduled probe or the probe of the path in `report` was measured.
-    pub(super) fn observe_measurement(&mut self, report: &Report) {
+    pub(super) fn observe_measurement(&mut self, now: Time, report: &Report) {
         let check = report.check;
         match report.kind {
             // A local check would add to the load that causes these.
@@ -32,10 +34,16 @@ impl<H: Storage> Host<H> {
                 ..
             } => {}
             ReportKind::Unmeasured { .. } if self.node.is_probing(check) => {
-                self.publisher.view.owned_unmeasured.insert(check);
+                let owned = &mut self.publisher.view.owned;
+                if let Some(OwnedCheck::Reported(at, finding)) =
+                    owned.insert(check, OwnedCheck::Unmeasured)
+                    && now.since(at) < REPORT_MEMORY
+                {
+                    self.report_to_local_check(now, check, finding);
+                }
             }
             ReportKind::Measured { .. } => {
-                self.publisher.view.owned_unmeasured.remove(&check);
+                self.publisher.view.owned.remove(&check);
             }
             ReportKind::Opinion { ask, outcome, .. }
                 if matches!(ProbePurpose::of(ask), ProbePurpose::PathTest { .. }) =>
@@ -46,6 +54,12 @@ impl<H: Storage> Host<H> {
             }
             _ => {}
         }
+    }
+
+    /// Returns whether this agent probes `check` on its schedule, and measures it.
+    pub(super) fn is_measuring(&self, check: CheckId) -> bool {
+        self.node.is_probing(check)
+            && self.publisher.view.owned.get(&check) != Some(&OwnedCheck::Unmeasured)
     }
 
     /// Handles an extra probe of `check` that had no route.

@@ -23,7 +23,7 @@ use std::time::Duration;
 use watchfire_core::io::Published;
 use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_wire::timing::Deadlines;
-use watchfire_wire::{CheckId, Time, Unmeasured};
+use watchfire_wire::{CheckId, Finding, Time, Unmeasured};
 
 use self::admission::{Admission, Purpose};
 use self::history::AvoidanceHistory;
@@ -73,6 +73,16 @@ struct Record {
     findings: Findings,
 }
 
+/// The last relevant event of a check that this agent probes on its schedule. A local check starts once the
+/// check has both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OwnedCheck {
+    /// The local proxy has reported a failure at this time.
+    Reported(Time, Finding),
+    /// The last scheduled probe was not measured.
+    Unmeasured,
+}
+
 /// The numbers of records that have each part.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
@@ -112,8 +122,8 @@ pub(crate) struct LocalView {
     probes: BTreeMap<u64, PendingProbe>,
     /// The origins for which the proxy may have loaded another check.
     pub(crate) unconfirmed: BTreeSet<Arc<str>>,
-    /// The checks that this agent probes on their schedule, and whose last such probe was not measured.
-    pub(crate) owned_unmeasured: BTreeSet<CheckId>,
+    /// The checks that this agent probes on their schedule, and that may need a local check too.
+    pub(crate) owned: BTreeMap<CheckId, OwnedCheck>,
     /// Whether the last probe of the path had no route, for IPv4 and for IPv6.
     pub(crate) lacks_route: [bool; 2],
     pub(crate) admission: Admission,

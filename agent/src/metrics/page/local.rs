@@ -3,6 +3,7 @@
 use watchfire_api::LocalStatus;
 
 use crate::metrics::writer::{EncodeResult, FamilyWriter};
+use crate::phrases::is_missing_route;
 
 pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
     writer.write_gauges(&[
@@ -54,12 +55,14 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
 }
 
 fn encode_unmeasured(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
-    let series = local.unmeasured.iter().map(|entry| {
-        let labels = [
-            ("origin", &entry.origin),
-            ("address", &entry.address),
-            ("reason", &entry.reason),
-        ];
+    let unmeasured = local
+        .unmeasured
+        .iter()
+        .map(|it| [&it.origin, &it.address, &it.reason]);
+    let unrouted = local.down.iter().filter(|it| is_missing_route(&it.reason));
+    let unrouted = unrouted.map(|it| [&it.origin, &it.address, &it.reason]);
+    let series = unmeasured.chain(unrouted).map(|[origin, address, reason]| {
+        let labels = [("origin", origin), ("address", address), ("reason", reason)];
         (labels.map(|(key, value)| (key, value.as_str())), 1)
     });
     let mut series: Vec<_> = series.collect();
@@ -67,8 +70,8 @@ fn encode_unmeasured(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
     series.dedup();
     writer.write_labelled_gauge(
         "origin_local_unmeasured",
-        "1 for each reported `origin` that this server cannot probe at `address`, so that its verdict \
-         is not current here. An agent exports at most 1,000 of these series.",
+        "1 for each reported `origin` that this server cannot probe at `address`, so that it is Down \
+         here or its verdict is not current. An agent exports at most 2,000 of these series.",
         &series,
     )
 }

@@ -117,11 +117,16 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     let mut pop = Pop::new(2);
     // This origin ignores the first agent, which therefore marks it Down locally.
     let blocking = Origin::new("127.0.0.1", |_| Reply::HangFor("(node-0)"));
-    let blocked = format!(
-        "[[origin]]\nname = \"blocked\"\nkind = \"http\"\naddress = \"{}\"\n\
-         interval = \"500ms\"\ntimeout = \"400ms\"\n",
-        blocking.addr
-    );
+    // The first agent has no usable source address for this origin, so its probes are not measured.
+    let unmeasured = Origin::new("::1", |_| Reply::HangFor("(node-0)"));
+    let define = |name: &str, origin: &Origin| {
+        format!(
+            "[[origin]]\nname = \"{name}\"\nkind = \"http\"\naddress = \"{}\"\n\
+             interval = \"500ms\"\ntimeout = \"400ms\"\n",
+            origin.addr
+        )
+    };
+    let blocked = define("blocked", &blocking) + &define("unmeasured", &unmeasured);
     pop.agents[1].write_origins(&blocked);
     pop.agents[1].start();
     certificate(pop.path(), "/CN=origin.test", "DNS:origin.test");
@@ -145,6 +150,10 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
         "[origins]",
         "[reports]\nsocket = \"reports.sock\"\n[origins]",
     );
+    agent.edit(
+        "[probe]\n",
+        "[probe]\nsource_addresses = [\"2001:db8::1\"]\n",
+    );
     agent.start();
     let drained = agent.cli(&["origin", "drain", "absent", "--for", "1h"]);
     assert!(drained.status.success(), "{drained:?}\n{}", agent.log());
@@ -156,6 +165,7 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     let mut families = BTreeMap::new();
     agent.wait("a series in every family", Duration::from_secs(30), || {
         agent.cli(&["origin", "report", "blocked"]);
+        agent.cli(&["origin", "report", "unmeasured"]);
         families = parse(&scrape(listen, "text/plain"));
         // While the gossip thread is unresponsive, a scrape has only one family.
         families.len() > 1 && families.values().all(|it| it.has_series)
