@@ -152,7 +152,7 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     );
     agent.edit(
         "[probe]\n",
-        "[probe]\nsource_addresses = [\"2001:db8::1\"]\n",
+        "[probe]\nsource_addresses = [\"::ffff:127.0.0.1\"]\n",
     );
     agent.start();
     let drained = agent.cli(&["origin", "drain", "absent", "--for", "1h"]);

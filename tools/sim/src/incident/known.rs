@@ -40,7 +40,7 @@ pub enum KnownIncident {
     BlockedHolder,
     /// One server has no route to half of the origins for three minutes.
     LostRoute,
-    /// One server has no route to half of the origins for 2 s.
+    /// One server has no route to a whole pool for 2 s.
     BriefRouteLoss,
 }
 
@@ -117,6 +117,10 @@ impl KnownIncident {
             servers: servers.to_vec(),
             halt,
         };
+        let unroute = |origins: &[usize]| Fault::NoRoute {
+            server: 0,
+            origins: origins.to_vec(),
+        };
         let event = Event::new;
         match self {
             Self::Restart => vec![event(0, 1_500, fail(&[0], Reach::Refused))],
@@ -140,15 +144,8 @@ impl KnownIncident {
                     reach: Reach::Refused,
                 },
             )],
-            Self::LostRoute | Self::BriefRouteLoss => {
-                let end_ms = if self == Self::LostRoute {
-                    180_000
-                } else {
-                    2_000
-                };
-                let (server, origins) = (0, vec![0, 1, 4, 5]);
-                vec![event(0, end_ms, Fault::NoRoute { server, origins })]
-            }
+            Self::LostRoute => vec![event(0, 180_000, unroute(&[0, 1, 4, 5]))],
+            Self::BriefRouteLoss => vec![event(0, 2_000, unroute(&[0, 1, 2, 3]))],
             Self::BriefError => vec![event(0, 3_400, fail(&[0], Reach::Error))],
             Self::AgentsStart => vec![
                 event(0, 9_000, fail(&[0], Reach::Error)),

@@ -54,6 +54,7 @@ impl Run<'_> {
                 if !outages.any(|it| it.reach == Reach::NoRoute && it.hosts >> server & 1 == 1)
                     || !self.timeline.reach(server, origin, now_us).works()
                     || self.site.origins[origin].service.is_flaky
+                    || !self.site.pools[self.site.pool_of(origin)].is_on_server(server)
                 {
                     continue;
                 }
