@@ -241,6 +241,18 @@ fn blocked(label: &'static str, port: u16, count: usize) -> FaultyPop {
     trouble
 }
 
+/// Starts two agents, of which the first cannot probe the returned origin.
+fn unmeasured() -> (FaultyPop, Origin) {
+    let trouble = FaultyPop::new("unmeasured", 2);
+    let server = crate::support::unmeasured::start_unmeasured_origin(&trouble.pop);
+    let reports = "[reports]\nsocket = \"reports.sock\"\n[origins]";
+    trouble.pop.agents[0].edit("[origins]", reports);
+    for agent in &trouble.pop.agents {
+        agent.write_origins(&origin("o0", server.addr, "ok"));
+    }
+    (trouble.start(), server)
+}
+
 /// Starts two agents, of which one has a small table and a blocked log.
 fn small(at: SocketAddr) -> FaultyPop {
     let mut trouble = FaultyPop::new("small", 2);
@@ -319,6 +331,7 @@ fn every_alert_fires_for_its_cause() {
     let hung = FaultyPop::new("hung", 2);
     let stretched = FaultyPop::new("stretched", 1);
     crate::capacity::exceed_capacity(&stretched.pop.agents);
+    let (unmeasured, _server) = unmeasured();
     let mut all = vec![
         stretched.start(),
         misconfigured(at),
@@ -331,6 +344,7 @@ fn every_alert_fires_for_its_cause() {
         hung.start(),
         blocked("denied", port, 1),
         blocked("cut", port, 4),
+        unmeasured,
     ];
     dark.pop.wait_for(Up, 40, TIMEOUT);
     all.extend([dark, small]);
@@ -352,7 +366,7 @@ fn every_alert_fires_for_its_cause() {
     let prometheus = Prometheus::start(folder.path(), &targets.collect::<Vec<_>>());
     let find = |label: &str| all.iter().position(|it| it.label == label).unwrap();
     let (busy, hung, small) = (find("busy"), find("hung"), find("small"));
-    let reporters = [find("denied"), find("cut")];
+    let reporters = [find("denied"), find("cut"), find("unmeasured")];
     // Prometheus detects an increase only after it has scraped the earlier value.
     let target_count: usize = all.iter().map(|it| it.metrics.len()).sum();
     all[0].pop.agents[0].wait("two scrapes of every agent", TIMEOUT, || {

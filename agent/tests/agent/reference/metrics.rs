@@ -117,8 +117,7 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     let mut pop = Pop::new(2);
     // This origin ignores the first agent, which therefore marks it Down locally.
     let blocking = Origin::new("127.0.0.1", |_| Reply::HangFor("(node-0)"));
-    // The first agent has no usable source address for this origin, so its probes are not measured.
-    let unmeasured = Origin::new("::1", |_| Reply::HangFor("(node-0)"));
+    let unmeasured = crate::support::unmeasured::start_unmeasured_origin(&pop);
     let define = |name: &str, origin: &Origin| {
         format!(
             "[[origin]]\nname = \"{name}\"\nkind = \"http\"\naddress = \"{}\"\n\
@@ -149,10 +148,6 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     agent.edit(
         "[origins]",
         "[reports]\nsocket = \"reports.sock\"\n[origins]",
-    );
-    agent.edit(
-        "[probe]\n",
-        "[probe]\nsource_addresses = [\"::ffff:127.0.0.1\"]\n",
     );
     agent.start();
     let drained = agent.cli(&["origin", "drain", "absent", "--for", "1h"]);

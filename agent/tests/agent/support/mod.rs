@@ -10,6 +10,7 @@ pub(crate) mod origin;
 pub(crate) mod program;
 pub(crate) mod schedule;
 pub(crate) mod tls;
+pub(crate) mod unmeasured;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
