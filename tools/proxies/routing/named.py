@@ -270,11 +270,13 @@ def restart_within_fall(row: Row) -> None:
 
 @named("route lost for good", *LOST_ROUTE)
 def lose_route(row: Row) -> None:
-    """The server is the owner of some of these checks."""
-    pool = row.add_pool(8, rate=16)
+    """An eighth of the pool is lost. Until the local Down, only nginx's `max_fails` keeps these servers out."""
+    pool = row.add_pool(24, rate=24)
     row.add_options(TIMEOUTS[row.proxy])
     row.set_retries("none")
-    row.fail(pool.hosts[:4], "lose_routes")
+    row.fail(pool.hosts[:3], "lose_routes")
+    # The sides lose their routes one after the other, so the measures must begin first.
+    row.start_s -= 0.01
     # The proxies' own checks need up to three intervals.
     row.require("seconds until the last failure", 8, reduction="last")
 
@@ -289,7 +291,7 @@ def lose_route_briefly(row: Row) -> None:
     for member in pool.members:
         member.options = "max_fails=0" * (row.proxy == "nginx")
     row.start_s = 30
-    row.at(row.start_s, "lose_routes", hosts=pool.hosts, seconds=2)
+    row.at(row.start_s + 0.01, "lose_routes", hosts=pool.hosts, seconds=2)
     row.require("seconds until the last failure", 3, reduction="last")
 
 
