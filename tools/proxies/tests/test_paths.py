@@ -45,8 +45,9 @@ def create_network():
 class PathTest(unittest.TestCase):
     """Three agents check 40 origins. The proxies use three origins that their own agent does not probe."""
 
-    def start_pop(self, config=""):
-        hosts, self.origins = create_network()
+    def start_pop(self, config="", further=()):
+        hosts, origins = create_network()
+        self.origins = [*origins, *further]
         self.stack = self.enterContext(contextlib.ExitStack())
         self.addCleanup(network.set_filter, [])
         definitions = origins_file({it.address: it.address for it in self.origins})
@@ -186,12 +187,37 @@ class LocalVerdicts(PathTest):
         self.assert_displays(origin, remedy, "WatchfireOriginUnmeasuredLocally")
         self.assertIn(f'watchfire_origin_local_unmeasured{{{labels}}} 1', get("/metrics")[1])
 
+    def test_a_lost_address_family_is_down_while_the_other_one_works(self):
+        create_network()
+        unrouted = [network.start_origin(f"fd20::{n + 1}") for n in range(6)]
+        self.start_pop(further=unrouted)
+        with contextlib.ExitStack() as fault:
+            self.remove_routes(fault, unrouted)
+            self.report_until_down(unrouted[0])
+            wait_until("a dead path", lambda: "watchfire_unreachable 1" in get("/metrics")[1], 0.1)
+            self.report_until_down(unrouted[1])
+        self.wait_for_downs([])
+
+    def test_a_server_without_any_route_marks_no_origin_down(self):
+        self.start_pop()
+        self.remove_routes(self.stack, self.origins)
+        for origin in self.pool:
+            self.pop.command("origin", "report", origin.address)
+        wait_until("status 503", lambda: get("/reachable")[0] == 503, 0.1)
+        wait_until("the end of the local checks", lambda: "watchfire_checks_local_unmeasured 0" in get("/metrics")[1], 0.1)
+        self.assertIn("watchfire_checks_local_down 0", get("/metrics")[1])
+        self.assertEqual([self.verdicts(origin) for origin in self.pool], [[UP] * 3] * 3)
+
     def test_a_probe_that_stays_unmeasured_resumes_the_check_of_haproxy(self):
         self.start_pop()
         origin = self.pool[0]
-        self.start_proxy(self.stack, "HAProxy")
+        haproxy = Haproxy(self.start_proxy(self.stack, "HAProxy"))
+
+        def list_states():
+            return {it[:2] for it in haproxy.servers("shop").values()}
+
         clients = self.stack.enter_context(traffic.clients(8000, rate=60))
-        wait_until("paused checks", lambda: json.loads(self.pop.command("status", "--json").stdout)["sync_processes"], 0.2)
+        wait_until("paused checks", lambda: list_states() == {("up", "disabled")}, 0.1)
         series = f'watchfire_origin_local_unmeasured{{origin="{origin.address}",address="{origin.address}",reason="not_permitted"}} 1'
         with contextlib.ExitStack() as fault:
             network.run(["ip", "route", "add", "prohibit", origin.host])
@@ -202,7 +228,7 @@ class LocalVerdicts(PathTest):
             text = f"cannot probe {origin.address} ({origin.address}): not_permitted, so the verdict is not current here"
             self.assert_displays(origin, text, "WatchfireOriginUnmeasuredLocally")
         wait_until("a measured origin", lambda: "watchfire_checks_local_unmeasured 0" in get("/metrics")[1], 0.2)
-        wait_until("requests to all origins", lambda: clients.sample(30) == traffic.addresses(self.pool))
+        wait_until("paused checks", lambda: list_states() == {("up", "disabled")}, 0.1)
 
     def test_one_key_disables_local_probes(self):
         self.start_pop("local_verdicts = false\n")

@@ -61,7 +61,11 @@ impl Run<'_> {
                 let found = table.match_server(&listed.describe(), now_ns);
                 if found.is_some_and(|found| {
                     let verdict = found.lookup.entry().map(|entry| entry.verdict);
-                    found.is_unverified || verdict != Some(TableVerdict::Up)
+                    match found.is_unverified {
+                        // A tenant's quota can delay the local probes for minutes, and the proxy's check decides.
+                        true => !self.site.pools[self.site.pool_of(origin)].has_quota,
+                        false => verdict != Some(TableVerdict::Up),
+                    }
                 }) {
                     let end_us = now_us - self.begin_us;
                     self.outcome.violations.push(Violation {
