@@ -26,7 +26,7 @@ pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
 pub use events::{Flapper, MemberVote, Record};
 pub use gossip::GossipFault;
 pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};
-pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance};
+pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
 pub use overview::{

@@ -15,7 +15,9 @@ use super::text::{
     runbook_reference,
 };
 use crate::clock;
-use crate::overview::{NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view};
+use crate::overview::{
+    NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_dispute, describe_local_view, select_section,
+};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -324,11 +326,13 @@ fn format_timeout_advice(why: &CheckWhy) -> impl Iterator<Item = String> {
 
 /// Returns the section of the runbook for the state that decides the origin's entry on this server.
 fn select_runbook_section(why: &Why) -> &str {
+    let down = why.local.down.first();
     let states = [
         (why.operator.is_some(), "operator"),
-        (!why.local.down.is_empty(), "WatchfireOriginDownLocally"),
+        (down.is_some(), down.map_or("", select_section)),
         (why.local.cut_off, "WatchfireServerCutOff"),
         (!why.local.unreachable.is_empty(), NO_ORIGIN_REACHABLE),
+        (!why.local.unmeasured.is_empty(), UNMEASURED_LOCALLY),
         (why.decides.held, "WatchfireBraked"),
     ];
     let state = states.into_iter().find(|it| it.0);

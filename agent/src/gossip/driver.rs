@@ -49,6 +49,7 @@ pub(super) struct GossipDriver {
     pub(super) sources: super::local::SourceAddresses,
     pub(super) avoidance_log: super::local::AvoidanceLog,
     pub(super) rejected_senders: super::conditions::RejectedSenders,
+    pub(super) unmeasured_log: super::unmeasured::UnmeasuredLog,
     pub(super) epoch: watch::Sender<u64>,
     pub(super) departures: watch::Sender<()>,
     pub(super) kept: watch::Sender<Arc<PersistedOverrides>>,

@@ -26,6 +26,7 @@ pub(crate) mod source;
 pub(crate) mod status;
 mod summary;
 pub(crate) mod timeout_advice;
+mod unmeasured;
 pub(crate) mod why;
 
 use std::collections::BTreeSet;
@@ -165,6 +166,7 @@ impl Gossip {
                     sources,
                     avoidance_log: local::AvoidanceLog::default(),
                     rejected_senders: conditions::RejectedSenders::default(),
+                    unmeasured_log: unmeasured::UnmeasuredLog::default(),
                     epoch: epoch_sender,
                     kept: kept_sender,
                     departures: departure_sender,

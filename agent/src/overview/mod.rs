@@ -7,6 +7,7 @@ pub(crate) mod coverage;
 mod gossip;
 mod problems;
 mod proxies;
+mod unmeasured;
 
 use watchfire_api::{FollowedProxy, Overview, Rows, Status};
 
@@ -16,6 +17,7 @@ pub(crate) use self::gossip::describe_gossip_faults;
 pub(crate) use self::problems::{
     NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view, is_alone,
 };
+pub(crate) use self::unmeasured::{UNMEASURED_LOCALLY, select_section};
 
 /// The default number of origins, files or members that are listed for each kind of problem.
 pub(crate) const LISTED: usize = 5;

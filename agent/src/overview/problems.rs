@@ -214,20 +214,23 @@ pub(crate) fn describe_local_view(
     }
     for it in local.down.iter().take(limit) {
         let text = format!(
-            "{} has failed to reach {} ({}) from {} for {}: {}",
+            "{} has failed to reach {} ({}) from {} for {}: {}{}",
             it.node,
             it.origin,
             it.address,
             it.source,
             format_age(it.since_ms),
-            it.reason
+            it.reason,
+            super::unmeasured::format_remedy_suffix(it)
         );
-        problems.push(Problem::new("LOCAL DOWN", text, SECTION));
+        let section = super::unmeasured::select_section(it);
+        problems.push(Problem::new("LOCAL DOWN", text, section));
     }
     if let Some(rest @ 1..) = local.down.len().checked_sub(limit) {
         let text = format!("{rest} more, which `watchfire status --all` lists");
         problems.push(Problem::new("LOCAL DOWN", text, SECTION));
     }
+    problems.extend(super::unmeasured::describe(local, limit));
     problems
 }
 

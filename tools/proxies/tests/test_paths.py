@@ -45,8 +45,9 @@ def create_network():
 class PathTest(unittest.TestCase):
     """Three agents check 40 origins. The proxies use three origins that their own agent does not probe."""
 
-    def start_pop(self, config=""):
-        hosts, self.origins = create_network()
+    def start_pop(self, config="", further=()):
+        hosts, origins = create_network()
+        self.origins = [*origins, *further]
         self.stack = self.enterContext(contextlib.ExitStack())
         self.addCleanup(network.set_filter, [])
         definitions = origins_file({it.address: it.address for it in self.origins})
@@ -147,6 +148,87 @@ class LocalVerdicts(PathTest):
         network.set_filter([f"{network.to([origin])} {REFUSE}"])
         self.wait_for_downs([origin])
         self.assertEqual(json.loads(self.pop.command("status", "--json").stdout)["local"]["down"], [])
+
+    def remove_routes(self, stack, origins):
+        server, hosts = create_network()[0][0], [origin.host for origin in origins]
+        network.set_routes(server, hosts, is_routed=False)
+        stack.callback(network.set_routes, server, hosts, is_routed=True)
+
+    def test_each_reporting_proxy_avoids_origins_without_a_route_until_it_returns(self):
+        self.start_pop()
+        # The server's own agent probes the first origin of the pool.
+        self.pool[0] = next(it for it in self.origins if self.pop.owners()[it.address] == 0)
+        *unrouted, working = self.pool
+        for proxy in ("HAProxy", "nginx", "Varnish", "Envoy"):
+            with self.subTest(proxy), contextlib.ExitStack() as stack:
+                self.start_proxy(stack, proxy)
+                clients = stack.enter_context(traffic.clients(8000, rate=60))
+                self.assertEqual(clients.sample(12), traffic.addresses(self.pool))
+                with contextlib.ExitStack() as fault:
+                    self.remove_routes(fault, unrouted)
+                    for origin in unrouted:
+                        self.tables[0].wait_for(origin.address, DOWN)
+                        self.assertEqual(self.verdicts(origin), [DOWN, UP, UP])
+                    wait_until("requests to one origin", lambda clients=clients: clients.sample(30) == {working.address})
+                self.wait_for_downs([])
+
+    def assert_displays(self, origin, text, section):
+        for command in (["status"], ["why", origin.address], ["doctor"]):
+            self.assertIn(text, " ".join(self.pop.command(*command, check=False).stdout.split()))
+        self.assertIn(f'"{section}"', self.pop.command("why", origin.address).stdout)
+
+    def test_a_missing_route_is_shown_with_its_remedy(self):
+        self.start_pop()
+        origin = self.pool[0]
+        self.remove_routes(self.stack, [origin])
+        self.report_until_down(origin)
+        labels = f'origin="{origin.address}",address="{origin.address}",reason="net_unreachable"'
+        remedy = f"net_unreachable; restore the route, and verify it with `ip route get {origin.host}`"
+        self.assert_displays(origin, remedy, "WatchfireOriginUnmeasuredLocally")
+        self.assertIn(f'watchfire_origin_local_unmeasured{{{labels}}} 1', get("/metrics")[1])
+
+    def test_a_lost_address_family_is_down_while_the_other_one_works(self):
+        create_network()
+        unrouted = [network.start_origin(f"fd20::{n + 1}") for n in range(6)]
+        self.start_pop(further=unrouted)
+        with contextlib.ExitStack() as fault:
+            self.remove_routes(fault, unrouted)
+            self.report_until_down(unrouted[0])
+            wait_until("a dead path", lambda: "watchfire_unreachable 1" in get("/metrics")[1], 0.1)
+            self.report_until_down(unrouted[1])
+        self.wait_for_downs([])
+
+    def test_a_server_without_any_route_marks_no_origin_down(self):
+        self.start_pop()
+        self.remove_routes(self.stack, self.origins)
+        for origin in self.pool:
+            self.pop.command("origin", "report", origin.address)
+        wait_until("status 503", lambda: get("/reachable")[0] == 503, 0.1)
+        wait_until("the end of the local checks", lambda: "watchfire_checks_local_unmeasured 0" in get("/metrics")[1], 0.1)
+        self.assertIn("watchfire_checks_local_down 0", get("/metrics")[1])
+        self.assertEqual([self.verdicts(origin) for origin in self.pool], [[UP] * 3] * 3)
+
+    def test_a_probe_that_stays_unmeasured_resumes_the_check_of_haproxy(self):
+        self.start_pop()
+        origin = self.pool[0]
+        haproxy = Haproxy(self.start_proxy(self.stack, "HAProxy"))
+
+        def list_states():
+            return {it[:2] for it in haproxy.servers("shop").values()}
+
+        clients = self.stack.enter_context(traffic.clients(8000, rate=60))
+        wait_until("paused checks", lambda: list_states() == {("up", "disabled")}, 0.1)
+        series = f'watchfire_origin_local_unmeasured{{origin="{origin.address}",address="{origin.address}",reason="not_permitted"}} 1'
+        with contextlib.ExitStack() as fault:
+            network.run(["ip", "route", "add", "prohibit", origin.host])
+            fault.callback(network.run, ["ip", "route", "del", "prohibit", origin.host])
+            wait_until("an unmeasured origin", lambda: series in get("/metrics")[1], 0.2)
+            wait_until("HAProxy's own result", lambda: clients.sample(30) == traffic.addresses(self.pool[1:]))
+            self.assertEqual(self.verdicts(origin), [UP] * 3)
+            text = f"cannot probe {origin.address} ({origin.address}): not_permitted, so the verdict is not current here"
+            self.assert_displays(origin, text, "WatchfireOriginUnmeasuredLocally")
+        wait_until("a measured origin", lambda: "watchfire_checks_local_unmeasured 0" in get("/metrics")[1], 0.2)
+        wait_until("paused checks", lambda: list_states() == {("up", "disabled")}, 0.1)
 
     def test_one_key_disables_local_probes(self):
         self.start_pop("local_verdicts = false\n")

@@ -3,6 +3,7 @@
 use watchfire_api::LocalStatus;
 
 use crate::metrics::writer::{EncodeResult, FamilyWriter};
+use crate::phrases::is_missing_route;
 
 pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
     writer.write_gauges(&[
@@ -17,6 +18,11 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
             local.checks_avoided,
         ),
         (
+            "checks_local_unmeasured",
+            "Number of checks whose verdicts are not current on this server, because their local probes are not measured.",
+            local.checks_unmeasured,
+        ),
+        (
             "unreachable",
             "1 if this server reaches practically no origin of an address family, otherwise 0.",
             usize::from(!local.unreachable.is_empty()),
@@ -28,6 +34,7 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
         ),
     ])?;
     encode_gossip_faults(local, writer)?;
+    encode_unmeasured(local, writer)?;
     let series = local.down.iter().map(|it| {
         let labels = [
             ("origin", &it.origin),
@@ -75,6 +82,28 @@ fn encode_gossip_faults(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) 
          `request_unanswered` and `wrong_source`, the verdicts of `member` do not arrive. With `ignored`, \
          `join_unfinished` and `join_from_wrong_source`, the POP has not admitted this agent. `address` \
          fails to answer, or is the wrong source.",
+        &series,
+    )
+}
+
+fn encode_unmeasured(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+    let unmeasured = local
+        .unmeasured
+        .iter()
+        .map(|it| [&it.origin, &it.address, &it.reason]);
+    let unrouted = local.down.iter().filter(|it| is_missing_route(&it.reason));
+    let unrouted = unrouted.map(|it| [&it.origin, &it.address, &it.reason]);
+    let series = unmeasured.chain(unrouted).map(|[origin, address, reason]| {
+        let labels = [("origin", origin), ("address", address), ("reason", reason)];
+        (labels.map(|(key, value)| (key, value.as_str())), 1)
+    });
+    let mut series: Vec<_> = series.collect();
+    series.sort_unstable();
+    series.dedup();
+    writer.write_labelled_gauge(
+        "origin_local_unmeasured",
+        "1 for each reported `origin` that this server cannot probe at `address`, so that it is Down \
+         here or its verdict is not current. An agent exports at most 2,000 of these series.",
         &series,
     )
 }

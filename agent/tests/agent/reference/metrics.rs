@@ -117,11 +117,15 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     let mut pop = Pop::new(2);
     // This origin ignores the first agent, which therefore marks it Down locally.
     let blocking = Origin::new("127.0.0.1", |_| Reply::HangFor("(node-0)"));
-    let blocked = format!(
-        "[[origin]]\nname = \"blocked\"\nkind = \"http\"\naddress = \"{}\"\n\
-         interval = \"500ms\"\ntimeout = \"400ms\"\n",
-        blocking.addr
-    );
+    let unmeasured = crate::support::unmeasured::start_unmeasured_origin(&pop);
+    let define = |name: &str, origin: &Origin| {
+        format!(
+            "[[origin]]\nname = \"{name}\"\nkind = \"http\"\naddress = \"{}\"\n\
+             interval = \"500ms\"\ntimeout = \"400ms\"\n",
+            origin.addr
+        )
+    };
+    let blocked = define("blocked", &blocking) + &define("unmeasured", &unmeasured);
     pop.agents[1].write_origins(&blocked);
     pop.agents[1].start();
     certificate(pop.path(), "/CN=origin.test", "DNS:origin.test");
@@ -158,6 +162,7 @@ fn scrape_every_family() -> BTreeMap<String, Family> {
     let mut families = BTreeMap::new();
     agent.wait("a series in every family", Duration::from_secs(30), || {
         agent.cli(&["origin", "report", "blocked"]);
+        agent.cli(&["origin", "report", "unmeasured"]);
         families = parse(&scrape(listen, "text/plain"));
         // While the gossip thread is unresponsive, a scrape has only one family.
         families.len() > 1 && families.values().all(|it| it.has_series)

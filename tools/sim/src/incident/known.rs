@@ -38,6 +38,10 @@ pub enum KnownIncident {
     FlakyNeighboursAndBlock,
     /// Three of 24 servers have the addresses, and one origin of each pool refuses one of the three.
     BlockedHolder,
+    /// One server has no route to half of the origins for three minutes.
+    LostRoute,
+    /// One server has no route to a whole pool for 2 s.
+    BriefRouteLoss,
 }
 
 impl KnownIncident {
@@ -55,6 +59,7 @@ impl KnownIncident {
             Self::AgentsStart => (1, 2, 1),
             Self::DeadHost | Self::NewAddresses | Self::CutOff => (1, 3, 1),
             Self::PartialRecovery => (1, 9, 9),
+            Self::LostRoute | Self::BriefRouteLoss => (2, 4, 4),
             Self::Reunion | Self::BlockedHolder => (12, 2, 2),
             Self::TenthDown | Self::Crash | Self::AgentRestart => (10, 5, 5),
             Self::FlakyNeighbours | Self::FlakyNeighboursAndBlock => (60, 2, 2),
@@ -112,6 +117,10 @@ impl KnownIncident {
             servers: servers.to_vec(),
             halt,
         };
+        let unroute = |origins: &[usize]| Fault::NoRoute {
+            server: 0,
+            origins: origins.to_vec(),
+        };
         let event = Event::new;
         match self {
             Self::Restart => vec![event(0, 1_500, fail(&[0], Reach::Refused))],
@@ -135,6 +144,8 @@ impl KnownIncident {
                     reach: Reach::Refused,
                 },
             )],
+            Self::LostRoute => vec![event(0, 180_000, unroute(&[0, 1, 4, 5]))],
+            Self::BriefRouteLoss => vec![event(0, 2_000, unroute(&[0, 1, 2, 3]))],
             Self::BriefError => vec![event(0, 3_400, fail(&[0], Reach::Error))],
             Self::AgentsStart => vec![
                 event(0, 9_000, fail(&[0], Reach::Error)),

@@ -12,6 +12,7 @@ mod haproxy;
 mod holders;
 mod known;
 mod pop;
+mod route;
 mod server;
 mod shrink;
 mod site;
@@ -110,6 +111,8 @@ pub struct Violation {
     pool: usize,
     /// The times count from the start of the incident.
     excess: Excess,
+    /// The origin that has no current Up at the end, although the server's route to it has returned.
+    unrestored: Option<usize>,
     /// Whether the brake's waits cause the violation: a brake was engaged at the time, or the
     /// violation disappears if the brake is disabled.
     pub is_due_to_brake: bool,
@@ -138,7 +141,8 @@ impl Incident {
         let root = SeededRng::new(seed);
         let site = Site::draw(&mut root.fork(10), settings);
         let mut events = event::draw_events(&mut root.fork(11), &site);
-        event::add_half_connection(&mut root.fork(21), &site, &mut events);
+        events.extend(route::draw_event(&mut root.fork(21), &site, &events));
+        event::add_half_connection(&mut root.fork(22), &site, &mut events);
         Self { seed, site, events }
     }
 
@@ -231,6 +235,7 @@ impl<'a> Run<'a> {
         // A recovery can take one more reaction of a restarted agent.
         let end_us = self.timeline.end_us + 2 * episode_us + self.site.agent_interval_us();
         self.run_until(end_us);
+        self.check_restored_routes();
         let addresses = &self.timeline.addresses;
         let healthy = (0..addresses.outages.len()).step_by(2).filter(|&index| {
             addresses.outages[index].is_empty() && !addresses.services[index].is_flaky
@@ -409,6 +414,7 @@ impl<'a> Run<'a> {
             server,
             pool,
             excess,
+            unrestored: None,
             is_due_to_brake,
         });
     }
@@ -438,6 +444,12 @@ impl Violation {
             allowance_s,
             false_downs,
         } = &self.excess;
+        if let Some(origin) = self.unrestored {
+            let (server, end) = (self.server, seconds(during_us.end));
+            return format!(
+                "At {end} s, edge-{server} has no current Up for s{origin}, although its route has returned."
+            );
+        }
         let origins = &incident.site.pools[self.pool].origins;
         let holders = incident.site.describe_holders(self.pool);
         format!(

@@ -56,6 +56,7 @@ areas! {
     "Local verdicts" {
         host: LOCAL_CHECKS LOCAL_CHECKS_FAILING LOCAL_PROBES_PER_S LOCAL_RESPONSE_PROBES_PER_S
             LOCAL_UNMEASURED_MAX;
+        agent: UNMEASURED_LINES_PER_S;
     }
     "Early avoidance" {
         probe: OVERDUE_MARGIN_MIN;
