@@ -18,6 +18,7 @@ mod dns;
 mod file_list;
 mod gossip;
 mod gossip_port;
+mod gossip_source;
 mod history;
 mod http_client;
 mod labels;

@@ -45,7 +45,7 @@ MODULES = {
     ],
     "agent/src/": [
         "bridges clock file_list gossip_port limits threads unix_socket version",
-        "phrases state",
+        "gossip_source phrases state",
         "links overview",
         "credentials http_client labels sync_monitor",
         "demo diagnosis dns history",

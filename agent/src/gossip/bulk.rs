@@ -19,7 +19,7 @@ use watchfire_wire::frame::OVERHEAD_BYTES;
 
 use super::datagrams::canonical_addr;
 use super::sockets;
-use super::source::SourceAddress;
+use crate::gossip_source::SourceAddress;
 use crate::limits::{
     BULK_ACCEPTED, BULK_ACCEPTS_PER_TURN, BULK_CONNECTED, BULK_FIRST_FRAME, BULK_FRAME_BYTES,
     BULK_IDLE_TIMEOUT, BULK_LIFETIME_MAX, BULK_NON_MEMBERS, BULK_OUTBOUND_BYTES,

@@ -14,8 +14,8 @@ use nix::sys::socket::{
 use nix::sys::time::TimeSpec;
 use watchfire_wire::Time;
 
-use super::source::SourceAddress;
 use crate::clock;
+use crate::gossip_source::SourceAddress;
 
 /// The UDP socket for gossip.
 pub(super) struct Datagrams {
@@ -166,7 +166,7 @@ impl Datagrams {
     }
 }
 
-pub(super) fn to_socket_addr(storage: &SockaddrStorage) -> Option<SocketAddr> {
+fn to_socket_addr(storage: &SockaddrStorage) -> Option<SocketAddr> {
     storage
         .as_sockaddr_in()
         .map(|addr| SocketAddr::V4((*addr).into()))

@@ -21,8 +21,7 @@ mod overrides;
 mod periodic;
 mod queries;
 mod reports;
-pub(crate) mod sockets;
-pub(crate) mod source;
+mod sockets;
 pub(crate) mod status;
 mod summary;
 pub(crate) mod timeout_advice;
@@ -114,7 +113,7 @@ impl Gossip {
         table: impl FnOnce() -> Result<Writer, String>,
     ) -> Result<(Self, T), GossipError> {
         let (udp, listener) = sockets::bind(config.gossip.bind)?;
-        let source = source::SourceAddress::of(&config.gossip);
+        let source = crate::gossip_source::SourceAddress::of(&config.gossip);
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         let prober = {

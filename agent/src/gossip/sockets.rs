@@ -4,17 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 
 use mio::net::{TcpListener, TcpStream, UdpSocket};
-use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
+use crate::gossip_source::{SEGMENT_BYTES, prepare_connection};
 use crate::limits::SOCKET_RECEIVE_BYTES;
 
 /// The listen backlog of the TCP listener. The kernel refuses further pending connections.
 const BACKLOG: i32 = 64;
-
-/// The maximum segment size of a bulk transfer. Such a segment fits the minimum MTU of IPv6, so a
-/// path that silently drops larger packets cannot stall replication.
-const SEGMENT_BYTES: u32 = 1_200;
 
 /// An error in binding the gossip address.
 #[derive(Debug, thiserror::Error)]
@@ -77,23 +73,6 @@ fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.bind(&SockAddr::from(addr))?;
     socket.listen(BACKLOG)?;
     Ok(TcpListener::from_std(socket.into()))
-}
-
-/// Creates the socket for a TCP connection to the member at `to`. The kernel selects the source
-/// address if `from` is `None`, or is no longer assigned to this host.
-pub(crate) fn prepare_connection(from: Option<SocketAddr>, to: SocketAddr) -> io::Result<Socket> {
-    let socket = Socket::new(
-        Domain::for_address(to),
-        Type::STREAM.nonblocking(),
-        Some(Protocol::TCP),
-    )?;
-    socket.set_tcp_mss(SEGMENT_BYTES)?;
-    if let Some(from) = from {
-        // Otherwise, the port would have to be unused for all destinations.
-        let _ = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true);
-        let _ = socket.bind(&SockAddr::from(from));
-    }
-    Ok(socket)
 }
 
 /// Starts a TCP connection to the member at `to`, without waiting for the handshake.

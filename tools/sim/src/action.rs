@@ -3,9 +3,9 @@
 
 use watchfire_core::overrides::{Op, POP};
 
+use crate::endpoint::LinkFault;
 use crate::faults::Fault;
 use crate::uplink::Uplink;
-use crate::world::net::LinkFault;
 
 /// The targets of overrides: two origins, a name that is not configured, and the POP itself, which
 /// is the target of a freeze.

@@ -1,4 +1,4 @@
-//! Maps hosts and non-members to IP addresses and back.
+//! Maps hosts and non-members to IP addresses and back, and names the faults of a host's link.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -49,4 +49,15 @@ impl Endpoint {
 pub(crate) fn host_addr(host: usize) -> SocketAddr {
     let [hi, lo] = (host as u16).to_be_bytes();
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, hi, lo)), 7_946)
+}
+
+/// A fault of one host's gossip that leaves its other traffic intact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkFault {
+    /// A firewall drops the host's TCP connections in both directions.
+    NoTcp,
+    /// A firewall drops the host's datagrams in both directions.
+    NoUdp,
+    /// The host's datagrams leave from an address that it does not advertise.
+    WrongSource,
 }

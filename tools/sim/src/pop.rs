@@ -20,8 +20,8 @@ use crate::trace::History;
 use crate::world::World;
 use crate::world::garbler::Garbler;
 
+pub use crate::endpoint::LinkFault;
 pub use crate::world::catalog::check_id;
-pub use crate::world::net::LinkFault;
 
 /// The number of checks from which a test can choose.
 const CHECKS: usize = 3_000;

@@ -9,8 +9,7 @@ use watchfire_api::{MemberStatus, Status};
 use super::finding::Finding;
 use crate::cli::text::{count_with_noun, runbook_reference};
 use crate::clock;
-use crate::gossip::sockets::prepare_connection;
-use crate::gossip::source::SourceAddress;
+use crate::gossip_source::{SourceAddress, prepare_connection};
 use crate::overview::describe_gossip_faults;
 
 /// The timeout of a test connection, which allows for one lost SYN.

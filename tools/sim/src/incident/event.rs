@@ -6,7 +6,7 @@ use watchfire_testkit::SeededRng;
 
 use super::site::{Site, draw_log_uniform, seconds};
 use crate::clock::SECOND_US;
-use crate::world::net::LinkFault;
+use crate::endpoint::LinkFault;
 use crate::world::reach::Reach;
 
 /// The way in which agents stop working.

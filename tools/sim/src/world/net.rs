@@ -4,7 +4,7 @@
 use watchfire_core::limits::BULK_RECONNECTS;
 use watchfire_testkit::SeededRng;
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, LinkFault};
 use crate::faults::{Fault, FaultCounts};
 
 /// Linux's minimum TCP retransmission timeout, in microseconds. It doubles with each further loss
@@ -69,17 +69,6 @@ impl Default for Impairment {
             loses_pulls: false,
         }
     }
-}
-
-/// A fault of one host's gossip that leaves its other traffic intact.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LinkFault {
-    /// A firewall drops the host's TCP connections in both directions.
-    NoTcp,
-    /// A firewall drops the host's datagrams in both directions.
-    NoUdp,
-    /// The host's datagrams leave from an address that it does not advertise.
-    WrongSource,
 }
 
 /// The simulated network between the hosts.

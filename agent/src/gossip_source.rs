@@ -4,13 +4,20 @@
 //! those addresses. The kernel would select the address of the outgoing link, which differs on a server
 //! that has its own address on `lo`.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::{setsockopt, sockopt};
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use watchfire_config::GossipConfig;
 use watchfire_wire::Time;
 
 use crate::limits::ADDRESS_DETECTION_INTERVAL;
+
+/// The maximum segment size of a bulk transfer. Such a segment fits the minimum MTU of IPv6, so a
+/// path that silently drops larger packets cannot stall replication.
+pub(crate) const SEGMENT_BYTES: u32 = 1_200;
 
 /// The address from which this agent's gossip should leave.
 #[derive(Clone, Copy, Debug)]
@@ -54,8 +61,29 @@ impl SourceAddress {
 /// Returns whether this host has `ip`. Binding it would prove nothing with `ip_nonlocal_bind`.
 fn is_local(ip: IpAddr) -> bool {
     let interfaces = getifaddrs().into_iter().flatten();
-    let mut addresses = interfaces.filter_map(|it| super::datagrams::to_socket_addr(&it.address?));
-    ip.is_loopback() || addresses.any(|addr| addr.ip() == ip)
+    let mut addresses = interfaces.filter_map(|interface| interface.address);
+    ip.is_loopback()
+        || addresses.any(|address| match ip {
+            IpAddr::V4(ip) => address.as_sockaddr_in().is_some_and(|it| it.ip() == ip),
+            IpAddr::V6(ip) => address.as_sockaddr_in6().is_some_and(|it| it.ip() == ip),
+        })
+}
+
+/// Creates the socket for a TCP connection to the member at `to`. The kernel selects the source
+/// address if `from` is `None`, or is no longer assigned to this host.
+pub(crate) fn prepare_connection(from: Option<SocketAddr>, to: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(
+        Domain::for_address(to),
+        Type::STREAM.nonblocking(),
+        Some(Protocol::TCP),
+    )?;
+    socket.set_tcp_mss(SEGMENT_BYTES)?;
+    if let Some(from) = from {
+        // Otherwise, the port would have to be unused for all destinations.
+        let _ = setsockopt(&socket, sockopt::IpBindAddressNoPort, &true);
+        let _ = socket.bind(&SockAddr::from(from));
+    }
+    Ok(socket)
 }
 
 #[cfg(test)]
