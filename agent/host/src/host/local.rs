@@ -1,5 +1,7 @@
 //! Connects the [local checks](crate::view::local_check) to the POP core, the probe threads and the table.
 
+use std::time::Duration;
+
 use watchfire_core::io::Published;
 use watchfire_core::mutations::Mutation;
 use watchfire_core::node::Node;
@@ -248,7 +250,11 @@ impl<H: Storage> Host<H> {
             true => Clearance::Granted,
             false => clear_failure(&mut self.node, now, check, decision),
         };
-        let after = local.on_result(now, outcome, has_room, clearance);
+        let mut after = local.on_result(now, outcome, has_room, clearance);
+        if let (Some(local), Some(shared)) = (&mut after, self.node.published_verdict(check)) {
+            let up_for_ms = self.wall_ms(now).saturating_sub(shared.since_ms);
+            local.decide_after_recovery(now, Duration::from_millis(up_for_ms));
+        }
         self.store_local_check(now, check, after);
         if let Some(failures) = after.and_then(|local| local.failures()) {
             self.node.on_local_failure(now, check, failures);

@@ -83,3 +83,32 @@ impl Run<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::incident::KnownIncident;
+    use crate::trace::History;
+
+    /// Only a failed request reveals the missing route, so this exceeds the bound, which allows nothing.
+    #[test]
+    fn a_route_that_is_lost_during_a_shared_down_costs_one_report_at_the_recovery() {
+        for seed in 1..=8 {
+            let mut incident = KnownIncident::LostRoute.with_seed(seed);
+            let (origins, reach) = (vec![0], Reach::Refused);
+            let outage = Fault::Origins {
+                origins: origins.clone(),
+                reach,
+            };
+            incident.events = vec![
+                Event::new(0, 40_000, outage),
+                Event::new(30_000, 80_000, Fault::NoRoute { server: 0, origins }),
+            ];
+            let (outcome, _) = incident.run(History::default());
+            let failed_s: f64 = outcome.violations.iter().map(|it| it.excess.failed_s).sum();
+            // The origin has a quarter of its pool's traffic, and `fall` probes would take 4.5 s.
+            assert!(failed_s <= 1.5 / 4.0, "seed {seed}: {outcome:?}");
+            assert!(outcome.violations.iter().all(|it| it.unrestored.is_none()));
+        }
+    }
+}

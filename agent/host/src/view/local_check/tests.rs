@@ -320,3 +320,20 @@ fn another_cause_ends_the_currency_only_if_it_repeats_and_never_makes_a_down() {
     assert_eq!(run(subject, 1_200..1_400, &[], Outcome::Pass).0.len(), 1);
     assert!(subject.check.is_none());
 }
+
+#[test]
+fn only_a_missing_route_just_after_the_shared_recovery_omits_fall() {
+    for (outcome, up_for_s, probes) in [
+        (NO_ROUTE, 5, vec![0]),
+        (NO_ROUTE, 6, vec![1, 2]),
+        (REFUSED, 0, vec![1, 2]),
+    ] {
+        let subject = &mut Subject::default();
+        run(subject, 0..1, &[CONNECTION], outcome);
+        subject
+            .check()
+            .decide_after_recovery(Time::ZERO, Duration::from_secs(up_for_s));
+        assert_eq!(run(subject, 0..4, &[], outcome).0, probes);
+        assert!(subject.check().down_reason().is_some());
+    }
+}

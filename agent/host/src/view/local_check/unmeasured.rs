@@ -3,11 +3,13 @@
 //! The shared Up is not current on a server that cannot verify it after a report. The check therefore
 //! continues without further reports, which stop once the proxy's own check has marked the server down.
 
+use std::time::Duration;
+
 use watchfire_core::ownership::Symptom;
 use watchfire_probe_core::Outcome;
 use watchfire_wire::{Reason, Time, Unmeasured};
 
-use super::{BACKOFF_FIRST, LocalCheck, State};
+use super::{BACKOFF_FIRST, Decision, LocalCheck, SPREAD, State};
 use crate::limits::LOCAL_BACKOFF_MAX;
 
 /// Returns whether `cause` shows that this server has no route to the origin.
@@ -71,6 +73,25 @@ impl LocalCheck {
     /// Returns the cause of the deciding probe, if the check is Down because that had no route.
     pub(crate) fn route_of_down(&self) -> Option<Unmeasured> {
         self.down_reason().and(self.deciding_route)
+    }
+
+    /// Omits the rest of `fall` if the first probe had no route, and the shared Up has lasted only `up_for`. The
+    /// route may have been lost during the shared Down, so that the proxy alone would have kept the server down.
+    pub(crate) fn decide_after_recovery(&mut self, now: Time, up_for: Duration) {
+        let is_first = self.streak.is_some_and(|streak| !streak.is_repeated);
+        if is_first
+            && self.missing_route().is_some()
+            && matches!(self.state, State::Failing(1, _) | State::Deciding(_))
+            && up_for <= self.pace.down.max(SPREAD)
+        {
+            self.state = State::Deciding(Decision {
+                at: now,
+                tests_at: now,
+                refusal_delay: Duration::ZERO,
+                failures: self.failures(),
+            });
+            self.due = now;
+        }
     }
 
     /// Schedules another probe if the origin's state cannot be verified, and returns whether it has. The
