@@ -3,7 +3,7 @@
 //!
 //! This crate does not interpret responses and knows nothing about other agents. A [`Prober`] owns
 //! the threads, accepts checks and returns [`Report`]s without blocking. Any thread can read its
-//! [`Statistics`]. [`once()`] runs a single probe, and [`bench()`] runs a benchmark.
+//! [`Statistics`]. [`once()`] runs a single probe, and a [`Benchmark`] measures the threads.
 //!
 //! ```
 //! use std::net::TcpListener;
@@ -64,7 +64,10 @@ mod wake;
 mod worker;
 
 pub use ability::{Families, HostCapabilities, MissingPrerequisite};
-pub use bench::{BenchError, BenchOptions, BenchProgress, BenchRate, BenchResult, bench};
+pub use bench::{
+    BenchError, BenchOptions, BenchPlan, BenchProgress, BenchRate, BenchReport, BenchResult,
+    BenchSetup, BenchThread, Benchmark, bench,
+};
 pub use clock::{is_synchronised, now, read_clock_sync};
 pub use conntrack::Conntrack;
 pub use driver::features::Fallback;

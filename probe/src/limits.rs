@@ -101,3 +101,7 @@ pub(crate) const NEIGHBOUR_FAULT_HOLD: Duration = Duration::from_secs(30);
 /// same limit applies to the free memory at the end of each thread's heap.
 #[cfg(target_env = "gnu")]
 pub(crate) const HEAP_RETAINED_BYTES: i32 = 256 << 10;
+
+/// Maximum number of checks that a benchmark creates to reach its rate. At the limit, it shortens
+/// their interval instead.
+pub(crate) const BENCH_CHECKS_MAX: usize = 500_000;

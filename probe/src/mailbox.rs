@@ -1,7 +1,7 @@
 //! The state that a probe thread shares with its `Prober`: two bounded queues, a wake-up eventfd,
 //! and the statistics that the thread publishes once per second.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 use crossbeam::queue::ArrayQueue;
@@ -98,6 +98,8 @@ pub(crate) struct ThreadHealth {
     pub(crate) is_failing: AtomicBool,
     /// Whether the thread has exited, either normally or because of an error.
     pub(crate) ended: AtomicBool,
+    /// The kernel's ID of the thread.
+    pub(crate) thread_id: AtomicI32,
 }
 
 impl ThreadHealth {
@@ -111,6 +113,8 @@ impl ThreadHealth {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ThreadStats {
     pub(crate) stats: Stats,
+    /// The time of the last poll for I/O events that the statistics include.
+    pub(crate) at: Time,
     pub(crate) cancelled_probes: u64,
     pub(crate) faults: Vec<HostFault>,
     /// The CPU time that the thread has used, in microseconds.

@@ -35,6 +35,7 @@ pub struct Prober {
     rate_limiters: RateLimiters,
     backend: Backend,
     fallback: Option<String>,
+    slots: u32,
     /// The replies to one-off probe requests that were rejected because too many were waiting.
     refused: VecDeque<Report>,
     waker: Waker,
@@ -118,6 +119,7 @@ impl Prober {
             backend,
             fallback,
             feature_fallbacks,
+            slots,
         } = start::start_threads(&options, &waker, pacing, roots)?;
         let mailboxes = threads.iter().map(|(mailbox, _)| Arc::clone(mailbox));
         let statistics = Statistics::new(mailboxes.collect(), fallback.clone(), feature_fallbacks);
@@ -138,6 +140,7 @@ impl Prober {
             rate_limiters,
             backend,
             fallback,
+            slots,
             refused: VecDeque::new(),
             waker,
             next_poll_index: 0,
@@ -339,6 +342,11 @@ impl Prober {
     #[must_use]
     pub fn fallback(&self) -> Option<&str> {
         self.fallback.as_deref()
+    }
+
+    /// Returns the number of concurrency slots that each thread really has.
+    pub(crate) const fn slots_per_thread(&self) -> u32 {
+        self.slots
     }
 
     /// Returns the thread that runs the check `id`. A check always maps to the same thread.

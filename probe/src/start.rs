@@ -36,6 +36,8 @@ pub(crate) struct StartedThreads {
     pub(crate) fallback: Option<String>,
     /// The kernel features that the threads cannot use.
     pub(crate) feature_fallbacks: Vec<Fallback>,
+    /// The number of concurrency slots of each thread.
+    pub(crate) slots: u32,
 }
 
 /// Returns 32 unpredictable bytes, derived from the random keys that the standard library obtains
@@ -145,6 +147,7 @@ fn start_all_or_none(
         backend,
         fallback,
         feature_fallbacks: plans.features().fallbacks().to_vec(),
+        slots: config.slots,
     })
 }
 
@@ -281,6 +284,8 @@ fn start_thread(
         .name(format!("probe-{index}"))
         .spawn(move || {
             let ended = ExitGuard(Arc::clone(&thread_mailbox), Arc::clone(&waker));
+            let id = nix::unistd::gettid().as_raw();
+            (thread_mailbox.health.thread_id).store(id, Ordering::Relaxed);
             let result = pin_to_core(core).and_then(|()| match backend {
                 Backend::Epoll => run_epoll(config, &plans, &thread_mailbox, waker, &ready),
                 Backend::IoUring | Backend::Auto => {

@@ -103,27 +103,8 @@ impl Statistics {
         each.map(|mailbox| mailbox.lock_stats().cpu_us).sum()
     }
 
-    /// Makes every thread publish its statistics, and blocks until it has done so. Returns the sum
-    /// of the statistics and the total CPU time in microseconds.
-    pub(crate) fn collect_current_stats(&self) -> (Stats, u64) {
-        let mut sum = Stats::new();
-        let mut cpu_us = 0;
-        for mailbox in &self.mailboxes {
-            let ticket = mailbox.publish.fetch_add(1, Ordering::AcqRel) + 1;
-            mailbox.wake_thread();
-            loop {
-                let published = mailbox.lock_stats();
-                let gone = mailbox.health.ended.load(Ordering::Relaxed);
-                if published.ticket >= ticket || gone {
-                    sum.add(&published.stats);
-                    cpu_us += published.cpu_us;
-                    break;
-                }
-                drop(published);
-                std::thread::sleep(Duration::from_micros(200));
-            }
-        }
-        (sum, cpu_us)
+    pub(crate) fn mailboxes(&self) -> &[Arc<Mailbox>] {
+        &self.mailboxes
     }
 
     /// Returns the fault that prevents a probe thread from probing, or `None` if all are healthy.

@@ -283,6 +283,7 @@ impl<'a, D: Driver> Worker<'a, D> {
         stats.move_into(&mut published.stats);
         published.cancelled_probes = self.engine.cancelled_probes();
         published.cpu_us = clock::thread_cpu_us();
+        published.at = now;
         published.faults = faults;
         published.ticket = ticket;
     }

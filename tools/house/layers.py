@@ -19,12 +19,12 @@ CRATES = [
     "api config haproxy serve",
     "convert",
     "watchfire",
-    "origin floor testkit",
+    "origin floor sweep testkit",
     "sim lab fuzz semver benches",
 ]
 
-# `demo` and `bench` probe the farm, and only the feature of that name has them.
-OPTIONAL = {("watchfire", "origin")}
+# `demo` and `bench` use the farm and the sweep, and only the feature of that name has them.
+OPTIONAL = {("watchfire", "origin"), ("watchfire", "sweep")}
 
 # Layers that a module must not use although they lie below it. The command line reaches a
 # running agent only through the `watchfire-api` crate.

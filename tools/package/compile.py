@@ -12,8 +12,7 @@ from shell import WORK, BuildError, progress, run
 GLIBC = (2, 34)
 # The newest version for which conda-forge has the standard library for aarch64.
 CROSS_RUST = "1.94.0"
-# The packaged agent omits the `demo` and `bench` subcommands.
-SELECTION = ("-pwatchfire", "-pwatchfire-table-c", "--no-default-features", "-Fwatchfire/nats")
+SELECTION = ("-pwatchfire", "-pwatchfire-table-c")
 
 
 @dataclass(frozen=True)

@@ -16,6 +16,7 @@ mod added;
 mod alerts;
 mod api;
 mod bad_input;
+mod bench;
 mod brake;
 mod capacity;
 mod carried;

@@ -134,29 +134,18 @@ fn search(testbed: &Testbed, origins: &mut Origins, start: (u32, u32)) -> Result
 }
 
 /// Returns the highest value up to twice [`STEPS`] for which `passes` returns `true`, or 0 if there
-/// is none. The search moves away from `start` in doubling increments until the result changes, and
-/// then bisects.
+/// is none.
 pub(super) fn find_highest(
-    (start, mut increment): (u32, u32),
-    mut passes: impl FnMut(u32) -> Result<bool>,
+    (start, increment): (u32, u32),
+    passes: impl FnMut(u32) -> Result<bool>,
 ) -> Result<u32> {
-    const END: u32 = 2 * STEPS + 1;
-    let (mut passed, mut failed) = (0, END);
-    let mut next = start;
-    while failed - passed > 1 {
-        if passes(next)? {
-            passed = next;
-        } else {
-            failed = next;
-        }
-        next = match (passed, failed) {
-            (_, END) => (passed + increment).min(END - 1),
-            (0, _) => failed.saturating_sub(increment).max(failed / 2),
-            _ => passed.midpoint(failed),
-        };
-        increment = (increment * 2).min(END);
-    }
-    Ok(passed)
+    let search = watchfire_sweep::Search {
+        start,
+        increment,
+        max: 2 * STEPS,
+        tolerance_percent: 0,
+    };
+    search.find_highest(passes)
 }
 
 /// Returns the maximum rate of `watchfire bench probe` against `origins`.
@@ -280,24 +269,4 @@ fn report_overloads(kind: Kind, runs: &[Overload], report: &mut Report) {
     );
     section.add("interval_stretch", typical(|it| it.observation.stretch));
     section.add("origin_core_utilization", origin_core);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_search_finds_every_boundary_in_few_trials() {
-        for boundary in 0..=2 * STEPS {
-            for start in [FIRST_SEARCH, (boundary.max(1), 1), (1, 1), (2 * STEPS, 1)] {
-                let mut trials = 0;
-                let found = find_highest(start, |steps| {
-                    trials += 1;
-                    Ok(steps <= boundary)
-                });
-                assert_eq!(found.unwrap(), boundary);
-                assert!(trials <= 14, "{trials} trials from {start:?} to {boundary}");
-            }
-        }
-    }
 }

@@ -7,7 +7,6 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use socket2::SockRef;
 
@@ -18,6 +17,8 @@ use crate::limits::REQUEST_BYTES_MAX;
 use crate::listen::deafen;
 use crate::options::OriginKind;
 use crate::request::RequestHead;
+use crate::stream::Stream;
+use crate::tls::FarmTls;
 
 /// The state that all connections of one worker thread share.
 #[derive(Debug)]
@@ -32,6 +33,7 @@ pub(crate) struct WorkerContext {
     pub(crate) hits: Vec<Hit>,
     pub(crate) record: bool,
     pub(crate) kind: OriginKind,
+    pub(crate) tls: Option<FarmTls>,
     /// The start time of the current event loop iteration.
     pub(crate) now_us: u64,
 }
@@ -46,7 +48,7 @@ pub(crate) enum ConnectionStatus {
 /// One accepted connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    socket: TcpStream,
+    socket: Stream,
     token: Token,
     origin: u32,
     registered: bool,
@@ -89,12 +91,7 @@ enum Advance {
 impl Connection {
     /// Wraps a newly accepted socket. No I/O occurs before the first call of
     /// [`Connection::advance`].
-    pub(crate) fn new(
-        socket: TcpStream,
-        token: Token,
-        origin: u32,
-        around: &WorkerContext,
-    ) -> Self {
+    pub(crate) fn new(socket: Stream, token: Token, origin: u32, around: &WorkerContext) -> Self {
         let seen_us = if around.record { now_us() } else { 0 };
         Self {
             socket,
@@ -135,7 +132,7 @@ impl Connection {
     /// Starts dropping the connection's incoming packets if `deaf` is true, and stops dropping them
     /// otherwise.
     pub(crate) fn set_deaf(&self, deaf: bool) -> io::Result<()> {
-        let socket = SockRef::from(&self.socket);
+        let socket = SockRef::from(&self.socket.tcp);
         if deaf {
             deafen(&socket)
         } else {
@@ -167,7 +164,7 @@ impl Connection {
                     let interest = Interest::READABLE | Interest::WRITABLE;
                     if around
                         .registry
-                        .register(&mut self.socket, self.token, interest)
+                        .register(&mut self.socket.tcp, self.token, interest)
                         .is_ok()
                     {
                         self.registered = true;
@@ -267,6 +264,9 @@ impl Connection {
                 return Advance::Again;
             }
         }
+        if let Err(error) = self.socket.flush() {
+            return blocked_or_over(&error);
+        }
         let then = match behaviour.then {
             AfterResponse::Keep if *last || self.served + 1 == behaviour.responses_max => {
                 AfterResponse::Close
@@ -287,7 +287,7 @@ impl Connection {
             }
             AfterResponse::HalfClose => {
                 self.doing = ConnectionPhase::Parked;
-                match self.socket.shutdown(Shutdown::Write) {
+                match self.socket.tcp.shutdown(Shutdown::Write) {
                     Ok(()) => Advance::Again,
                     Err(_) => Advance::Over,
                 }
@@ -311,7 +311,7 @@ impl Connection {
 
     /// Sets `SO_LINGER` to zero, so that closing the socket sends a TCP reset.
     fn reset(&mut self, around: &WorkerContext) {
-        if SockRef::from(&self.socket)
+        if SockRef::from(&self.socket.tcp)
             .set_linger(Some(Duration::ZERO))
             .is_ok()
         {

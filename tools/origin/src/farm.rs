@@ -4,7 +4,7 @@
 use core::ops::Range;
 use std::collections::BinaryHeap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::mpsc::{Sender, channel, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -21,7 +21,7 @@ use crate::fault::{FaultError, OriginFault};
 use crate::hits::{AgentCache, Hit, HitLog, UserAgents};
 use crate::limits::{DROPPED_RANGES_MAX, LISTENERS_MAX, PORT_TRIES};
 use crate::listen::Listener;
-use crate::options::FarmOptions;
+use crate::options::{FarmEndpoint, FarmOptions};
 use crate::worker::{FarmWorker, Slab, WAKE, WorkerOrder};
 
 /// An error in setting or clearing a fault.
@@ -71,6 +71,7 @@ pub struct Farm {
     first: Ipv4Addr,
     count: u32,
     port: u16,
+    endpoint: FarmEndpoint,
     shared_sockets: bool,
     behaviours: Mutex<Arc<Behaviours>>,
     counters: Vec<Arc<Counters>>,
@@ -87,12 +88,26 @@ impl Farm {
     /// Fails if the options exceed a [limit](crate::limits) or contradict each other, if the port
     /// is in use, or if a socket or thread cannot be created.
     pub fn start(options: FarmOptions) -> io::Result<Self> {
-        let shared_sockets = options.check()?;
-        let (listeners, port) = listen(&options, shared_sockets)?;
+        Self::start_at(options, FarmEndpoint::default())
+    }
+
+    /// Starts a farm with the address and the encryption of `endpoint`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`start`](Self::start), or if `endpoint` has an address and `options` has more
+    /// than one origin.
+    pub fn start_at(options: FarmOptions, endpoint: FarmEndpoint) -> io::Result<Self> {
+        let shared_sockets = options.check()? || endpoint.address.is_some();
+        let (listeners, port) = match endpoint.address {
+            Some(address) => listen_at(&options, address)?,
+            None => listen(&options, shared_sockets)?,
+        };
         let mut farm = Self {
             first: options.first,
             count: options.count,
             port,
+            endpoint,
             shared_sockets,
             behaviours: Mutex::new(Arc::new(Behaviours::healthy(options.count))),
             counters: Vec::new(),
@@ -120,6 +135,10 @@ impl Farm {
     #[must_use]
     pub fn address(&self, origin: u32) -> SocketAddr {
         assert!(origin < self.count, "origin {origin} of {}", self.count);
+        if let Some(mut address) = self.endpoint.address {
+            address.set_port(self.port);
+            return address;
+        }
         SocketAddr::from((
             Ipv4Addr::from_bits(self.first.to_bits() + origin),
             self.port,
@@ -215,6 +234,7 @@ impl Farm {
             hits: Vec::new(),
             record: options.record,
             kind: options.kind,
+            tls: self.endpoint.tls.clone(),
             now_us: 0,
         };
         let mut worker = FarmWorker {
@@ -351,6 +371,28 @@ fn listen(options: &FarmOptions, shared: bool) -> io::Result<(Vec<Vec<Listener>>
     }
 }
 
+/// Opens one socket at `address` for each worker thread. Returns them with their port.
+fn listen_at(options: &FarmOptions, address: SocketAddr) -> io::Result<(Vec<Vec<Listener>>, u16)> {
+    if options.count != 1 {
+        let text = format!("one address serves 1 origin, not {}", options.count);
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+    }
+    let open_all = || {
+        // A socket without `SO_REUSEPORT` fails to bind if another farm has the port. The sockets
+        // of the threads would share that farm's connections instead.
+        let address = Listener::of_origin(0, address)?.address;
+        let each = (0..options.threads).map(|_| Ok(vec![Listener::of_thread(address)?]));
+        Ok((each.collect::<io::Result<_>>()?, address.port()))
+    };
+    open_all().map_err(|error: io::Error| {
+        let text = format!(
+            "failed to listen on {address}: {error}; specify an address of this machine and a \
+             free port"
+        );
+        io::Error::new(error.kind(), text)
+    })
+}
+
 fn listen_shared(options: &FarmOptions) -> io::Result<Vec<Vec<Listener>>> {
     let first = Listener::wildcard(options.port)?;
     let port = first.address.port();
@@ -368,7 +410,7 @@ fn listen_each(options: &FarmOptions) -> io::Result<Vec<Vec<Listener>>> {
     let mut port = options.port;
     for origin in 0..options.count {
         let ip = Ipv4Addr::from_bits(options.first.to_bits() + origin);
-        let listener = Listener::of_origin(origin, SocketAddrV4::new(ip, port))?;
+        let listener = Listener::of_origin(origin, SocketAddr::from((ip, port)))?;
         port = listener.address.port();
         threads[origin as usize % threads_used].push(listener);
     }

@@ -3,8 +3,8 @@
 //!
 //! The farm is designed to be faster than a prober on one core, to inject exactly the requested
 //! faults, and to keep an access log against which a prober's counters can be verified. It listens
-//! only on the loopback interface. It is not a web server: an origin gives the same response to
-//! every request.
+//! only on the loopback interface, unless a [`FarmEndpoint`] specifies another address. It is not a
+//! web server: an origin gives the same response to every request.
 //!
 //! ```
 //! use watchfire_origin::{Farm, FarmOptions, OriginFault};
@@ -28,6 +28,8 @@ pub mod limits;
 mod listen;
 mod options;
 mod request;
+mod stream;
+mod tls;
 mod worker;
 
 pub use command::{CommandError, FarmCommand, OriginRange};
@@ -36,4 +38,5 @@ pub use farm::{Farm, FarmError};
 pub use fault::{ExchangeStage, FaultError, OriginFault};
 pub use hits::{Hit, now_us};
 pub use kernel::{KernelCounts, raise_open_files};
-pub use options::{FarmOptions, Listen, OriginKind};
+pub use options::{FarmEndpoint, FarmOptions, Listen, OriginKind};
+pub use tls::FarmTls;

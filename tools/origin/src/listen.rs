@@ -11,7 +11,7 @@
 
 use core::ops::Range;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use mio::net::TcpListener;
 use socket2::{Domain, Protocol, SockAddr, SockFilter, SockRef, Socket, Type};
@@ -25,7 +25,7 @@ pub(crate) struct Listener {
     /// The index of the origin that this socket serves, or `None` for a wildcard socket.
     pub(crate) origin: Option<u32>,
     /// The bound address. For a wildcard socket, the IP address is unspecified.
-    pub(crate) address: SocketAddrV4,
+    pub(crate) address: SocketAddr,
     /// The listening socket, or `None` while the origin refuses connections.
     pub(crate) socket: Option<TcpListener>,
     /// Whether a filter that drops SYNs is attached to the socket.
@@ -43,8 +43,8 @@ pub(crate) enum Changed {
 
 impl Listener {
     /// Opens the listening socket of one origin; port 0 lets the kernel choose.
-    pub(crate) fn of_origin(origin: u32, address: SocketAddrV4) -> io::Result<Self> {
-        let (socket, address) = open(address, false)?;
+    pub(crate) fn of_origin(origin: u32, address: SocketAddr) -> io::Result<Self> {
+        let (socket, address) = open(address, Sharing::None)?;
         Ok(Self {
             origin: Some(origin),
             address,
@@ -56,10 +56,21 @@ impl Listener {
     /// Opens a wildcard socket for all origins. `SO_REUSEPORT` lets each thread open one on the
     /// same port.
     pub(crate) fn wildcard(port: u16) -> io::Result<Self> {
-        let address = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port);
-        let (socket, address) = open(address, true)?;
+        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        let (socket, address) = open(address, Sharing::Loopback)?;
         Ok(Self {
             origin: None,
+            address,
+            socket: Some(socket),
+            drops: false,
+        })
+    }
+
+    /// Opens one of the sockets with which several threads serve the only origin of a farm.
+    pub(crate) fn of_thread(address: SocketAddr) -> io::Result<Self> {
+        let (socket, address) = open(address, Sharing::Address)?;
+        Ok(Self {
+            origin: Some(0),
             address,
             socket: Some(socket),
             drops: false,
@@ -74,7 +85,7 @@ impl Listener {
             return Ok(Changed::No);
         }
         let changed = if self.socket.is_none() {
-            self.socket = Some(open(self.address, false)?.0);
+            self.socket = Some(open(self.address, Sharing::None)?.0);
             Changed::Opened
         } else {
             Changed::No
@@ -111,20 +122,32 @@ pub(crate) fn deafen(socket: &SockRef<'_>) -> io::Result<()> {
     socket.attach_filter(&[DROP_ALL])
 }
 
-fn open(address: SocketAddrV4, wildcard: bool) -> io::Result<(TcpListener, SocketAddrV4)> {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
+/// The way in which the threads of a farm share a port.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sharing {
+    /// One thread has the only socket for the address.
+    None,
+    /// Each thread has a socket for the address.
+    Address,
+    /// Each thread has a socket for all addresses of the loopback device.
+    Loopback,
+}
+
+fn open(address: SocketAddr, sharing: Sharing) -> io::Result<(TcpListener, SocketAddr)> {
+    let domain = Domain::for_address(address);
+    let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    if wildcard {
-        socket.set_reuse_port(true)?;
+    socket.set_reuse_port(sharing != Sharing::None)?;
+    if sharing == Sharing::Loopback {
         socket.bind_device(Some(b"lo"))?;
     }
     socket.bind(&SockAddr::from(address))?;
     socket.listen(BACKLOG)?;
     let bound = socket
         .local_addr()?
-        .as_socket_ipv4()
-        .expect("an IPv4 socket has an IPv4 address");
+        .as_socket()
+        .expect("a TCP socket has an IP address");
     Ok((TcpListener::from_std(socket.into()), bound))
 }
 

@@ -1,9 +1,10 @@
 //! The configuration of a farm.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::limits::{LISTENERS_MAX, ORIGINS_MAX, THREADS_MAX};
+use crate::tls::FarmTls;
 
 /// The configuration of an origin farm.
 #[derive(Clone, Debug)]
@@ -25,6 +26,17 @@ pub struct FarmOptions {
     pub listen: Listen,
     /// If set, worker thread `n` is pinned to core `first_core + n`.
     pub first_core: Option<usize>,
+}
+
+/// The address and the encryption of a farm that differs from plaintext on loopback.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct FarmEndpoint {
+    /// If set, the farm has a single origin at this address, which all threads serve. It replaces
+    /// [`FarmOptions::first`], [`FarmOptions::port`] and [`FarmOptions::listen`].
+    pub address: Option<SocketAddr>,
+    /// If set, the origins serve their protocol inside TLS.
+    pub tls: Option<FarmTls>,
 }
 
 /// The protocol that a test origin serves.

@@ -20,6 +20,7 @@ use crate::limits::{
     ACCEPTS_PER_TURN, CONNECTIONS_MAX, EVENTS_PER_TURN, REQUEST_BYTES_MAX, TIMERS_MAX,
 };
 use crate::listen::{Changed, Listener};
+use crate::stream::Stream;
 
 /// A command from the farm to a worker thread.
 pub(crate) enum WorkerOrder {
@@ -156,6 +157,10 @@ impl FarmWorker {
     }
 
     fn welcome(&mut self, stream: mio::net::TcpStream, origin: u32) {
+        let Ok(stream) = Stream::new(stream, self.around.tls.as_ref()) else {
+            self.around.counters.turned_away.add(1);
+            return;
+        };
         let Some(slot) = self.connections.vacant() else {
             self.around.counters.turned_away.add(1);
             return;

@@ -93,7 +93,17 @@ const BY_SUBCOMMAND: &[(&str, &[(&str, &str)])] = &[
     // Warnings at startup are about the host.
     ("run", &[(r"(?m)^\[TIME\]  WARN [^\n]*\n", "")]),
     ("bench origins", &[(r":[0-9]+", ":[PORT]")]),
-    ("bench probe", &[NUMBERS, ("io_uring|epoll", "[BACKEND]")]),
+    (
+        "bench probe",
+        &[
+            // The lines for each second, and the limit, depend on the load of the machine.
+            (r"(?m)(^ +(warm-up|[0-9.]+ s) [^\n]*\n)+", "  [SAMPLES]\n"),
+            (r"(?m)^Limit: [^\n]*", "Limit: [LIMIT]"),
+            NUMBERS,
+            PADDING,
+            ("io_uring|epoll", "[BACKEND]"),
+        ],
+    ),
     ("demo", &[NUMBERS, (r"(?m)^note: [^\n]*\n", "")]),
 ];
 

@@ -1,0 +1,116 @@
+//! Builds the checks of a benchmark from its targets.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use watchfire_origin::FarmTls;
+use watchfire_probe_core::keys::KeyValue;
+use watchfire_probe_core::{CheckDraft, KIND_KEYS};
+
+use super::options::BenchProbeOptions;
+use crate::cli::output::Failure;
+use crate::cli::target::{Target, parse_check_kind, path_key};
+
+/// The place from which the targets come.
+pub(super) enum Source {
+    /// This number of built-in test origins.
+    BuiltIn(u32),
+    File(PathBuf),
+    Url(String),
+}
+
+impl Source {
+    pub(super) fn select(options: &BenchProbeOptions) -> Self {
+        let targets = &options.targets;
+        match (&options.url, targets.parse()) {
+            (Some(url), _) => Self::Url(url.clone()),
+            (None, Ok(count)) => Self::BuiltIn(count),
+            (None, Err(_)) if targets.contains("://") => Self::Url(targets.clone()),
+            (None, Err(_)) => Self::File(targets.into()),
+        }
+    }
+
+    /// Returns one check for each target. The list is empty for the built-in origins, which have no
+    /// addresses until they run.
+    pub(super) fn read(&self, options: &BenchProbeOptions) -> Result<Vec<CheckDraft>, Failure> {
+        match self {
+            Self::BuiltIn(_) => Ok(Vec::new()),
+            Self::File(path) => read_targets(options, path),
+            Self::Url(url) => {
+                let target = Target::parse(url)?;
+                let is_given = options.given.contains("kind");
+                let kind = if is_given { &options.kind } else { target.kind };
+                Ok(vec![resolve_target(options, kind, &target)?])
+            }
+        }
+    }
+}
+
+/// Builds the check of `addr`, which is a built-in origin if there is no `target`.
+pub(super) fn build_check_draft(
+    options: &BenchProbeOptions,
+    kind: &str,
+    addr: SocketAddr,
+    target: Option<&Target>,
+) -> Result<CheckDraft, String> {
+    let text = |text: &str| KeyValue::Text(text.to_owned());
+    let host = target.map_or_else(|| addr.to_string(), Target::host_header);
+    let path = target.map_or("/", |target| &target.path);
+    let connection = if options.reuse { "reuse" } else { "new" };
+    let mut keys = options.keys.parse_for_kind(kind)?;
+    keys.extend([("host", text(&host)), ("connection", text(connection))]);
+    keys.extend(path_key(kind, path).map(|(key, value)| (key, text(value))));
+    let server_name = Some(target.map_or(FarmTls::SERVER_NAME, |target| &target.host));
+    let (kind, mut tls) = parse_check_kind(kind, keys, &addr, server_name)?;
+    if let Some(tls) = &mut tls {
+        tls.verify &= !options.no_verify;
+    }
+    Ok(CheckDraft {
+        kind,
+        tls,
+        timeout: options.timeout,
+        ..CheckDraft::tcp(addr)
+    })
+}
+
+fn read_targets(options: &BenchProbeOptions, path: &Path) -> Result<Vec<CheckDraft>, Failure> {
+    let file = File::open(path).map_err(|error| {
+        format!(
+            "failed to open the --targets file {}: {error}\n  \
+             help: specify a number of built-in test origins, or a file with one target per line",
+            path.display()
+        )
+    })?;
+    let mut specs = Vec::new();
+    for (index, line) in BufReader::new(file).lines().enumerate() {
+        let line = line.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+        let line = line.trim();
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let spec = Target::parse(line).and_then(|it| resolve_target(options, &options.kind, &it));
+        specs.push(spec.map_err(|error| format!("{}:{}: {error}", path.display(), index + 1))?);
+    }
+    Ok(specs)
+}
+
+/// Resolves `target`, and builds a valid check of the kind `kind` for its first address.
+fn resolve_target(
+    options: &BenchProbeOptions,
+    kind: &str,
+    target: &Target,
+) -> Result<CheckDraft, String> {
+    // A target without a URL scheme parses as TCP, and is probed with the kind in `--kind`.
+    if target.kind != kind && target.kind != KIND_KEYS[0] {
+        return Err(format!(
+            "the target's kind is {}, but --kind is {kind}\n  \
+             help: change the target's URL scheme or the value of --kind",
+            target.kind
+        ));
+    }
+    let spec = build_check_draft(options, kind, target.resolve()?[0], Some(target))?;
+    spec.clone().build().map_err(|error| error.to_string())?;
+    Ok(spec)
+}
