@@ -158,3 +158,35 @@ impl BenchResult {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use watchfire_origin::{Farm, FarmOptions, OriginFault};
+
+    use super::*;
+
+    #[test]
+    fn an_overloaded_schedule_shows_in_the_rate_and_the_delay() {
+        let farm = Farm::start(FarmOptions::default()).unwrap();
+        farm.set_fault(0..1, OriginFault::SlowFirstByte(50))
+            .unwrap();
+        let options = BenchOptions {
+            specs: vec![CheckDraft::http(farm.address(0), "/")],
+            rate: BenchRate::PerSecond(1_000),
+            interval: Duration::from_secs(1),
+            duration: Duration::from_secs(1),
+            warm_up: Duration::from_millis(300),
+            prober: Options {
+                in_flight_max: 2,
+                ..Options::default()
+            },
+        };
+        let mut calls = 0;
+        let result = bench(options, |_| calls += 1).unwrap();
+        assert!(
+            calls > 1 && result.ok > 0 && result.rate_per_s < 50.0,
+            "{result:?}"
+        );
+        assert!(result.late_us_p99 > 500_000, "{}", result.late_us_p99);
+    }
+}

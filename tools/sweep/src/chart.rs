@@ -122,7 +122,9 @@ fn draw_panel(
         .max_light_lines(0)
         .bold_line_style(BLACK.mix(0.08))
         .draw()?;
-    let legend = |style: ShapeStyle| move |(x, y): (i32, i32)| PathElement::new([(x, y), (x + 18, y)], style);
+    let legend = |style: ShapeStyle| {
+        move |(x, y): (i32, i32)| PathElement::new([(x, y), (x + 18, y)], style)
+    };
     if panel.scale == Scale::Achieved {
         let (end, style) = (x_max.min(y_max), DIAGONAL_COLOR.stroke_width(1));
         chart

@@ -258,7 +258,7 @@ impl Facts {
         };
         let remedy = if is_contended {
             let waited = percent(busiest.run_queue);
-            format!(" and waited for a CPU for {waited}; stop other programs, or raise {option}")
+            format!(" and waited for a CPU for {waited}; free a core, or raise {option}")
         } else if are_both_saturated {
             ", and both sides were saturated; raise --threads and --origin-threads".to_owned()
         } else {
@@ -274,9 +274,12 @@ impl Facts {
     fn find_contention(&self) -> Option<(Resource, String)> {
         let working = self.all_threads().filter(|it| it.cpu >= IDLE);
         let waited = working.map(|it| it.run_queue).fold(0.0, f64::max);
-        let remedy = match self.origins {
-            Some(_) => "run `watchfire bench origins` on another machine",
-            None => "use at most one thread per core",
+        let remedy = match &self.origins {
+            Some(threads) => format!(
+                "move the origins, which used {} of a core, to another machine (bench origins)",
+                percent(threads.iter().map(|it| it.cpu).sum())
+            ),
+            None => "use at most one thread per core".to_owned(),
         };
         let text = format!(
             "this machine's CPUs. With {}, a thread waited for a CPU for {} of the time; stop \

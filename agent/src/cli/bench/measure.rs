@@ -123,16 +123,18 @@ impl<'a> Runner<'a> {
         let began = Instant::now();
         let (mut due, mut end, mut warm_up) = (began, None, Duration::ZERO);
         while end != Some(due) {
-            due = end.map_or(due + SAMPLE_INTERVAL, |end: Instant| {
-                end.min(due + SAMPLE_INTERVAL)
-            });
-            let sample = self.sample_at(&mut benchmark, due)?;
+            // After a stall, the samples that it has overrun are omitted.
+            due += SAMPLE_INTERVAL * (1 + due.elapsed().as_secs() as u32);
+            due = end.unwrap_or(due).min(due);
+            self.run_until(&mut benchmark, due)?;
+            let sampled_at = Instant::now();
+            let sample = benchmark.sample();
             let origins = targets.sample_origins()?;
             let conntrack = Conntrack::read().ok().flatten();
             is_conntrack_full |= conntrack.is_some_and(Conntrack::is_under_pressure);
             if let Some(console) = console {
                 let load = load_between(last_origins.as_ref(), origins.as_ref());
-                let time = end.map(|_| began.elapsed() - warm_up);
+                let time = end.map(|_| sampled_at - began - warm_up);
                 console.print_sample(time, &sample, load.as_ref());
             }
             last_origins = origins;
@@ -143,7 +145,7 @@ impl<'a> Runner<'a> {
             if end.is_none() && (warm_up_probes == 0 || began.elapsed() >= WARM_UP_MAX) {
                 benchmark.end_warm_up();
                 first_origins.clone_from(&last_origins);
-                due = Instant::now();
+                due = sampled_at;
                 (warm_up, end) = (due - began, Some(due + self.options.duration()));
             }
         }
@@ -192,9 +194,8 @@ impl<'a> Runner<'a> {
         plan
     }
 
-    /// Runs `benchmark` until `due` or an interruption, and returns the results since the previous
-    /// sample.
-    fn sample_at(&self, benchmark: &mut Benchmark, due: Instant) -> Result<BenchReport, Failure> {
+    /// Runs `benchmark` until `due` or an interruption.
+    fn run_until(&self, benchmark: &mut Benchmark, due: Instant) -> Result<(), Failure> {
         while let Some(left) = due.checked_duration_since(Instant::now())
             && !self.is_interrupted()
         {
@@ -205,7 +206,7 @@ impl<'a> Runner<'a> {
                         help: try --backend epoll, and run `watchfire doctor`"
                 .into());
         }
-        Ok(benchmark.sample())
+        Ok(())
     }
 }
 

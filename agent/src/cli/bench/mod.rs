@@ -64,11 +64,9 @@ fn run_probe_benchmark(options: &BenchProbeOptions) -> Result<(), Failure> {
     let run = runner.measure(&mut targets, threads, options.rate, Some(console))?;
     if options.format.json {
         if options.rate != BenchRate::Max && !run.is_sustained {
-            errln!(
-                "warning: the requested rate was not sustained. Limit: {}",
-                run.limit
-            );
+            errln!("warning: the requested rate was not sustained");
         }
+        errln!("Limit: {}", run.limit);
         print_json(&run)?;
     } else {
         print_result(&run);

@@ -63,6 +63,9 @@ pub(super) fn run_sweep(runner: &Runner<'_>) -> Result<(), Failure> {
             &serde_json::json!({ "sweeps": sweeps, "chart": path, "interrupted": interrupted }),
         )?;
     } else {
+        if runner.is_interrupted() {
+            outln!("The sweep was interrupted, so its last result may be too low.\n");
+        }
         print_summary(&sweeps, path.as_deref());
     }
     Ok(written?)
