@@ -244,7 +244,9 @@ impl Facts {
         let is_machine_full = used >= SATURATED * self.cores as f64;
         let are_both_saturated = is_saturated(&prober) && is_saturated(&origin);
         let is_contended = busiest.run_queue >= CONTENDED;
-        if is_contended && (is_machine_full || are_both_saturated) {
+        // A further probe thread would have no core.
+        let has_thread_per_core = is_saturated(&prober) && self.probers.len() >= self.cores.max(2);
+        if is_contended && (is_machine_full || are_both_saturated || has_thread_per_core) {
             return self.find_contention();
         }
         let (resource, subject, option) = if prober.demand() >= origin.demand() {
@@ -259,6 +261,8 @@ impl Facts {
         let remedy = if is_contended {
             let waited = percent(busiest.run_queue);
             format!(" and waited for a CPU for {waited}; free a core, or raise {option}")
+        } else if has_thread_per_core {
+            ", and every core has a probe thread; add cores".to_owned()
         } else if are_both_saturated {
             ", and both sides were saturated; raise --threads and --origin-threads".to_owned()
         } else {
@@ -432,7 +436,7 @@ mod tests {
             assert_eq!(found, expected, "{prober:?} {origin:?}");
         }
         let crowded =
-            |it: &mut Facts| (it.postponed, it.probers) = (0.5, thread(0.5, 0.5).repeat(4));
+            |it: &mut Facts| (it.postponed, it.probers) = (0.5, thread(0.3, 0.7).repeat(2));
         assert_eq!(diagnose(crowded), Resource::MachineCpu);
     }
 

@@ -31,7 +31,7 @@ pub(super) enum BenchCommand {
     /// this machine. The rate and the CPU time count only probes that were sent, and the CPU time
     /// covers only the probe threads. With a numeric --rate, the delay of each probe counts from
     /// the requested schedule, however far the benchmark falls behind it. The last line names what
-    /// limited the run. Ctrl-C prints the result so far.
+    /// limited the run. Ctrl-C prints the result so far. The exit status is 0 whatever the result.
     Probe(Box<BenchProbeOptions>),
     /// Run test origins, for a benchmark from this or another machine.
     ///

@@ -24,10 +24,7 @@ const STEP_DURATION: Duration = Duration::from_secs(3);
     watchfire bench probe --kind https --rate 1000 --duration 30s\n  \
     watchfire bench probe http://192.0.2.10:8080/ --rate 100 --timeout 2s\n  \
     watchfire bench probe http://192.0.2.10:8080/ --sweep --max-rate 100000\n  \
-    watchfire bench probe --kind https --targets my-origins.txt --rate 100\n\n\
-    Exit status:\n  \
-    0  The benchmark ran, whatever its result.\n  \
-    2  The benchmark failed to run.")]
+    watchfire bench probe --kind https --targets my-origins.txt --rate 100")]
 pub(in crate::cli) struct BenchProbeOptions {
     #[command(flatten)]
     pub(super) given: GivenOptions,
