@@ -1,4 +1,4 @@
-//! Compares the CPU time per probe of whole processes at fixed rates.
+//! Compares the CPU time per probe of several probers at the same fixed rate.
 
 use std::time::Duration;
 
@@ -35,53 +35,73 @@ pub(super) fn compare_with_haproxy(testbed: &Testbed, report: &mut Report) -> Re
 
 fn compare_kind(testbed: &Testbed, kind: Kind, report: &mut Report) -> Result<()> {
     // HAProxy must sustain the rate, and the origins' core limits the rate of handshakes.
-    let (rate, target) = match kind {
-        Kind::Tcp => (HIGH_RATE, 0.45),
-        Kind::Http => (6_000, 0.55),
-        Kind::Https | Kind::HttpsFull => (300, 0.5),
-        Kind::HttpReuse | Kind::HttpsReuse | Kind::GrpcReuse => (2_000, 0.5),
+    let (rate, haproxy_target, floor_target) = match kind {
+        Kind::Tcp => (HIGH_RATE, 0.4, None),
+        Kind::Http => (6_000, 0.4, None),
+        Kind::Https => (300, 0.17, Some(1.25)),
+        Kind::HttpsFull => (300, 0.5, Some(1.15)),
+        Kind::HttpReuse | Kind::HttpsReuse | Kind::GrpcReuse => (2_000, 0.5, None),
     };
     let rate = testbed.options.scale_rate(rate);
-    let mut backends = [("io_uring", target, Vec::new()), ("epoll", 0.8, Vec::new())];
-    let (mut haproxy, mut floors) = (Vec::new(), Vec::new());
+    let mut origins = Origins::start_remote(testbed, kind)?;
+    let measure = |origins: &mut Origins, binary, backend, label| {
+        let config = AgentConfig {
+            binary,
+            backend,
+            ..AgentConfig::new(testbed)
+        };
+        measure_agent(testbed, &config, origins, (rate, testbed.window()), label)
+    };
+    let [
+        mut floor,
+        mut io_uring,
+        mut haproxy,
+        mut epoll,
+        mut baseline,
+    ] = [const { Vec::new() }; 5];
+    let agent = testbed.watchfire.as_path();
+    // The order keeps the two sides of most ratios adjacent.
     for _ in 0..testbed.options.rounds {
-        floors.extend(floor::measure_us(testbed, kind)?);
-        let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
-        // HAProxy runs between the backends, so that it is adjacent to both.
-        for (index, (backend, _, windows)) in backends.iter_mut().enumerate() {
-            let config = AgentConfig {
-                backend,
-                ..AgentConfig::new(testbed)
-            };
-            let load = (rate, testbed.window());
-            windows.push(measure_agent(
-                testbed,
-                &config,
-                &mut origins,
-                load,
-                backend,
-            )?);
-            if index == 0 {
-                let (process, window) = haproxy::measure(testbed, &mut origins, rate)?;
-                process.ensure_checks_pass()?;
-                haproxy.push(window.require_schedule(rate, "HAProxy")?);
-            }
+        if let Some(binary) = testbed.options.baseline.as_deref() {
+            baseline.push(measure(&mut origins, binary, "io_uring", "baseline")?);
         }
+        floor.extend(floor::measure(testbed, &mut origins, rate)?);
+        io_uring.push(measure(&mut origins, agent, "io_uring", "io_uring")?);
+        let (process, window) = haproxy::measure(testbed, &mut origins, rate)?;
+        process.ensure_checks_pass()?;
+        drop(process);
+        haproxy.push(window.require_schedule(rate, "HAProxy")?);
+        epoll.push(measure(&mut origins, agent, "epoll", "epoll")?);
     }
     let mut section = report.section(format!("cost_{}", kind.word()));
-    for (backend, target, windows) in &backends {
-        let name = format!("{backend}_vs_haproxy");
-        section.check(&name, cpu_ratio(windows, &haproxy), Target::AtMost(*target));
-        add_medians(&mut section, backend, windows);
+    for (name, of, to, target) in [
+        (
+            "io_uring_vs_haproxy",
+            &io_uring,
+            &haproxy,
+            Some(haproxy_target),
+        ),
+        ("epoll_vs_haproxy", &epoll, &haproxy, Some(0.8)),
+        ("io_uring_vs_floor", &io_uring, &floor, floor_target),
+        ("floor_vs_haproxy", &floor, &haproxy, None),
+        ("io_uring_vs_baseline", &io_uring, &baseline, None),
+    ] {
+        match (cpu_ratio(of, to), target) {
+            (ratio, Some(target)) => section.check(name, ratio, Target::AtMost(target)),
+            (None, None) => {}
+            (ratio, None) => section.add(name, ratio),
+        }
     }
-    add_medians(&mut section, "haproxy", &haproxy);
-    if !floors.is_empty() {
-        let [(.., io_uring), _] = &backends;
-        section.add(
-            "io_uring_vs_floor",
-            ratio(&cpu_per_probe(io_uring), &floors),
-        );
-        section.add("floor_cpu_us", median(floors));
+    for (name, windows) in [
+        ("io_uring", io_uring),
+        ("epoll", epoll),
+        ("haproxy", haproxy),
+        ("floor", floor),
+        ("baseline", baseline),
+    ] {
+        if !windows.is_empty() {
+            add_medians(&mut section, name, &windows);
+        }
     }
     Ok(())
 }
@@ -121,7 +141,7 @@ pub(super) fn measure_pop_rate(testbed: &Testbed, report: &mut Report) -> Result
     // A measurement at this rate contains few probes, so it runs twice as long.
     let load = (testbed.options.rate, testbed.window() * 2);
     for &kind in &testbed.options.kinds {
-        let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
+        let mut origins = Origins::start_remote(testbed, kind)?;
         let (mut windows, mut baseline) = (Vec::new(), Vec::new());
         let mut measure = |config, label| measure_agent(testbed, config, &mut origins, load, label);
         for _ in 0..testbed.options.rounds {

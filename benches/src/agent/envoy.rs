@@ -12,7 +12,7 @@ use super::cost::{add_medians, cpu_ratio, measure_agent};
 use super::kind::Kind;
 use super::metrics::fetch_text;
 use super::nginx::SERVER_NAME;
-use super::origins::{Latency, Origins};
+use super::origins::Origins;
 use super::process::AgentConfig;
 use super::report::{Report, Target};
 use super::testbed::Testbed;
@@ -33,7 +33,7 @@ pub(super) fn compare(testbed: &Testbed, report: &mut Report) -> Result<()> {
             Kind::Https | Kind::HttpsFull => 800,
             _ => 2_000,
         });
-        let mut origins = Origins::start(testbed, kind, Latency::Immediate)?;
+        let mut origins = Origins::start_remote(testbed, kind)?;
         let (config, load) = (AgentConfig::new(testbed), (checks, testbed.window()));
         let (mut agent, mut envoy) = (Vec::new(), Vec::new());
         for _ in 0..testbed.options.rounds {

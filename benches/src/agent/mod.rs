@@ -2,13 +2,16 @@
 //! another core that count the probes.
 
 mod capacity;
+mod core_meter;
 mod cost;
 mod delay;
 mod envoy;
 mod failover;
 mod floor;
+mod floor_tls;
 mod haproxy;
 mod kind;
+mod link;
 mod metrics;
 mod nginx;
 mod origins;
@@ -47,7 +50,7 @@ struct Options {
     /// Agent binary [default: watchfire in the directory of this program]
     #[arg(long, value_name = "PATH")]
     watchfire: Option<PathBuf>,
-    /// Second agent binary, which pop-rate compares with the first
+    /// Second agent binary, which cost and pop-rate compare with the first
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
     /// Check kinds; only cost, envoy and pop-rate run other kinds than tcp and http
@@ -55,7 +58,7 @@ struct Options {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "tcp,http,https,http-reuse,https-reuse,grpc-reuse"
+        default_value = "tcp,http,https,https-full,http-reuse,https-reuse,grpc-reuse"
     )]
     kinds: Vec<Kind>,
     /// Probes per second in pop-rate; the default is one agent's share in a typical POP

@@ -1,4 +1,4 @@
-//! Runs nginx as the origin of HTTPS checks and of checks on reused connections.
+//! Runs nginx as the origin behind a link, and of HTTPS checks and reused connections on loopback.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! The origins, which answer on all of 127.16.0.0/12 and count the probes that arrive.
+//! The origins, which count the probes that arrive. They answer on all of 127.16.0.0/12, or behind a
+//! [`Link`].
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
@@ -7,8 +8,10 @@ use clap::ValueEnum;
 use watchfire_origin::KernelCounts;
 
 use super::Result;
+use super::core_meter::CoreMeter;
 use super::delay::DelayedListener;
 use super::kind::Kind;
+use super::link::{self, Link};
 use super::nginx::{self, Nginx};
 use super::testbed::Testbed;
 use crate::probe::farm::{Delays, FarmProcess};
@@ -53,6 +56,13 @@ pub(super) struct Origins {
     pub(super) interval_ms: u32,
     port: u16,
     server: Server,
+    remote: Option<Remote>,
+}
+
+/// The link to origins whose work is kept off the prober's core, and the meter of that core.
+struct Remote {
+    link: Link,
+    meter: CoreMeter,
 }
 
 enum Server {
@@ -84,11 +94,38 @@ impl Origins {
             interval_ms: 1_000,
             port,
             server,
+            remote: None,
         })
     }
 
+    /// Starts nginx behind a link. A [`Window`](super::window::Window) on these origins counts the
+    /// whole busy time of the prober's core.
+    pub(super) fn start_remote(testbed: &Testbed, kind: Kind) -> Result<Self> {
+        let link = Link::create(testbed.prober_core(), testbed.origin_core())?;
+        let nginx = link.at_origins(|| Nginx::start(kind))?;
+        let meter = CoreMeter::start(testbed.prober_core())?;
+        Ok(Self {
+            kind,
+            latency: Latency::Immediate,
+            core: testbed.origin_core(),
+            interval_ms: 1_000,
+            port: nginx::PORT,
+            server: Server::Nginx(nginx),
+            remote: Some(Remote { link, meter }),
+        })
+    }
+
+    /// Returns the meter of the prober's core, if the origins are behind a link.
+    pub(super) fn prober_core_meter(&self) -> Option<&CoreMeter> {
+        self.remote.as_ref().map(|remote| &remote.meter)
+    }
+
     pub(super) fn address(&self, origin: u32) -> SocketAddrV4 {
-        SocketAddrV4::new(ip_of(origin), self.port)
+        let ip = match self.remote {
+            Some(_) => link::ip_of(origin),
+            None => ip_of(origin),
+        };
+        SocketAddrV4::new(ip, self.port)
     }
 
     /// Returns the process ID of the origin server, or `None` if the server is a thread of this
@@ -120,13 +157,19 @@ impl Origins {
     /// Returns a counter of the probes that have arrived. A half-open probe never reaches the
     /// server process, so TCP probes are taken from the kernel's counters for the namespace.
     pub(super) fn count_probes(&mut self) -> Result<u64> {
-        match &mut self.server {
-            Server::Farm(farm) if self.kind == Kind::Http => return Ok(farm.requests()?),
-            Server::Nginx(nginx) => return nginx.count_requests(),
-            Server::Farm(_) => {}
-            Server::DelayedTcp(listener) => listener.ensure_running()?,
+        let mut count = || {
+            match &mut self.server {
+                Server::DelayedTcp(listener) => listener.ensure_running()?,
+                _ if self.kind == Kind::Tcp => {}
+                Server::Farm(farm) => return Ok(farm.requests()?),
+                Server::Nginx(nginx) => return nginx.count_requests(),
+            }
+            Ok(KernelCounts::read()?.answered())
+        };
+        match &self.remote {
+            Some(remote) => remote.link.at_origins(count),
+            None => count(),
         }
-        Ok(KernelCounts::read()?.answered())
     }
 }
 

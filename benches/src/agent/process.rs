@@ -13,6 +13,7 @@ use watchfire_testkit::AgentProcess;
 
 use super::Result;
 use super::kind::Kind;
+use super::link::NETWORK;
 use super::metrics::Scrape;
 use super::nginx::SERVER_NAME;
 use super::origins::{Latency, Origins};
@@ -78,7 +79,7 @@ impl<'a> AgentConfig<'a> {
              [gossip]\nbind = \"{ip}:{GOSSIP_PORT}\"\njoin = [{join}]\n\
              [origins]\nfiles = [\"origins.toml\"]\nwatch = false\n\
              [probe]\nbackend = \"{backend}\"\nthreads = {threads}\npin_cores = {cores:?}\n\
-             allow = [\"127.16.0.0/12\"]\njoin_patience = \"100ms\"\n{probe_keys}\
+             allow = [\"127.16.0.0/12\", \"{NETWORK}\"]\njoin_patience = \"100ms\"\n{probe_keys}\
              [table]\npath = \"table\"\n\
              [admin]\nsocket = \"admin.sock\"\n\
              [metrics]\nlisten = \"{ip}:{METRICS_PORT}\"\n",

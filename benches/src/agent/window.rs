@@ -7,6 +7,7 @@ use nix::time::{ClockId, clock_getcpuclockid};
 use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use super::Result;
+use super::core_meter::CoreMeter;
 use super::origins::Origins;
 
 /// The share of the offered probes that must arrive for a prober to be on schedule.
@@ -28,7 +29,8 @@ pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(1_000 / SAMPL
 pub(super) struct Window {
     /// Probes per second that arrived at the origins.
     pub(super) rate: f64,
-    /// CPU time of the prober's whole process, as a share of one core.
+    /// The prober's CPU time, as a share of one core. That is the whole busy time of its core if
+    /// the origins are behind a link, and otherwise the time of its process.
     pub(super) prober_utilization: f64,
     /// The share of the time in which the origins' core was not idle.
     pub(super) origin_utilization: f64,
@@ -57,7 +59,7 @@ impl Window {
             share(|it| it.prober + it.benchmark + it.prober_core_idle + it.origin_core_idle);
         Ok(Self {
             rate: probes as f64 / seconds,
-            prober_utilization: share(|it| it.prober),
+            prober_utilization: share(|it| it.prober_core_busy.unwrap_or(it.prober)),
             origin_utilization: (1.0 - share(|it| it.origin_core_idle)).max(0.0),
             other_utilization: (2.0 - accounted).max(0.0),
         })
@@ -117,7 +119,9 @@ impl fmt::Display for Window {
 
 /// A snapshot of cumulative CPU and idle times, in seconds.
 struct CpuTimes {
+    /// The CPU time of the prober, unless that is a thread of this process.
     prober: f64,
+    prober_core_busy: Option<f64>,
     /// The CPU time of this process and of the origin server.
     benchmark: f64,
     prober_core_idle: f64,
@@ -128,7 +132,12 @@ impl CpuTimes {
     fn read(origins: &Origins, prober_pid: u32) -> Result<Self> {
         let server = origins.server_pid().map_or(Ok(0.0), cpu_seconds)?;
         Ok(Self {
-            prober: cpu_seconds(prober_pid)?,
+            prober: if prober_pid == std::process::id() {
+                0.0
+            } else {
+                cpu_seconds(prober_pid)?
+            },
+            prober_core_busy: origins.prober_core_meter().map(CoreMeter::busy_seconds),
             benchmark: cpu_seconds(std::process::id())? + server,
             prober_core_idle: idle_seconds(origins.core - 1)?,
             origin_core_idle: idle_seconds(origins.core)?,

@@ -1,11 +1,12 @@
-//! The baseline for benchmarks of the probe engine: minimal loops of linked io_uring operations
-//! that give the kernel the same work as a probe.
+//! The baselines for benchmarks: minimal io_uring loops that give the kernel the same work as a
+//! probe.
 //!
-//! The loops have no scheduling, parsing, statistics or error handling, so they must only be run
-//! against healthy origins on loopback. The agent never uses them to probe.
+//! The loops have no deadlines, statistics or error handling, so they must only be run against
+//! healthy test origins. The agent never uses them to probe.
 //!
-//! Each chain creates and destroys a socket. The engine beats this baseline for half-open checks,
-//! because it reuses their sockets.
+//! [`run_paced`] probes at a fixed rate, and is the floor of a whole agent. [`run`] probes at full
+//! speed, with a chain of linked operations that creates and destroys a socket. The engine beats that
+//! baseline for half-open checks, because it reuses their sockets.
 //!
 //! [`run`] takes [`FloorOptions`] and returns a [`FloorReport`]:
 //!
@@ -30,8 +31,10 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 
-// The ring shares addresses and buffers with the kernel. The unsafe block states its invariant.
+// The ring shares addresses and buffers with the kernel. Each unsafe block states its invariant.
 #![allow(unsafe_code)]
+
+mod paced;
 
 use std::io;
 use std::net::SocketAddrV4;
@@ -41,6 +44,8 @@ use io_uring::squeue::{Entry, Flags};
 use io_uring::types::{DestinationSlot, Fixed};
 use io_uring::{CompletionQueue, IoUring, SubmissionQueue, Submitter, opcode};
 use nix::time::{ClockId, clock_gettime};
+
+pub use crate::paced::{Load, Protocol, run_paced};
 
 /// The maximum number of concurrent chains of linked `io_uring` operations, each of which imitates
 /// one probe. A larger `in_flight` setting is clamped to this value.
@@ -96,45 +101,15 @@ pub struct FloorReport {
 ///
 /// Panics if `options.targets` is empty.
 pub fn run(options: &FloorOptions<'_>) -> io::Result<FloorReport> {
-    run_ring(options, Connections::New)
-}
-
-/// Runs the baseline for HTTP probes on reused connections, regardless of `options.kind`. It opens
-/// `options.in_flight` connections, and each chain then only sends and receives.
-///
-/// # Errors
-///
-/// Fails as [`run`] does.
-///
-/// # Panics
-///
-/// Panics if `options.targets` is empty.
-pub fn run_reused(options: &FloorOptions<'_>) -> io::Result<FloorReport> {
-    run_ring(options, Connections::Reused)
-}
-
-#[derive(Clone, Copy)]
-enum Connections {
-    New,
-    Reused,
-}
-
-fn run_ring(options: &FloorOptions<'_>, connections: Connections) -> io::Result<FloorReport> {
     assert!(!options.targets.is_empty(), "a floor needs targets");
     let in_flight = options.in_flight.clamp(1, IN_FLIGHT_MAX);
     let entries = (in_flight * LINKS).next_power_of_two() as u32;
-    let mut ring: IoUring = IoUring::builder()
-        .setup_single_issuer()
-        .setup_defer_taskrun()
-        .setup_submit_all()
-        .setup_clamp()
-        .setup_cqsize(entries * 2)
-        .build(entries)?;
+    let mut ring = build_ring(entries, entries * 2)?;
     ring.submitter().register_files_sparse(in_flight as u32)?;
 
     let mut memory = KernelBuffers::new(options, in_flight);
     let mut handle = RingParts::new(&mut ring)?;
-    let result = run_chains(&mut handle, options, connections, &mut memory);
+    let result = run_chains(&mut handle, options, &mut memory);
     if result.is_err() {
         // Chains may still be in flight, so the kernel may still write to their buffers.
         core::mem::forget(memory);
@@ -142,6 +117,16 @@ fn run_ring(options: &FloorOptions<'_>, connections: Connections) -> io::Result<
     // A thread can register only 16 rings, and dropping a ring does not release its registration.
     handle.submitter.unregister_ring_fd()?;
     result
+}
+
+fn build_ring(entries: u32, completions: u32) -> io::Result<IoUring> {
+    IoUring::builder()
+        .setup_single_issuer()
+        .setup_defer_taskrun()
+        .setup_submit_all()
+        .setup_clamp()
+        .setup_cqsize(completions)
+        .build(entries)
 }
 
 /// The submitter, submission queue and completion queue of an `io_uring` instance. The submitter
@@ -167,7 +152,6 @@ impl<'a> RingParts<'a> {
 fn run_chains(
     ring: &mut RingParts<'_>,
     options: &FloorOptions<'_>,
-    connections: Connections,
     memory: &mut KernelBuffers,
 ) -> io::Result<FloorReport> {
     let cpu_before = thread_cpu_us();
@@ -181,7 +165,6 @@ fn run_chains(
     let mut next_target = 0;
     let mut running = 0_usize;
     let mut free: Vec<u32> = (0..memory.received.len() as u32).collect();
-    let mut is_connected = vec![false; free.len()];
     let mut over = false;
     while !over || running > 0 {
         if !over {
@@ -191,27 +174,14 @@ fn run_chains(
             let target = next_target;
             next_target = (next_target + 1) % memory.addresses.len();
             let queue = &mut ring.queue;
-            let pushed = match (connections, options.kind) {
-                (Connections::New, FloorKind::TcpHalfOpen) => {
-                    push_chain(queue, &memory.build_tcp_chain(slot, target))
-                }
-                (Connections::New, FloorKind::Http) => {
-                    push_chain(queue, &memory.build_http_chain(slot, target))
-                }
-                (Connections::Reused, _) => {
-                    let [socket, connect, send, ..] = memory.build_http_chain(slot, target);
-                    let receive = end_chain(slot, memory.receive_entry(slot));
-                    match is_connected[slot as usize] {
-                        true => push_chain(queue, &[send, receive]),
-                        false => push_chain(queue, &[socket, connect, send, receive]),
-                    }
-                }
+            let pushed = match options.kind {
+                FloorKind::TcpHalfOpen => push_chain(queue, &memory.build_tcp_chain(slot, target)),
+                FloorKind::Http => push_chain(queue, &memory.build_http_chain(slot, target)),
             };
             if !pushed {
                 free.push(slot);
                 break;
             }
-            is_connected[slot as usize] = true;
             running += 1;
         }
         ring.queue.sync();
@@ -235,8 +205,7 @@ fn run_chains(
 }
 
 /// Returns the user and system CPU time of the calling thread, in microseconds.
-#[must_use]
-pub fn thread_cpu_us() -> u64 {
+fn thread_cpu_us() -> u64 {
     let time = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("Linux keeps CPU time");
     time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
 }
@@ -262,16 +231,8 @@ struct KernelBuffers {
 
 impl KernelBuffers {
     fn new(options: &FloorOptions<'_>, in_flight: usize) -> Self {
-        let addresses = options.targets.iter().map(|target| libc::sockaddr_in {
-            sin_family: libc::AF_INET as libc::sa_family_t,
-            sin_port: target.port().to_be(),
-            sin_addr: libc::in_addr {
-                s_addr: target.ip().to_bits().to_be(),
-            },
-            sin_zero: [0; 8],
-        });
         Self {
-            addresses: addresses.collect(),
+            addresses: options.targets.iter().map(to_sockaddr).collect(),
             request: options.request.to_vec(),
             received: vec![[0; RECEIVE_BYTES]; in_flight],
             off: Box::new(0),
@@ -332,6 +293,17 @@ impl KernelBuffers {
         let address = (&raw const self.addresses[target]).cast();
         let length = size_of::<libc::sockaddr_in>() as libc::socklen_t;
         opcode::Connect::new(Fixed(slot), address, length).build()
+    }
+}
+
+const fn to_sockaddr(target: &SocketAddrV4) -> libc::sockaddr_in {
+    libc::sockaddr_in {
+        sin_family: libc::AF_INET as libc::sa_family_t,
+        sin_port: target.port().to_be(),
+        sin_addr: libc::in_addr {
+            s_addr: target.ip().to_bits().to_be(),
+        },
+        sin_zero: [0; 8],
     }
 }
 
