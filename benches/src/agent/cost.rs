@@ -175,7 +175,7 @@ pub(super) fn measure_agent(
 ) -> Result<Window> {
     let mut agent = Agent::start(testbed, config, origins, checks)?;
     agent.settle()?;
-    let window = Window::measure_for(origins, agent.pid(), duration)?;
+    let window = Window::measure_alone(origins, agent.pid(), duration)?;
     let kind = origins.kind.word();
     progress::log(format_args!("{kind} {label}, offered {checks}/s: {window}"));
     let verdicts = agent.read_verdicts()?;

@@ -86,7 +86,7 @@ fn measure_envoy(testbed: &Testbed, origins: &mut Origins, checks: u32) -> Resul
     }
     std::thread::sleep(WARM_UP);
     let failures = read_statistic("health_check.failure")?;
-    let window = Window::measure_for(origins, envoy.pid(), testbed.window())?;
+    let window = Window::measure_alone(origins, envoy.pid(), testbed.window())?;
     let kind = origins.kind.word();
     progress::log(format_args!("{kind} Envoy, offered {checks}/s: {window}"));
     if read_statistic("health_check.failure")? > failures {

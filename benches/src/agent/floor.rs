@@ -49,7 +49,7 @@ pub(super) fn measure(
         let builder = thread::Builder::new().name("floor".to_owned());
         let prober = testbed.on_prober_core(|| builder.spawn_scoped(scope, run))??;
         thread::sleep(WARM_UP);
-        let window = Window::measure_for(origins, std::process::id(), testbed.window());
+        let window = Window::measure_alone(origins, std::process::id(), testbed.window());
         stop.store(true, Ordering::Relaxed);
         let result = prober.join().map_err(|_| "the floor's thread panicked")?;
         result.map_err(|error| format!("the floor failed to probe: {error}"))?;

@@ -112,7 +112,7 @@ pub(super) fn measure(
         }
     }
     std::thread::sleep(HAPROXY_WARM_UP);
-    let window = Window::measure_for(origins, haproxy.pid(), testbed.window())?;
+    let window = Window::measure_alone(origins, haproxy.pid(), testbed.window())?;
     haproxy.ensure_running()?;
     let kind = origins.kind.word();
     progress::log(format_args!(

@@ -18,6 +18,14 @@ const CATCHING_UP_SHARE: f64 = 1.05;
 /// The CPU usage of unrelated processes, as a share of one core, above which a measurement is
 /// reported as disturbed.
 pub(super) const DISTURBED_UTILIZATION: f64 = 0.15;
+/// The share of a metered core's busy time that other processes may cause without a repetition of
+/// the measurement.
+const FOREIGN_SHARE_CLEAN: f64 = 0.05;
+/// The share above which the measurement is invalid, because its ratios would approach 1.
+const FOREIGN_SHARE_MAX: f64 = 0.25;
+/// The error of a running thread's CPU time, which is one timer tick, in seconds.
+const CPU_CLOCK_ERROR_S: f64 = 0.004;
+const ATTEMPTS_MAX: usize = 3;
 /// The number of samples per second in a [`Timeline`].
 const SAMPLES_PER_S: usize = 4;
 /// The time for which a prober must stay on schedule to count as recovered, in seconds.
@@ -37,6 +45,9 @@ pub(super) struct Window {
     /// The CPU time that unrelated processes and the hypervisor took from the prober's and the
     /// origins' cores, as a share of one core.
     pub(super) other_utilization: f64,
+    /// The share of a metered core's busy time that went to other processes, to kernel threads or
+    /// to the hypervisor. It is 0 without a meter.
+    foreign_share: f64,
 }
 
 impl Window {
@@ -55,11 +66,15 @@ impl Window {
         let seconds = started.elapsed().as_secs_f64();
         let after = CpuTimes::read(origins, pid)?;
         let share = |time: fn(&CpuTimes) -> f64| (time(&after) - time(&before)) / seconds;
-        let accounted =
-            share(|it| it.prober + it.benchmark + it.prober_core_idle + it.origin_core_idle);
+        let own = share(|it| it.prober + it.benchmark);
+        let accounted = own + share(|it| it.server + it.prober_core_idle + it.origin_core_idle);
+        let prober_utilization = share(|it| it.prober_core_busy.unwrap_or(it.prober));
+        // The meter's thread belongs to this process, and leaves its core no idle time.
+        let foreign = (after.prober_core_busy).map(|_| 1.0 - own - CPU_CLOCK_ERROR_S / seconds);
         Ok(Self {
             rate: probes as f64 / seconds,
-            prober_utilization: share(|it| it.prober_core_busy.unwrap_or(it.prober)),
+            prober_utilization,
+            foreign_share: foreign.map_or(0.0, |it| (it / prober_utilization).max(0.0)),
             origin_utilization: (1.0 - share(|it| it.origin_core_idle)).max(0.0),
             other_utilization: (2.0 - accounted).max(0.0),
         })
@@ -72,6 +87,33 @@ impl Window {
             std::thread::sleep(duration);
             Ok(())
         })
+    }
+
+    /// Measures like [`Self::measure_for`], and again if other processes have used a metered core.
+    pub(super) fn measure_alone(
+        origins: &mut Origins,
+        pid: u32,
+        duration: Duration,
+    ) -> Result<Self> {
+        let mut best = Self::measure_for(origins, pid, duration)?;
+        for _ in 1..ATTEMPTS_MAX {
+            if best.foreign_share <= FOREIGN_SHARE_CLEAN {
+                break;
+            }
+            let next = Self::measure_for(origins, pid, duration)?;
+            if next.foreign_share < best.foreign_share {
+                best = next;
+            }
+        }
+        if best.foreign_share > FOREIGN_SHARE_MAX {
+            return Err(format!(
+                "the measurement is invalid because other processes caused {:.0} % of the busy \
+                 time of the prober's core; use an idle machine",
+                best.foreign_share * 100.0
+            )
+            .into());
+        }
+        Ok(best)
     }
 
     pub(super) fn cpu_us_per_probe(&self) -> f64 {
@@ -106,6 +148,10 @@ impl fmt::Display for Window {
             self.prober_utilization * 100.0,
             self.origin_utilization * 100.0
         )?;
+        if self.foreign_share > FOREIGN_SHARE_CLEAN {
+            let percent = self.foreign_share * 100.0;
+            write!(f, " ({percent:.0} % of the CPU time is not the prober's)")?;
+        }
         if self.other_utilization > DISTURBED_UTILIZATION {
             write!(
                 f,
@@ -122,8 +168,9 @@ struct CpuTimes {
     /// The CPU time of the prober, unless that is a thread of this process.
     prober: f64,
     prober_core_busy: Option<f64>,
-    /// The CPU time of this process and of the origin server.
+    /// The CPU time of this process.
     benchmark: f64,
+    server: f64,
     prober_core_idle: f64,
     origin_core_idle: f64,
 }
@@ -138,7 +185,8 @@ impl CpuTimes {
                 cpu_seconds(prober_pid)?
             },
             prober_core_busy: origins.prober_core_meter().map(CoreMeter::busy_seconds),
-            benchmark: cpu_seconds(std::process::id())? + server,
+            benchmark: cpu_seconds(std::process::id())?,
+            server,
             prober_core_idle: idle_seconds(origins.core - 1)?,
             origin_core_idle: idle_seconds(origins.core)?,
         })
