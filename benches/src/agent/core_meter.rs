@@ -101,3 +101,34 @@ fn count_idle_time(shared: &Shared) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use nix::sched::sched_getcpu;
+    use nix::time::ClockId;
+    use watchfire_testkit::wait_until;
+
+    use super::*;
+
+    #[test]
+    fn work_counts_as_busy_time_and_the_rest_as_idle_time() {
+        let core = sched_getcpu().unwrap();
+        room::pin(core).unwrap();
+        let meter = CoreMeter::start(core).unwrap();
+        let cpu_s =
+            || Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap()).as_secs_f64();
+        let (before, started) = (meter.busy_seconds(), Instant::now());
+        let end_s = cpu_s() + 0.05;
+        while cpu_s() < end_s {}
+        let busy_s = meter.busy_seconds() - before;
+        assert!(
+            busy_s > 0.049 - BACKGROUND_MAX * started.elapsed().as_secs_f64(),
+            "{busy_s}"
+        );
+        let idle_ns = || meter.shared.idle_ns.load(Ordering::Relaxed);
+        let before_ns = idle_ns();
+        wait_until("idle time", Duration::from_secs(60), || {
+            idle_ns() > before_ns
+        });
+    }
+}

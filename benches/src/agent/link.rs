@@ -98,7 +98,36 @@ fn run_ip(arguments: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use nix::sched::{CpuSet, sched_getaffinity};
+    use nix::unistd::Pid;
+    use socket2::SockRef;
+
     use super::*;
+
+    #[test]
+    fn each_side_receives_on_its_own_core() {
+        let allowed = sched_getaffinity(Pid::from_raw(0)).unwrap();
+        let mut cores = (0..CpuSet::count()).filter(|&it| allowed.is_set(it).unwrap());
+        let (Some(prober), Some(origins), true) =
+            (cores.next(), cores.next(), room::enter().unwrap())
+        else {
+            return eprintln!("skipped: the test needs two cores and root");
+        };
+        room::pin(prober).unwrap();
+        // The second link needs the device name of the first.
+        for _ in 0..2 {
+            let link = Link::create(prober, origins).unwrap();
+            let listener = link
+                .at_origins(|| Ok(TcpListener::bind("0.0.0.0:80")?))
+                .unwrap();
+            let client = TcpStream::connect((ip_of(70_000), 80)).unwrap();
+            let (server, _) = listener.accept().unwrap();
+            let incoming_core = |it| SockRef::from(it).cpu_affinity().unwrap();
+            assert_eq!([&client, &server].map(incoming_core), [prober, origins]);
+        }
+    }
 
     #[test]
     fn a_cpu_mask_has_words_of_32_bits() {
