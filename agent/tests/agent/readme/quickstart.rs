@@ -179,6 +179,11 @@ fn nginx_avoids_a_dead_origin() {
         fs::write("/etc/nginx/conf.d/shop.conf", NGINX_SITE).unwrap();
         shell.succeed("nginx");
         wait_for_traffic(&mut shell, &["web1", "web2", "web3"]);
+        // `init` uses the unit only if the process belongs to it.
+        shell.succeed(
+            "echo 0::/system.slice/nginx.service > cgroup && \
+             mount --bind cgroup /proc/$(cat /run/nginx.pid)/cgroup",
+        );
 
         follow_guide(&mut shell, "nginx.conf");
         shell.succeed("kill ${origins[2]}");
