@@ -94,8 +94,9 @@ impl Datagrams {
         for control in message.cmsgs().into_iter().flatten() {
             match control {
                 ControlMessageOwned::ScmTimestampns(at) => stamped = Some(Duration::from(at)),
+                // `ipi_spec_dst` is zero if the datagram arrived before the option was set.
                 ControlMessageOwned::Ipv4PacketInfo(info) => {
-                    local = Some(Ipv4Addr::from(info.ipi_spec_dst.s_addr.to_ne_bytes()).into());
+                    local = Some(Ipv4Addr::from(info.ipi_addr.s_addr.to_ne_bytes()).into());
                 }
                 ControlMessageOwned::Ipv6PacketInfo(info) => {
                     local = Some(IpAddr::from(info.ipi6_addr.s6_addr).to_canonical());
@@ -201,15 +202,16 @@ mod tests {
         for wildcard in ["0.0.0.0:0", "[::]:0"] {
             let (socket, _) = crate::gossip::sockets::bind(wildcard.parse().unwrap()).unwrap();
             let port = socket.local_addr().unwrap().port();
-            let mut ours = advertising(socket, [127, 0, 0, 7]);
             let peer = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+            // A request can arrive while the agent is still starting.
+            peer.send_to(b"join", ("127.0.0.8", port)).unwrap();
+            let mut ours = advertising(socket, [127, 0, 0, 7]);
             peer.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
             let source_of_next = |ours: &mut Datagrams| {
                 ours.send(b"hello", peer.local_addr().unwrap());
                 peer.recv_from(&mut [0; 8]).unwrap().1.ip().to_string()
             };
             assert_eq!(source_of_next(&mut ours), "127.0.0.7");
-            peer.send_to(b"join", ("127.0.0.8", port)).unwrap();
             while ours.receive(&mut [0; 8]).unwrap().is_none() {}
             assert_eq!(source_of_next(&mut ours), "127.0.0.8");
             assert!(ours.receive(&mut [0; 8]).unwrap().is_none());
