@@ -258,7 +258,34 @@ pub(crate) const DECISIONS: usize = 16_384;
 
 /// Size at which the agent rotates the file that persists its transition history, in bytes. The
 /// agent keeps one rotated file.
-pub(crate) const HISTORY_BYTES: u64 = 8 << 20;
+pub(crate) const HISTORY_BYTES: u64 = 6 << 20;
+
+/// Size at which the agent compacts the file that persists its outages, avoidances and overrides, in
+/// bytes.
+pub(crate) const SPAN_FILE_BYTES: u64 = 4 << 20;
+
+/// Maximum stored size of the history of outages, in bytes, which is enough for about 16,000. At the
+/// limit, the oldest outages of flapping origins are dropped, and then the oldest of all origins.
+pub(crate) const OUTAGE_SPAN_BYTES: usize = 2 << 20;
+
+/// Maximum stored size of the history of avoidances, in bytes, which is enough for about 3,000. Origins
+/// whose first verdict is Down have a separate limit of this size. At the limit, the oldest are dropped.
+pub(crate) const MINOR_SPAN_BYTES: usize = 384 << 10;
+
+/// Maximum size of the past overrides that a compaction of the history keeps, in bytes. At the limit,
+/// the oldest are dropped.
+pub(crate) const STORED_OVERRIDE_BYTES: usize = 512 << 10;
+
+/// Maximum number of an agent's runs that its history covers. At the limit, the oldest is dropped.
+pub(crate) const RECORDED_PERIODS: usize = 256;
+
+/// Interval at which the agent records that it is running. After a crash, up to this much time before
+/// it counts as not recorded.
+pub(crate) const HISTORY_HEARTBEAT: Duration = Duration::from_secs(5);
+
+/// Time without a heartbeat of the history after which the agent counts as not having run, for
+/// example because its server was suspended.
+pub(crate) const HISTORY_STALL_MS: u64 = 30_000;
 
 /// Maximum number of transitions per second that the agent logs individually. Further transitions
 /// are summarized in one log line, with a count for each reason.

@@ -151,7 +151,7 @@ impl Inspector {
 
     /// Returns the memory used by the transition history and the probe history, in bytes.
     pub(crate) fn history_memory_bytes(&self) -> usize {
-        self.recorder.lock_journal().allocated_bytes() + self.statistics.trace_size().0
+        self.recorder.allocated_bytes() + self.statistics.trace_size().0
     }
 
     /// Returns the number of log lines that were dropped because the log output was too slow.

@@ -8,6 +8,7 @@ use watchfire_api::{AdminCall, EventsAnswer, EventsQuery, Flapping, FlappingAnsw
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
 use super::text::{count_with_noun, format_columns, stdout_closes_within};
+use super::time::parse_time_ms;
 use crate::clock;
 
 /// The interval at which `watchfire events --follow` polls the agent.
@@ -158,69 +159,4 @@ pub(super) fn format_transition(event: &Record, with_name: bool) -> String {
 /// Formats the Unix time `ms`, in milliseconds, as a UTC timestamp.
 pub(super) fn format_timestamp(ms: u64) -> String {
     clock::format_rfc3339_millis(ms)
-}
-
-/// Parses a time argument into a Unix time in milliseconds.
-///
-/// `text` is a UTC time of day (meaning its most recent occurrence), a timestamp, or a duration
-/// before now.
-pub(super) fn parse_time_ms(text: &str) -> Result<u64, String> {
-    parse_time_relative_to(text, clock::wall_ms())
-}
-
-fn parse_time_relative_to(text: &str, now_ms: u64) -> Result<u64, String> {
-    const DAY_MS: u64 = 86_400_000;
-    let ms_of = |time: std::time::SystemTime| {
-        let since = time
-            .duration_since(std::time::UNIX_EPOCH)
-            .unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-    };
-    if let Ok(ago) = humantime::parse_duration(text) {
-        let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
-        return Ok(now_ms.saturating_sub(ago));
-    }
-    if let Ok(time) = humantime::parse_rfc3339_weak(text) {
-        return Ok(ms_of(time));
-    }
-    let seconds = if text.matches(':').count() == 1 {
-        ":00"
-    } else {
-        ""
-    };
-    let of_day =
-        humantime::parse_rfc3339_weak(&format!("1970-01-01T{text}{seconds}Z")).map_err(|_| {
-            "expected a UTC time of day (03:12), a timestamp (2026-01-31T03:12:00Z) or a duration \
-             before now (2h)"
-                .to_owned()
-        })?;
-    let today = now_ms - now_ms % DAY_MS + ms_of(of_day);
-    Ok(if today > now_ms {
-        today.saturating_sub(DAY_MS)
-    } else {
-        today
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_parse_as_duration_timestamp_or_time_of_day() {
-        let now = parse_time_relative_to("2026-01-31T03:00:00Z", 0).unwrap();
-        assert_eq!(parse_time_relative_to("2h", now), Ok(now - 7_200_000));
-        assert_eq!(parse_time_relative_to("02:30", now), Ok(now - 1_800_000));
-        // A time of day that is still in the future refers to yesterday.
-        assert_eq!(
-            parse_time_relative_to("03:30", now),
-            Ok(now + 1_800_000 - 86_400_000)
-        );
-        assert_eq!(parse_time_relative_to("02:59:59", now), Ok(now - 1_000));
-        assert!(
-            parse_time_relative_to("yesterday", now)
-                .unwrap_err()
-                .contains("2h")
-        );
-    }
 }

@@ -36,6 +36,7 @@ mod sync;
 mod table;
 mod target;
 mod target_list;
+mod time;
 mod top;
 mod transcript;
 mod why;

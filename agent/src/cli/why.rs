@@ -7,13 +7,14 @@ use watchfire_api::{
 use watchfire_host::per_address::ENTRIES;
 
 use super::client::ClientOptions;
-use super::history::{format_timestamp, format_transition, parse_time_ms};
+use super::history::{format_timestamp, format_transition};
 use super::output::{Failure, print_json};
 use super::probe_history;
 use super::text::{
     count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
     runbook_reference,
 };
+use super::time::parse_time_ms;
 use crate::clock;
 use crate::overview::{
     NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_dispute, describe_local_view, select_section,

@@ -261,6 +261,8 @@ fn record_transition(
             owner: member_name(node, what.owner),
             mine,
             reported_by: reports::reporter_of_failure(node, check).filter(|_| is_own_down),
+            detail: None,
+            first_failure_ms: None,
         }),
     );
 }

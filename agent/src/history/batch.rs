@@ -6,7 +6,7 @@ use watchfire_wire::Time;
 use super::{Recorder, RecorderMessage};
 use crate::limits::{RECORDER_BATCH_DELAY, RECORDER_BATCH_MESSAGES};
 
-/// A buffer of messages to the history recorder thread. Transitions that other members decided wait
+/// A buffer of messages to the history recorder thread. Spans and other members' transitions wait
 /// in it briefly. Any other message flushes the buffer, so that the order is preserved.
 pub(crate) struct RecorderBatch {
     recorder: Recorder,
@@ -24,12 +24,16 @@ impl RecorderBatch {
     }
 
     pub(crate) fn submit(&mut self, now: Time, message: RecorderMessage) {
-        let waits = message.is_remote_transition();
+        let waits = message.may_wait();
         self.waiting.push(message);
         self.due = self.due.min(now + RECORDER_BATCH_DELAY);
         if !waits || self.waiting.len() >= RECORDER_BATCH_MESSAGES {
             self.flush();
         }
+    }
+
+    pub(crate) const fn recorder(&self) -> &Recorder {
+        &self.recorder
     }
 
     /// Returns the time at which [`flush`](Self::flush) must be called.
@@ -73,6 +77,8 @@ mod tests {
             owner: "n1".into(),
             mine,
             reported_by: None,
+            detail: None,
+            first_failure_ms: None,
         })
     }
 

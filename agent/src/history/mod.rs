@@ -13,21 +13,23 @@ mod log_limiter;
 mod overrides;
 mod packed;
 mod probes;
+mod query;
 mod rotating_file;
+mod span_file;
+mod spans;
+mod timeline;
 
 use std::collections::{BTreeSet, HashMap};
-use std::fs;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam::channel::{Receiver, Sender, after, bounded, never, unbounded};
+use crossbeam::channel::{Receiver, Sender, after, bounded, unbounded};
 use crossbeam::select;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
-use watchfire_api::{MemberVote, Record};
+use watchfire_api::{HistoryQuery, MemberVote, Record, ServerHistory, SpanKind};
 use watchfire_config::AgentConfig;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
@@ -38,11 +40,15 @@ use self::log_limiter::LogLimiter;
 pub(crate) use self::overrides::{DecisionHistory, DecisionRecord};
 pub(crate) use self::probes::trace_to_api_records;
 use self::rotating_file::RotatingFile;
+use self::span_file::SpanFile;
+pub(crate) use self::spans::Notes;
+use self::spans::SpanLog;
+pub(crate) use self::timeline::SpanChange;
 use crate::clock;
 use crate::labels::Labels;
 use crate::limits::{
-    FIRST_VERDICTS_PER_MINUTE, HISTORY_BYTES, RECORDER_QUEUE_MESSAGES, RESEND_WINDOW_MS,
-    STATE_FLUSH_TIMEOUT, TRANSITIONS,
+    FIRST_VERDICTS_PER_MINUTE, HISTORY_BYTES, HISTORY_HEARTBEAT, RECORDER_QUEUE_MESSAGES,
+    RESEND_WINDOW_MS, STATE_FLUSH_TIMEOUT, TRANSITIONS,
 };
 
 /// The interval at which failed writes are retried, and the log summary is emitted.
@@ -59,6 +65,8 @@ pub(crate) enum RecorderMessage {
     Delivered(BTreeSet<String>),
     /// An operator made an override, on this agent or on another member.
     Decided(DecisionRecord),
+    /// A local verdict, an avoidance or the brake began or ended.
+    Span(SpanChange),
     /// A round of second opinions on a check has finished.
     Opinions(Box<(CheckId, Vec<MemberVote>)>),
     /// Requests a reply once all earlier messages have been recorded in the journal.
@@ -66,8 +74,13 @@ pub(crate) enum RecorderMessage {
 }
 
 impl RecorderMessage {
-    const fn is_remote_transition(&self) -> bool {
-        matches!(self, Self::Transition(transition) if !transition.mine)
+    /// Returns whether the message may wait in a batch, because no event destination depends on it.
+    const fn may_wait(&self) -> bool {
+        match self {
+            Self::Transition(transition) => !transition.mine,
+            Self::Span(_) => true,
+            _ => false,
+        }
     }
 }
 
@@ -89,6 +102,10 @@ pub(crate) struct Transition {
     pub(crate) mine: bool,
     /// The member whose failure report revealed the failure, as in [`Record::reported_by`].
     pub(crate) reported_by: Option<String>,
+    /// The status code or error of a Down that this agent decided.
+    pub(crate) detail: Option<String>,
+    /// The time of the first failed probe or failure report that led to a Down.
+    pub(crate) first_failure_ms: Option<u64>,
 }
 
 /// A handle for submitting transitions to the recorder and for querying its history.
@@ -100,7 +117,9 @@ pub(crate) struct Recorder {
 
 #[derive(Debug, Default)]
 struct Shared {
+    node: String,
     journal: Mutex<Journal>,
+    spans: Mutex<SpanLog>,
     decisions: Mutex<DecisionHistory>,
     /// The number of messages that were dropped because the recorder's queue was full.
     lost: AtomicU64,
@@ -144,6 +163,7 @@ impl Recorder {
         let (posts, delivery_threads) =
             delivery::start_delivery_threads(node, state_dir, events, &on_delivered)?;
         let shared = Arc::new(Shared {
+            node: node.to_owned(),
             posts,
             labels: Labels::new(config),
             ..Shared::default()
@@ -156,16 +176,18 @@ impl Recorder {
                 let lines = RotatingFile::new(&file.path, file.max_bytes, file.keep);
                 (lines, file.all)
             }),
-            node: node.to_owned(),
+            span_file: SpanFile::new(state_dir.join(format!("{node}.spans"))),
             log_limiter: LogLimiter::default(),
             opinions: HashMap::new(),
             deliveries: Deliveries::default(),
             first_verdicts: (0, 0),
         };
+        let started_ms = clock::wall_ms();
         let thread = std::thread::Builder::new()
             .name("recorder".into())
             .spawn(move || {
-                thread.load_history(&history);
+                thread.load_history(&history, started_ms);
+                thread.write_spans(false);
                 thread.run(&receiver, &quits);
             })?;
         let recording = Recording {
@@ -189,6 +211,25 @@ impl Recorder {
     /// Locks and returns the history of transitions.
     pub(crate) fn lock_journal(&self) -> MutexGuard<'_, Journal> {
         self.shared.journal()
+    }
+
+    /// Returns the recorded periods, and the spans that match `query`.
+    pub(crate) fn query_history(&self, query: &HistoryQuery) -> ServerHistory {
+        self.shared.query_history(query, clock::wall_ms())
+    }
+
+    /// Returns the origins whose shared Down has not ended, or `None` if that would have to wait.
+    pub(crate) fn try_list_down_origins(&self) -> Option<Vec<Arc<str>>> {
+        let log = self.shared.spans.try_lock().ok()?;
+        let open = log.spans().iter().filter(|span| span.ended_ms.is_none());
+        let down = open.filter(|span| span.notes.kind == SpanKind::Down);
+        Some(down.map(|span| Arc::clone(&span.origin)).collect())
+    }
+
+    /// Returns the memory that the transitions and the spans use, in bytes.
+    pub(crate) fn allocated_bytes(&self) -> usize {
+        let journal_bytes = self.shared.journal().allocated_bytes();
+        journal_bytes + self.shared.spans().allocated_bytes()
     }
 
     /// Locks and returns the history of overrides.
@@ -218,6 +259,10 @@ impl Shared {
         self.journal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn spans(&self) -> MutexGuard<'_, SpanLog> {
+        self.spans.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn decisions(&self) -> MutexGuard<'_, DecisionHistory> {
         let decisions = self.decisions.lock();
         decisions.unwrap_or_else(PoisonError::into_inner)
@@ -225,8 +270,8 @@ impl Shared {
 }
 
 struct RecorderWorker {
-    node: String,
     shared: Arc<Shared>,
+    span_file: SpanFile,
     history: RotatingFile,
     events: Option<(RotatingFile, bool)>,
     log_limiter: LogLimiter,
@@ -238,32 +283,13 @@ struct RecorderWorker {
 }
 
 impl RecorderWorker {
-    /// Loads the `history` file of a previous run and its rotated predecessor. Skips lines that
-    /// cannot be parsed, because a crash truncated them or another version wrote them.
-    fn load_history(&self, history: &Path) {
-        let mut older = history.as_os_str().to_owned();
-        older.push(".1");
-        let mut journal = self.shared.journal();
-        for file in [Path::new(&older), history] {
-            let text = fs::read_to_string(file).unwrap_or_default();
-            for line in text.lines() {
-                if let Ok(record) = serde_json::from_str::<Record>(line) {
-                    journal.push(&record, record.owner == self.node);
-                } else if let Ok(decided) = serde_json::from_str(line) {
-                    self.shared.decisions().push(decided);
-                }
-            }
-        }
-    }
-
     fn run(&mut self, receiver: &Receiver<RecorderMessage>, quits: &Receiver<()>) {
+        let mut next_heartbeat = clock::now() + HISTORY_HEARTBEAT;
         loop {
-            // Set no timer when there is nothing to flush, so that an idle agent does not wake up.
-            let again = if self.is_flushed() {
-                never()
-            } else {
-                after(FLUSH_INTERVAL)
-            };
+            let again = after(match self.is_flushed() {
+                true => next_heartbeat.since(clock::now()),
+                false => FLUSH_INTERVAL,
+            });
             let mut last = false;
             select! {
                 recv(receiver) -> message => match message {
@@ -275,6 +301,13 @@ impl RecorderWorker {
             }
             while let Ok(message) = receiver.try_recv() {
                 self.handle_message(message);
+            }
+            // The spans precede the history file, whose later transitions the next start would import.
+            let has_changes = self.history.has_unwritten() || self.shared.spans().has_changes();
+            if last || clock::now() >= next_heartbeat || has_changes && !self.span_file.is_failing()
+            {
+                next_heartbeat = clock::now() + HISTORY_HEARTBEAT;
+                self.write_spans(last);
             }
             if !self.is_flushed() {
                 self.flush();
@@ -307,12 +340,14 @@ impl RecorderWorker {
                 self.opinions.insert(check, said);
             }
             RecorderMessage::Transition(transition) => self.record_transition(&transition),
+            RecorderMessage::Span(change) => self.shared.spans().apply_change(change),
             // The requester may have stopped waiting.
             RecorderMessage::Barrier(reply) => drop(reply.send(())),
             RecorderMessage::Decided(decided) => {
                 for line in decided.to_json_lines() {
                     self.history.push(line);
                 }
+                self.span_file.push_override(&decided);
                 self.shared.decisions().push(decided);
             }
             RecorderMessage::TookOver(origins) => {
@@ -346,6 +381,7 @@ impl RecorderWorker {
                     .last_verdict(origin)
                     .unwrap_or_default(),
             };
+            self.shared.spans().apply_verdict(origin, from, transition);
             let is_first = from == Verdict::Unknown;
             if from == transition.to || is_first && self.skips_first_verdict(transition) {
                 continue;
@@ -439,7 +475,7 @@ impl RecorderWorker {
             tracing::warn!(
                 origin = record.origin, from = record.from, to = record.to,
                 reason = record.reason, because, check = %transition.check,
-                reported_by = record.reported_by, "verdict changed"
+                reported_by = record.reported_by, detail = transition.detail, "verdict changed"
             );
         } else {
             tracing::info!(

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use watchfire_api::{HistorySpan, SpanKind};
 
 use crate::limits::DECISIONS;
 
@@ -61,6 +62,56 @@ impl DecisionHistory {
         self.all.extend(each);
         let over = self.all.len().saturating_sub(DECISIONS);
         self.all.drain(..over);
+    }
+
+    /// Returns the stored overrides with their names, the last received first.
+    pub(super) fn list_newest_first(&self) -> Vec<DecisionRecord> {
+        let all = Vec::from_iter(self.all.iter().rev());
+        let restore = |group: &[&(Arc<str>, Arc<DecisionRecord>)]| DecisionRecord {
+            names: group.iter().rev().map(|it| it.0.to_string()).collect(),
+            ..DecisionRecord::clone(&group[0].1)
+        };
+        let groups = all.chunk_by(|a, b| Arc::ptr_eq(&a.1, &b.1));
+        groups
+            .flat_map(|it| it.chunks(NAMES_PER_LINE))
+            .map(restore)
+            .collect()
+    }
+
+    /// Returns the overrides of the names that `is_wanted` selects, as of `now_ms`. Each ends when it
+    /// expires, or with the next override of its name.
+    pub(super) fn list_spans(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        now_ms: u64,
+    ) -> Vec<HistorySpan> {
+        let mut all = Vec::from_iter(self.all.iter().filter(|it| is_wanted(&it.0)));
+        all.sort_by(|a, b| (&a.0, a.1.at_ms).cmp(&(&b.0, b.1.at_ms)));
+        all.dedup();
+        let to_span = |index: usize| {
+            let (name, decided) = all[index];
+            let mut span = HistorySpan::default();
+            span.kind = match decided.op.as_str() {
+                "drain" => SpanKind::Drained,
+                "down" => SpanKind::ForcedDown,
+                "up" => SpanKind::ForcedUp,
+                "freeze" => SpanKind::Frozen,
+                _ => return None,
+            };
+            let next = all.get(index + 1).filter(|next| next.0 == *name);
+            let expired_ms = decided.until_ms.filter(|until_ms| *until_ms <= now_ms);
+            span.ended_ms = next
+                .map(|it| it.1.at_ms)
+                .into_iter()
+                .chain(expired_ms)
+                .min();
+            (span.origin, span.reason) = (name.to_string(), "operator".to_owned());
+            (span.began_ms, span.expires_ms) = (decided.at_ms, decided.until_ms);
+            span.detail = Some(decided.why.clone()).filter(|why| !why.is_empty());
+            span.decided_by.clone_from(&decided.who);
+            Some(span)
+        };
+        (0..all.len()).filter_map(to_span).collect()
     }
 
     /// Returns the override that was active for `name` at `at_ms`, in Unix milliseconds.
