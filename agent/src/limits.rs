@@ -276,6 +276,16 @@ pub(crate) const MINOR_SPAN_BYTES: usize = 384 << 10;
 /// the oldest are dropped.
 pub(crate) const STORED_OVERRIDE_BYTES: usize = 512 << 10;
 
+/// Maximum length of the error that the history stores for a Down, in characters.
+pub(crate) const SPAN_DETAIL_CHARS: usize = 120;
+
+/// Maximum time that a request for the history waits for the status codes that other members have
+/// recorded. After that, the response omits them.
+pub(crate) const DETAIL_WAIT: Duration = Duration::from_millis(700);
+
+/// Minimum time between two requests to another member for the status code of the same Down.
+pub(crate) const DETAIL_RETRY_MS: u64 = 5_000;
+
 /// Maximum number of an agent's runs that its history covers. At the limit, the oldest is dropped.
 pub(crate) const RECORDED_PERIODS: usize = 256;
 

@@ -56,6 +56,18 @@ pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> 
     call_route(socket, to_http_request(call), timeout)
 }
 
+/// Sends a GET request for `path` to the agent on `socket`, and returns the JSON response. The fields of
+/// `query` that are not null become the query parameters.
+///
+/// # Errors
+///
+/// Fails like [`call_agent`]. An older agent rejects a path or a parameter that it does not know.
+pub fn fetch_route(socket: &Path, path: &str, query: &Value) -> Result<Value, AdminError> {
+    let mut query = query.as_object().cloned().unwrap_or_default();
+    query.retain(|_, value| !value.is_null());
+    call_route(socket, with_query(Method::GET, path, query.into()), TIMEOUT)
+}
+
 /// Makes the agent on `socket` test its own process, and returns the results.
 ///
 /// # Errors

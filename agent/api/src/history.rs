@@ -132,8 +132,8 @@ pub struct HistorySpan {
     /// The reason key of a Down, such as `bad_status`. An avoidance has `overdue`, `no_response`,
     /// `wrong_answer` or `owner`. An override or a freeze has `operator`.
     pub reason: String,
-    /// The status code or error of a Down, such as `status 503`, which only the deciding member
-    /// records. For an override or a freeze, this is the reason that the operator gave.
+    /// The status code or error of a Down, such as `status 503`, which the deciding member
+    /// records and other members request from it. For an override or a freeze, this is the reason that the operator gave.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
     /// The time of the first failed probe or failure report that this server knows of, in Unix

@@ -22,7 +22,7 @@ mod screen;
 mod status;
 mod why;
 
-pub use client::{AdminError, call_agent, fetch_host_diagnosis};
+pub use client::{AdminError, call_agent, fetch_host_diagnosis, fetch_route};
 pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
 pub use events::{Flapper, MemberVote, Record};
 pub use gossip::GossipFault;

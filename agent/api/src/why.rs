@@ -291,6 +291,13 @@ pub struct WhyDetails {
     /// The servers of this origin whose own check contradicts the verdict.
     #[serde(default)]
     pub disputes: Vec<crate::Dispute>,
+    /// The origin's latest spans on this server that began before the explained time, oldest first.
+    #[serde(default)]
+    pub spans: Vec<crate::HistorySpan>,
+    /// For a past time, how much the history covers of it: `complete`, `partial` (local verdicts and
+    /// avoidances may be missing) or `none` (the agent was not running, or the record was dropped).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<String>,
 }
 
 impl From<Why> for WhyDetails {
@@ -298,6 +305,8 @@ impl From<Why> for WhyDetails {
         Self {
             why,
             disputes: Vec::new(),
+            spans: Vec::new(),
+            coverage: None,
         }
     }
 }

@@ -9,9 +9,9 @@ use axum::extract::{ConnectInfo, Query, State};
 use axum::http::StatusCode;
 use serde::Serialize;
 use watchfire_api::{
-    AddedOrigin, ConfirmationResponse, Diff, EventsAnswer, EventsQuery, Flapping, FlappingAnswer,
-    MemberProbeResult, NewOrigin, OriginQuery, OverrideRequest, OverrideResponse, OverrideStatus,
-    OverridesQuery, Reload, Screen, ScreenQuery, Status, WhyDetails, WhyQuery,
+    AddedOrigin, ConfirmationResponse, Diff, HistoryQuery, MemberProbeResult, NewOrigin,
+    OriginQuery, OverrideRequest, OverrideResponse, OverrideStatus, OverridesQuery, Reload, Screen,
+    ScreenQuery, Status, WhyDetails, WhyQuery,
 };
 use watchfire_table::EntryName;
 
@@ -19,13 +19,11 @@ use super::authorize::ApiError;
 use super::connection_limits::Caller;
 use super::handles::Handles;
 use crate::gossip::command::Command;
-use crate::gossip::why::rewind_explanation;
-use crate::history::Query as JournalQuery;
-use crate::limits::EVENTS_PER_RESPONSE;
+use crate::gossip::why::{apply_recorded_spans, rewind_explanation};
 use crate::sources::request::{ControlRequest, ReloadScope};
 
-type JsonResult<T> = Result<Json<T>, ApiError>;
-type QueryResult<T> = Result<Query<T>, QueryRejection>;
+pub(super) type JsonResult<T> = Result<Json<T>, ApiError>;
+pub(super) type QueryResult<T> = Result<Query<T>, QueryRejection>;
 
 /// Returns `value` as a JSON response, or a 503 error if it is `None` because the agent is shutting
 /// down.
@@ -40,12 +38,12 @@ fn shutting_down_error() -> ApiError {
     )
 }
 
-fn bad_request(error: impl ToString) -> ApiError {
+pub(super) fn bad_request(error: impl ToString) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, error.to_string())
 }
 
 /// Returns the parsed query parameters, or a 400 response that describes the parse error.
-fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
+pub(super) fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
     match query {
         Ok(Query(query)) => Ok(query),
         Err(rejection) => Err(bad_request(rejection.body_text())),
@@ -191,6 +189,17 @@ pub(super) async fn explain_verdict(
         why.local.avoidance_obstacle = generated.find_avoidance_obstacle(configured);
     }
     let mut details = WhyDetails::from(why);
+    let mut query = HistoryQuery::default();
+    (query.name, query.until_ms) = (Some(glob::Pattern::escape(&origin)), at_ms);
+    let mut history = handles.query_history_with_details(&query).await;
+    if history.truncated
+        && let Some(at_ms) = at_ms
+    {
+        // Only spans that are missing at the explained time matter.
+        query.since_ms = at_ms;
+        history.truncated = handles.inspector.recorder.query_history(&query).truncated;
+    }
+    apply_recorded_spans(&mut details, history, at_ms);
     let integrations = handles.inspector.sync_monitor.integrations().into_iter();
     details.disputes = integrations
         .flat_map(|integration| integration.disputes)
@@ -201,57 +210,6 @@ pub(super) async fn explain_verdict(
         at_ms.is_none() && (dispute.origin == origin || is_entry)
     });
     Ok(Json(details))
-}
-
-/// Lists recent transitions, including the transitions that other members decided.
-#[utoipa::path(
-    get, path = "/v1/events", params(EventsQuery), operation_id = "events",
-    responses((status = 200, body = EventsAnswer, description = "The matching transitions and the sequence number for the next request. Like an exported event, each transition also has `pop` and `tenant`."))
-)]
-pub(super) async fn list_events(
-    State(handles): State<Handles>,
-    query: QueryResult<EventsQuery>,
-) -> JsonResult<serde_json::Value> {
-    let params = extract_query(query)?;
-    let name = params.name.as_deref().map(glob::Pattern::new).transpose();
-    let name = name.map_err(|error| {
-        bad_request(format!(
-            "the origin name filter is not a valid glob pattern: {error}"
-        ))
-    })?;
-    handles.wait_for_history().await;
-    let (events, last) = handles
-        .inspector
-        .recorder
-        .lock_journal()
-        .find_records(&JournalQuery {
-            after: params.after,
-            since_ms: params.since_ms,
-            name,
-            limit: params
-                .limit
-                .unwrap_or(EVENTS_PER_RESPONSE)
-                .min(EVENTS_PER_RESPONSE),
-        });
-    let labels = handles.inspector.recorder.labels();
-    let events = Vec::from_iter(events.iter().map(|it| labels.label(it)));
-    Ok(Json(serde_json::json!({ "events": events, "last": last })))
-}
-
-/// Lists the origins whose verdict changed more than once since a given time.
-#[utoipa::path(
-    get, path = "/v1/flapping", params(Flapping), operation_id = "flapping",
-    responses((status = 200, body = FlappingAnswer, description = "The flapping origins, each with its number of transitions."))
-)]
-pub(super) async fn list_flapping_origins(
-    State(handles): State<Handles>,
-    query: QueryResult<Flapping>,
-) -> JsonResult<FlappingAnswer> {
-    let since_ms = extract_query(query)?.since_ms;
-    handles.wait_for_history().await;
-    let journal = handles.inspector.recorder.lock_journal();
-    let origins = journal.flapping_origins(since_ms, EVENTS_PER_RESPONSE);
-    Ok(Json(FlappingAnswer { origins }))
 }
 
 /// Lists the active overrides and the active freeze, if there is one.

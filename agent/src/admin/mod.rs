@@ -9,6 +9,7 @@ mod browser;
 pub(crate) mod connection_limits;
 mod handlers;
 pub(crate) mod handles;
+mod history;
 mod host;
 pub(crate) mod inspector;
 pub(crate) mod overrides;
@@ -49,8 +50,9 @@ use crate::credentials::admin_token::AdminToken;
         h::add_origin,
         h::remove_origin,
         h::explain_verdict,
-        h::list_events,
-        h::list_flapping_origins,
+        history::list_events,
+        history::list_spans,
+        history::list_flapping_origins,
         h::list_overrides,
         h::list_evictions,
         h::probe_from_all_members,
@@ -94,8 +96,9 @@ fn api_router(handles: Handles, token: Option<AdminToken>) -> Router {
                 .delete(h::remove_origin),
         )
         .route("/v1/why", get(h::explain_verdict))
-        .route("/v1/events", get(h::list_events))
-        .route("/v1/flapping", get(h::list_flapping_origins))
+        .route("/v1/events", get(history::list_events))
+        .route("/v1/history", get(history::list_spans))
+        .route("/v1/flapping", get(history::list_flapping_origins))
         .route(
             "/v1/overrides",
             get(h::list_overrides).post(h::apply_override),

@@ -31,6 +31,8 @@ mod request;
 mod routing;
 mod run;
 mod serve;
+mod similar_names;
+mod span_events;
 mod status;
 mod sync;
 mod table;

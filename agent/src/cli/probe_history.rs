@@ -22,6 +22,7 @@ pub(super) fn format_probe_history(why: &CheckWhy, limit: usize) -> Vec<String> 
                 why.owner
             ));
         }
+        lines.extend(format_responses(why));
         return lines;
     }
     let count = |outcome| why.probes.iter().filter(|it| it.outcome == outcome).count();
@@ -44,6 +45,13 @@ pub(super) fn format_probe_history(why: &CheckWhy, limit: usize) -> Vec<String> 
             why.owner
         ));
     }
+    lines.extend(format_responses(why));
+    lines
+}
+
+/// Returns the lines that show the responses with which the probe result changed, newest first.
+fn format_responses(why: &CheckWhy) -> Vec<String> {
+    let mut lines = Vec::new();
     for answer in why.answers.iter().rev() {
         let (to, at, because) = (&answer.to, format_timestamp(answer.at_ms), &answer.because);
         lines.push(String::new());

@@ -2,7 +2,8 @@
 
 use clap::Args;
 use watchfire_api::{
-    AddressStatus, AdminCall, CheckWhy, NameStatus, Record, Why, WhyDetails, WhyQuery,
+    AddressStatus, AdminCall, CheckWhy, HistorySpan, NameStatus, Record, SpanKind, Why, WhyDetails,
+    WhyQuery,
 };
 use watchfire_host::per_address::ENTRIES;
 
@@ -10,6 +11,7 @@ use super::client::ClientOptions;
 use super::history::{format_timestamp, format_transition};
 use super::output::{Failure, print_json};
 use super::probe_history;
+use super::span_events::{describe_span, describe_state, format_length};
 use super::text::{
     count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
     runbook_reference,
@@ -31,8 +33,8 @@ use crate::overview::{
 pub(super) struct WhyOptions {
     /// Name of the origin; a part of a name or of an address lists the origins that contain it
     origin: String,
-    /// Show the verdict at an earlier TIME, which is a UTC time of day (03:12), a timestamp
-    /// (2026-01-31T03:12:00Z) or a duration before now (2h)
+    /// Show the state at an earlier TIME, which is a date (2026-01-31), a time of day (3:12), both, or
+    /// a duration before now (2h); a time is UTC unless an offset follows it (3:12+01:00)
     #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     at: Option<u64>,
     #[command(flatten)]
@@ -74,12 +76,20 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
     let answer = options.client.send_request(&call)?;
     let details: WhyDetails = serde_json::from_value(answer.clone())?;
     let why = &details.why;
-    let has_record = options.at.is_none() || !why.history.is_empty();
+    let is_covered = details.coverage.as_deref() != Some("none");
+    let has_span = |at_ms| details.spans.iter().any(|it| it.contains(at_ms));
+    let has_record =
+        (options.at).is_none_or(|at_ms| is_covered && (!why.history.is_empty() || has_span(at_ms)));
     if options.client.format.json {
         print_json(&answer)?;
     } else {
         let lines = match options.at {
-            Some(at_ms) if has_record => format_past_explanation(why, at_ms),
+            Some(at_ms) if has_record => format_past_explanation(&details, at_ms),
+            Some(at_ms) if !is_covered => vec![format!(
+                "this agent has no record of {} at {}, because it was not running or its history does not reach back that far\n  help: run the command on another server, or list the gaps with `watchfire events --kind not_running`",
+                why.origin,
+                format_timestamp(at_ms)
+            )],
             Some(at_ms) => vec![format!(
                 "this agent has no recorded verdict for {} at or before {}",
                 why.origin,
@@ -101,7 +111,7 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
 /// Returns the lines that explain an origin's current verdict, with as much history as `limits`
 /// allows.
 pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec<String> {
-    let mut lines = format_explanation(&details.why, limits);
+    let mut lines = format_explanation(&details.why, &details.spans, limits);
     for dispute in &details.disputes {
         let (text, remedy) = describe_dispute(dispute);
         lines.extend([format!("DISPUTED: {text}"), format!("  help: {remedy}")]);
@@ -109,7 +119,7 @@ pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec
     lines
 }
 
-fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String> {
+fn format_explanation(why: &Why, spans: &[HistorySpan], limits: HistoryLimits) -> Vec<String> {
     let mut lines = format_headlines(why);
     let decides = &why.decides;
     let since = match decides.since_ms {
@@ -156,7 +166,8 @@ fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String> {
     lines.extend(format_timeout_advice(decides));
     lines.push(format_runbook_field(select_runbook_section(why)));
     lines.extend(probe_history::format_probe_history(decides, limits.probes));
-    lines.extend(format_transitions(&why.history, limits.transitions));
+    lines.extend(format_transitions(&why.history, spans, limits.transitions));
+    lines.extend(format_spans(spans, limits.transitions));
     lines
 }
 
@@ -242,19 +253,77 @@ fn format_check_list(why: &Why, combine: &str) -> Vec<String> {
 }
 
 /// Returns the lines that explain the verdict that the origin had at the Unix time `at_ms`.
-fn format_past_explanation(why: &Why, at_ms: u64) -> Vec<String> {
-    let last = &why.decides;
+fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<String> {
+    let (why, last) = (&details.why, &details.why.decides);
     let at = format_timestamp(at_ms);
-    let mut lines = vec![
-        format!(
-            "{} was measured {} at {at}: {}",
-            why.origin, last.verdict, last.reason
-        ),
-        format_field("since", &format_timestamp(last.since_ms)),
-        format_field("owner", owner_or_none(&last.owner)),
-    ];
+    let find = |kind| {
+        details
+            .spans
+            .iter()
+            .find(|it| it.kind == kind && it.contains(at_ms))
+    };
+    let (down, local) = (find(SpanKind::Down), find(SpanKind::LocalDown));
+    let mut lines = match local {
+        Some(it) => vec![
+            format!(
+                "{} was {} at {at}: {}",
+                why.origin,
+                describe_state(it),
+                it.reason
+            ),
+            format_field("since", &format_timestamp(it.began_ms)),
+            format_field("in the POP", &format!("{}: {}", last.verdict, last.reason)),
+        ],
+        None if last.since_ms == 0 => {
+            vec![format!("{} has no recorded verdict at {at}", why.origin)]
+        }
+        None => vec![
+            format!(
+                "{} was measured {} at {at}: {}",
+                why.origin, last.verdict, last.reason
+            ),
+            format_field("since", &format_timestamp(last.since_ms)),
+        ],
+    };
+    if let Some(it) = local.or(down) {
+        lines.extend(it.ended_ms.map(|ms| {
+            format_field(
+                "until",
+                &format!(
+                    "{} ({})",
+                    format_timestamp(ms),
+                    format_length(it.began_ms, ms)
+                ),
+            )
+        }));
+        lines.extend(
+            it.first_failure_ms
+                .map(|ms| format_field("first failure", &format_timestamp(ms))),
+        );
+        let unknown = (it.reason == "bad_status").then_some("status unknown");
+        lines.extend(
+            it.detail
+                .as_deref()
+                .or(unknown)
+                .map(|it| format_field("response", it)),
+        );
+    }
+    lines.push(format_field("owner", owner_or_none(&last.owner)));
     lines.extend(format_timeout_advice(last));
-    lines.push(format_runbook_field(&last.reason));
+    lines.push(format_runbook_field(
+        local.map_or(&last.reason, |it| &it.reason),
+    ));
+    if details.coverage.as_deref() == Some("partial") {
+        lines.push(format_field(
+            "no record",
+            "local verdicts and avoidances of that time may be missing",
+        ));
+    }
+    for (kind, label) in [(SpanKind::Avoided, "AVOIDED"), (SpanKind::Braked, "BRAKED")] {
+        if let Some(it) = find(kind) {
+            lines.insert(1, format_field(label, &format_span(it)));
+        }
+    }
     if let Some(it) = &why.operator {
         let by = format!(
             "{}, set by {} at {}{}{}",
@@ -282,6 +351,11 @@ fn format_past_explanation(why: &Why, at_ms: u64) -> Vec<String> {
     ));
     lines.extend(format_transitions(
         &why.history,
+        &details.spans,
+        HistoryLimits::PAGE.transitions,
+    ));
+    lines.extend(format_spans(
+        &details.spans,
         HistoryLimits::PAGE.transitions,
     ));
     lines
@@ -417,15 +491,55 @@ pub(super) fn format_certificate_expiry(ends_ms: u64) -> String {
 }
 
 /// Returns the lines that list the last `max_count` transitions in `history`, newest first.
-fn format_transitions(history: &[Record], max_count: usize) -> Vec<String> {
+fn format_transitions(history: &[Record], spans: &[HistorySpan], max_count: usize) -> Vec<String> {
     let mut lines = Vec::new();
     if !history.is_empty() {
         lines.push(String::new());
         lines.push("recent transitions, newest first:".to_owned());
     }
     let newest = history.iter().rev().take(max_count);
-    lines.extend(newest.map(|record| format!("  {}", format_transition(record, false))));
+    lines.extend(newest.map(|record| {
+        let mut downs = spans
+            .iter()
+            .filter(|it| it.kind == SpanKind::Down && record.to == "down");
+        let detail = downs
+            .find(|it| it.began_ms == record.since_ms)
+            .and_then(|it| it.detail.as_deref());
+        format!("  {}", format_transition(record, detail, false))
+    }));
     lines
+}
+
+/// Returns the lines that list the last `max_count` spans other than shared verdicts, newest first.
+fn format_spans(spans: &[HistorySpan], max_count: usize) -> Vec<String> {
+    let newest = spans
+        .iter()
+        .rev()
+        .filter(|it| it.kind != SpanKind::Down)
+        .take(max_count);
+    let mut lines = Vec::from_iter(newest.map(|it| format!("  {}", format_span(it))));
+    if !lines.is_empty() {
+        lines.splice(
+            ..0,
+            [
+                String::new(),
+                "other routing changes on this server, newest first:".to_owned(),
+            ],
+        );
+    }
+    lines
+}
+
+fn format_span(span: &HistorySpan) -> String {
+    let length = span
+        .ended_ms
+        .map(|ms| format!("  for {}", format_length(span.began_ms, ms)));
+    format!(
+        "{}  {}{}",
+        format_timestamp(span.began_ms),
+        describe_span(span),
+        length.unwrap_or_default()
+    )
 }
 
 fn owner_or_none(owner: &str) -> &str {

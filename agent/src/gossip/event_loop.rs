@@ -192,6 +192,7 @@ impl LoopState {
             self.executor
                 .periodic_tasks
                 .run_periodic_tasks(now, &mut self.driver)?;
+            self.executor.spans.poll(now, &mut self.driver);
             self.execute_effects()?;
         }
         self.driver.send_name_demand(now);

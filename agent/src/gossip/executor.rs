@@ -19,6 +19,7 @@ use super::members::{list_peers, member_name};
 use super::observer::TableChange;
 use super::periodic::PeriodicTasks;
 use super::queries::OpenQueries;
+use super::span_tracker::{Evidence, SpanTracker, collect_evidence};
 use super::why::explain_verdict;
 use super::{local, log, overrides, reports, status, summary};
 use crate::history::RecorderMessage;
@@ -30,6 +31,7 @@ pub(super) struct Executor {
     /// The receiver of each running test of a connection, by its ID.
     connection_tests: HashMap<u64, oneshot::Sender<bool>>,
     pub(super) periodic_tasks: PeriodicTasks,
+    pub(super) spans: SpanTracker,
 }
 
 impl Executor {
@@ -38,6 +40,7 @@ impl Executor {
             queries: OpenQueries::default(),
             connection_tests: HashMap::new(),
             periodic_tasks: PeriodicTasks::new(),
+            spans: SpanTracker::default(),
         }
     }
 
@@ -64,24 +67,7 @@ impl Executor {
                 Effect::Queried { query, said } => {
                     self.queries.on_query_finished(query, &said, driver);
                 }
-                Effect::Published { check, what } => {
-                    let now = clock::now();
-                    let wall_ms = clock::wall_ms();
-                    let catalogue = driver.host.catalogue();
-                    match driver.observer.on_published(now, wall_ms, check, what) {
-                        Some(TableChange::Transition { from, what }) => {
-                            let origins = catalogue.single_check_origins_of(check).into();
-                            record_transition(driver, wall_ms, check, origins, from, what);
-                        }
-                        Some(TableChange::TookOver) => {
-                            let origins = catalogue.origins_using_check(check).cloned().collect();
-                            driver
-                                .recorder
-                                .submit(now, RecorderMessage::TookOver(origins));
-                        }
-                        None => {}
-                    }
-                }
+                Effect::Published { check, what } => self.observe_verdict(driver, check, what),
                 Effect::Turned(turned) => {
                     let (check, from, what) = (turned.check, turned.from, turned.what);
                     let origins = [turned.origin].into();
@@ -102,6 +88,9 @@ impl Executor {
                 }
                 Effect::Event(event) => {
                     driver.observer.on_event(clock::now(), &event);
+                    if matches!(event, Event::Braked { .. } | Event::Released(_)) {
+                        self.spans.update_brake(driver);
+                    }
                     if matches!(event, Event::Left(_)) {
                         driver.departures.send_replace(());
                     }
@@ -129,10 +118,41 @@ impl Executor {
                         let _ = reply.send(is_accepted);
                     }
                 }
-                Effect::Local(change) => local::record_change(driver, change),
+                Effect::Local(change) => {
+                    self.spans.on_local_change(driver, change);
+                    local::record_change(driver, change);
+                }
             }
         }
         Ok(())
+    }
+
+    /// Sends the changes that the published verdict `what` of `check` represents to the recorder.
+    fn observe_verdict(
+        &mut self,
+        driver: &mut GossipDriver,
+        check: CheckId,
+        what: Option<Published>,
+    ) {
+        if what.is_some_and(|it| it.frozen) {
+            self.spans.on_held(driver, check);
+        }
+        let now = clock::now();
+        let wall_ms = clock::wall_ms();
+        let catalogue = driver.host.catalogue();
+        match driver.observer.on_published(now, wall_ms, check, what) {
+            Some(TableChange::Transition { from, what }) => {
+                let origins = catalogue.single_check_origins_of(check).into();
+                record_transition(driver, wall_ms, check, origins, from, what);
+            }
+            Some(TableChange::TookOver) => {
+                let origins = catalogue.origins_using_check(check).cloned().collect();
+                driver
+                    .recorder
+                    .submit(now, RecorderMessage::TookOver(origins));
+            }
+            None => {}
+        }
     }
 
     /// Executes `command` from the control thread, and sends its reply if it has one.
@@ -142,6 +162,7 @@ impl Executor {
             Command::Origins(change) => {
                 let removed = driver.host.apply_origin_change(now, &change);
                 driver.observer.forget_checks(&removed);
+                self.spans.on_origins_changed();
                 log::log_truncated_origins(&driver.host.take_truncated_origins());
             }
             Command::ThrottledDestinations(throttled_destinations) => {
@@ -225,6 +246,7 @@ impl Executor {
                 drop(reply.send(explain_verdict(&name, driver)));
             }
             Command::RecorderBarrier(reply) => {
+                self.spans.poll(now, driver);
                 driver.recorder.submit(now, RecorderMessage::Barrier(reply))
             }
             Command::Summary(reply) => drop(reply.send(Box::new(summary::build_summary(driver)))),
@@ -247,6 +269,10 @@ fn record_transition(
     let node = driver.host.node();
     let mine = what.owner == node.actor().node;
     let is_own_down = mine && what.verdict == Verdict::Down;
+    let evidence = match what.verdict {
+        Verdict::Down => collect_evidence(driver, check, at_ms),
+        _ => Evidence::default(),
+    };
     driver.recorder.submit(
         clock::now(),
         RecorderMessage::Transition(history::Transition {
@@ -261,8 +287,8 @@ fn record_transition(
             owner: member_name(node, what.owner),
             mine,
             reported_by: reports::reporter_of_failure(node, check).filter(|_| is_own_down),
-            detail: None,
-            first_failure_ms: None,
+            detail: evidence.detail.filter(|_| mine),
+            first_failure_ms: evidence.first_failure_ms,
         }),
     );
 }

@@ -22,6 +22,7 @@ mod periodic;
 mod queries;
 mod reports;
 mod sockets;
+mod span_tracker;
 pub(crate) mod status;
 mod summary;
 pub(crate) mod timeout_advice;

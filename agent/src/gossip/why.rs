@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use watchfire_api::{CheckWhy, OverrideStatus, Why};
+use watchfire_api::{CheckWhy, OverrideStatus, ServerHistory, SpanKind, Why, WhyDetails};
 use watchfire_core::overrides::POP;
 use watchfire_host::{CombinedVerdict, OriginChecks, Refusal};
 use watchfire_probe::CheckSpec;
@@ -15,6 +15,7 @@ use super::members::member_name;
 use super::overrides::{describe_override, describe_past_override};
 use super::reports;
 use crate::history::DecisionHistory;
+use crate::limits::TRANSITIONS_PER_ORIGIN;
 
 /// The gossip thread's explanation of a verdict, with the data that the admin API needs to add the
 /// probe history and DNS state.
@@ -61,22 +62,67 @@ pub(crate) fn rewind_explanation(
     why.frozen = active_override(why.frozen.take(), POP);
     why.local = watchfire_api::LocalStatus::default();
     let decides = &mut why.decides;
-    let Some(last) = why.history.last() else {
-        let not_yet = Unmeasured::NotYet;
-        (decides.verdict, decides.reason) = ("unknown".into(), not_yet.key().into());
-        decides.because = "the history has no record of this origin at or before that time".into();
-        (decides.since_ms, decides.owner) = (0, String::new());
-        return;
-    };
-    decides.verdict.clone_from(&last.to);
-    decides.reason.clone_from(&last.reason);
-    let mut causes = (0..=u8::MAX).map(Cause::from_code);
-    let cause = causes.find(|cause| cause.key() == last.reason);
-    decides.because = cause
-        .map_or(&*last.reason, |cause| cause.words())
+    match why.history.last() {
+        Some(last) => set_past_verdict(decides, &last.to, &last.reason, &last.owner, last.since_ms),
+        None => clear_verdict(
+            decides,
+            "the history has no record of this origin at or before that time",
+        ),
+    }
+}
+
+fn set_past_verdict(check: &mut CheckWhy, verdict: &str, reason: &str, owner: &str, since_ms: u64) {
+    (check.verdict, check.reason) = (verdict.to_owned(), reason.to_owned());
+    check.because = Cause::from_key(reason)
+        .map_or(reason, |it| it.words())
         .to_owned();
-    decides.owner.clone_from(&last.owner);
-    decides.since_ms = last.since_ms;
+    (check.owner, check.since_ms) = (owner.to_owned(), since_ms);
+}
+
+fn clear_verdict(check: &mut CheckWhy, because: &str) {
+    set_past_verdict(check, "unknown", Unmeasured::NotYet.key(), "", 0);
+    because.clone_into(&mut check.because);
+}
+
+/// Adds the origin's spans from `history` to `details`. For the past time `at_ms`, also corrects the
+/// verdict where the transitions alone would be a guess.
+pub(crate) fn apply_recorded_spans(
+    details: &mut WhyDetails,
+    history: ServerHistory,
+    at_ms: Option<u64>,
+) {
+    let mut spans = history.spans;
+    if let Some(at_ms) = at_ms {
+        let mut periods = history.periods.iter();
+        let period = periods.rfind(|it| (it.began_ms..=it.ended_ms).contains(&at_ms));
+        let find = |kind| {
+            spans
+                .iter()
+                .find(|it| it.kind == kind && it.contains(at_ms))
+        };
+        let decides = &mut details.why.decides;
+        decides.held = find(SpanKind::Braked).is_some();
+        match (period, find(SpanKind::Down)) {
+            (None, _) => clear_verdict(decides, "this agent has no record of that time"),
+            (_, Some(it)) => {
+                set_past_verdict(decides, "down", &it.reason, &it.decided_by, it.began_ms)
+            }
+            (_, None) => {}
+        }
+        let coverage = match period {
+            Some(period) if period.verdicts_only || history.truncated => "partial",
+            Some(_) => "complete",
+            None => "none",
+        };
+        details.coverage = Some(coverage.to_owned());
+    }
+    let mut excess = spans.len().saturating_sub(TRANSITIONS_PER_ORIGIN);
+    spans.retain(|span| {
+        let is_kept = excess == 0 || span.contains(at_ms.unwrap_or(u64::MAX));
+        excess = excess.saturating_sub(1);
+        is_kept
+    });
+    details.spans = spans;
 }
 
 /// Explains the verdict of the origin `name`. Returns `None` if no origin has this name.

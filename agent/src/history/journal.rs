@@ -1,7 +1,9 @@
 //! Keeps recent transitions in memory: up to [`TRANSITIONS_PER_ORIGIN`] per origin and
 //! [`TRANSITIONS`] in total. At either limit, the oldest transition within that limit is dropped.
+//! While first verdicts fill more than half of the journal, the oldest of those is dropped instead.
 
 use std::hash::{BuildHasher, RandomState};
+use std::ops::RangeInclusive;
 
 use glob::Pattern;
 use hashbrown::HashTable;
@@ -32,6 +34,9 @@ pub(crate) struct Journal {
     /// The index in `entries` before which every entry is marked as dropped.
     oldest: usize,
     live_entries: usize,
+    /// The number of live first verdicts, and the index before which all of them are dropped.
+    first_verdicts: usize,
+    oldest_first_verdict: usize,
     /// The sequence number of the newest record.
     last: u64,
 }
@@ -60,6 +65,8 @@ pub(crate) struct Query {
     pub(crate) after: u64,
     /// Only records that this agent received at or after this time match, in Unix milliseconds.
     pub(crate) since_ms: u64,
+    /// If set, only records that this agent received at or before this time match.
+    pub(crate) until_ms: Option<u64>,
     /// If set, only origins whose name matches this pattern match.
     pub(crate) name: Option<Pattern>,
     /// The maximum number of records to return. The newest ones are preferred.
@@ -82,6 +89,15 @@ impl Journal {
         if let Some(excess) = excess {
             self.drop_entry(excess);
         }
+        while self.live_entries > TRANSITIONS && self.first_verdicts > TRANSITIONS / 2 {
+            if self.entries[self.oldest_first_verdict]
+                .record
+                .is_first_verdict()
+            {
+                self.drop_entry(self.oldest_first_verdict);
+            }
+            self.oldest_first_verdict += 1;
+        }
         while self.live_entries > TRANSITIONS {
             self.drop_entry(self.oldest);
             self.oldest += 1;
@@ -101,6 +117,7 @@ impl Journal {
         );
         let previous = std::mem::replace(latest.or_insert(index).get_mut(), index);
         self.names.push_str(origin);
+        self.first_verdicts += usize::from(record.is_first_verdict());
         let entry = Entry {
             number,
             record,
@@ -115,6 +132,8 @@ impl Journal {
     fn drop_entry(&mut self, index: usize) {
         let was_dropped = std::mem::replace(&mut self.entries[index].is_dropped, true);
         self.live_entries -= usize::from(!was_dropped);
+        self.first_verdicts -=
+            usize::from(!was_dropped && self.entries[index].record.is_first_verdict());
     }
 
     /// Compacts the journal by removing the entries that are marked as dropped.
@@ -123,6 +142,7 @@ impl Journal {
         let names = std::mem::take(&mut self.names);
         self.latest.clear();
         (self.oldest, self.live_entries) = (0, 0);
+        (self.oldest_first_verdict, self.first_verdicts) = (0, 0);
         let mut start = 0;
         for entry in entries {
             let end = entry.name_end as usize;
@@ -191,7 +211,8 @@ impl Journal {
         let is_match = |&at: &usize| {
             let (entry, name) = (&self.entries[at], query.name.as_ref());
             !entry.is_dropped
-                && entry.record.at_ms >= query.since_ms
+                && (query.since_ms..=query.until_ms.unwrap_or(u64::MAX))
+                    .contains(&entry.record.at_ms)
                 && name.is_none_or(|name| {
                     matches_name(name, origin_name_at(&self.entries, &self.names, at))
                 })
@@ -210,12 +231,16 @@ impl Journal {
         self.last
     }
 
-    /// Returns up to `limit` origins that had several transitions since `since_ms`, with the most
+    /// Returns up to `limit` origins that had several transitions in `period_ms`, with the most
     /// transitions first.
-    pub(crate) fn flapping_origins(&self, since_ms: u64, limit: usize) -> Vec<Flapper> {
+    pub(crate) fn flapping_origins(
+        &self,
+        period_ms: &RangeInclusive<u64>,
+        limit: usize,
+    ) -> Vec<Flapper> {
         let flapper = |&latest: &u16| {
             let origin = origin_name_at(&self.entries, &self.names, latest.into());
-            let is_recent = |&at: &usize| self.entries[at].record.at_ms >= since_ms;
+            let is_recent = |&at: &usize| period_ms.contains(&self.entries[at].record.at_ms);
             let transitions = self.entry_indices_for(origin).filter(is_recent).count();
             (transitions > 1).then(|| Flapper {
                 origin: origin.to_owned(),
@@ -287,6 +312,19 @@ mod tests {
     }
 
     #[test]
+    fn a_flood_of_new_origins_evicts_no_outage() {
+        let mut journal = Journal::default();
+        journal.push(&sample_record("failed", 0), false);
+        for at in 1..2 * TRANSITIONS as u64 {
+            let mut first = sample_record(&format!("o{at}"), at);
+            first.from = "unknown".into();
+            journal.push(&first, false);
+        }
+        assert_eq!(journal.records_for_origin("failed").count(), 1);
+        assert_eq!(journal.len(), TRANSITIONS);
+    }
+
+    #[test]
     fn a_query_returns_matching_records_in_order_and_can_be_resumed() {
         let mut journal = Journal::default();
         for at in 0..10 {
@@ -312,7 +350,7 @@ mod tests {
             origin: "a".to_owned(),
             transitions: 4,
         };
-        assert_eq!(journal.flapping_origins(4, 1), [flapper]);
+        assert_eq!(journal.flapping_origins(&(4..=11), 1), [flapper]);
         assert_eq!(journal.len(), 11);
         // Only the records after the last sent one are returned, and each only once.
         let mut unsent = |name, since_ms| -> Vec<u64> {

@@ -8,6 +8,7 @@
 pub(crate) mod batch;
 mod deliveries;
 mod delivery;
+mod details;
 mod journal;
 mod log_limiter;
 mod overrides;
@@ -17,6 +18,8 @@ mod query;
 mod rotating_file;
 mod span_file;
 mod spans;
+#[cfg(test)]
+mod tests;
 mod timeline;
 
 use std::collections::{BTreeSet, HashMap};

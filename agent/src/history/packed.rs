@@ -52,6 +52,10 @@ impl PackedRecord {
         })
     }
 
+    pub(super) fn is_first_verdict(&self) -> bool {
+        self.from == Verdict::Unknown
+    }
+
     pub(super) fn unpack(&self, origin: &str) -> Record {
         Record {
             id: transition_id(self.check, self.since_ms, origin),

@@ -7,17 +7,35 @@ use watchfire_config::pattern::matches_name;
 use super::Shared;
 use super::spans::Class;
 
+/// The name pattern of a query. A name that is not a valid pattern matches only itself.
+pub(super) struct NameFilter<'a>(Option<(&'a str, Option<Pattern>)>);
+
+impl<'a> NameFilter<'a> {
+    pub(super) fn new(query: &'a HistoryQuery) -> Self {
+        Self(
+            query
+                .name
+                .as_deref()
+                .map(|name| (name, Pattern::new(name).ok())),
+        )
+    }
+
+    /// Returns whether `origin` matches. The empty name stands for all origins, and always does.
+    pub(super) fn matches(&self, origin: &str) -> bool {
+        match &self.0 {
+            _ if origin.is_empty() => true,
+            Some((_, Some(pattern))) => matches_name(pattern, origin),
+            Some((name, None)) => *name == origin,
+            None => true,
+        }
+    }
+}
+
 impl Shared {
     /// Returns the history that matches `query` at the Unix time `now_ms`.
     pub(super) fn query_history(&self, query: &HistoryQuery, now_ms: u64) -> ServerHistory {
-        // A name that is not a valid pattern matches only itself.
-        let pattern = query.name.as_deref().map(|name| (name, Pattern::new(name)));
-        let has_name = |origin: &str| match &pattern {
-            _ if origin.is_empty() => true,
-            Some((_, Ok(pattern))) => matches_name(pattern, origin),
-            Some((name, Err(_))) => *name == origin,
-            None => true,
-        };
+        let names = NameFilter::new(query);
+        let has_name = |origin: &str| names.matches(origin);
         let overlaps = |began_ms: u64, ended_ms: Option<u64>| {
             began_ms <= query.until_ms.unwrap_or(u64::MAX)
                 && ended_ms.is_none_or(|ended_ms| ended_ms >= query.since_ms)

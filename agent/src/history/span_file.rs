@@ -82,6 +82,7 @@ impl From<StoredSpan> for Span {
             first_failure_ms: delay_ms.map(|it| began_ms.saturating_sub(it)),
             follows_eviction: flags & 2 != 0,
             is_confirmed: false,
+            next_request_ms: 0,
         }
     }
 }

@@ -57,6 +57,8 @@ pub(super) struct Span {
     pub(super) follows_eviction: bool,
     /// Whether this process has seen the state, which is not so for a span that it has only loaded.
     pub(super) is_confirmed: bool,
+    /// The earliest time at which a missing detail is requested from the deciding member.
+    pub(super) next_request_ms: u64,
 }
 
 impl Span {
@@ -103,6 +105,15 @@ pub(super) struct SpanLog {
 impl SpanLog {
     pub(super) fn spans(&self) -> &[Span] {
         &self.spans
+    }
+
+    /// Returns the spans, for changes that affect neither their IDs nor their stored size.
+    pub(super) fn spans_mut(&mut self) -> &mut [Span] {
+        &mut self.spans
+    }
+
+    pub(super) fn mark_changed(&mut self, id: u64) {
+        self.changed.push(id);
     }
 
     fn index_of(&self, id: u64) -> Option<usize> {
@@ -172,6 +183,7 @@ impl SpanLog {
             first_failure_ms: first_failure_ms.filter(|it| (earliest_ms..=began_ms).contains(it)),
             follows_eviction: false,
             is_confirmed: true,
+            next_request_ms: 0,
         });
     }
 

@@ -1,0 +1,160 @@
+//! Serves this server's history: its transitions, its flapping origins and its spans.
+
+use std::collections::HashMap;
+
+use axum::Json;
+use axum::extract::State;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use watchfire_api::{
+    EventsAnswer, EventsQuery, Flapping, FlappingAnswer, HistoryQuery, ServerHistory, SpanKind,
+};
+
+use super::authorize::ApiError;
+use super::handlers::{JsonResult, QueryResult, bad_request, extract_query};
+use super::handles::Handles;
+use crate::history::Query as JournalQuery;
+use crate::limits::{DETAIL_WAIT, EVENTS_PER_RESPONSE};
+use crate::member_history::Share;
+
+/// The parameters of [`EventsQuery`], and `until_ms`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct EventsParameters {
+    after: u64,
+    since_ms: u64,
+    until_ms: Option<u64>,
+    name: Option<String>,
+    limit: Option<usize>,
+}
+
+/// The parameters of [`Flapping`], and `until_ms`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct FlappingParameters {
+    since_ms: u64,
+    until_ms: Option<u64>,
+}
+
+fn parse_pattern(name: Option<&str>) -> Result<Option<glob::Pattern>, ApiError> {
+    name.map(glob::Pattern::new).transpose().map_err(|error| {
+        bad_request(format!(
+            "the origin name filter is not a valid glob pattern: {error}"
+        ))
+    })
+}
+
+impl Handles {
+    /// Returns this server's history for `query`. First requests the missing details of its Downs from
+    /// their owners, and waits up to [`DETAIL_WAIT`] for them.
+    pub(super) async fn query_history_with_details(&self, query: &HistoryQuery) -> ServerHistory {
+        let recorder = &self.inspector.recorder;
+        let request = |owner: String| {
+            let query = query.clone();
+            let (members, recorder) = (self.members.clone(), recorder.clone());
+            tokio::spawn(async move {
+                let fetched = members
+                    .fetch_member_history(Some(&owner), &query, Share::All)
+                    .await;
+                let spans = fetched.answered.first().map(|it| it.1.spans.as_slice());
+                recorder.store_details(&owner, &query, spans.unwrap_or_default());
+            })
+        };
+        let tasks = Vec::from_iter(
+            recorder
+                .plan_detail_requests(query)
+                .into_iter()
+                .map(request),
+        );
+        let deadline = tokio::time::Instant::now() + DETAIL_WAIT;
+        for task in tasks {
+            // A late response is still stored, and serves the next request.
+            let _ = tokio::time::timeout_at(deadline, task).await;
+        }
+        recorder.query_history(query)
+    }
+}
+
+/// Lists recent transitions, including the transitions that other members decided.
+#[utoipa::path(
+    get, path = "/v1/events", operation_id = "events",
+    params(EventsQuery, ("until_ms" = Option<u64>, Query, description = "Returns only transitions until this time, in Unix milliseconds.")),
+    responses((status = 200, body = EventsAnswer, description = "The matching transitions and the sequence number for the next request. Like an exported event, each transition also has `pop` and `tenant`. A Down has `detail` if its status code or error is known."))
+)]
+pub(super) async fn list_events(
+    State(handles): State<Handles>,
+    query: QueryResult<EventsParameters>,
+) -> JsonResult<Value> {
+    let params = extract_query(query)?;
+    let journal_query = JournalQuery {
+        after: params.after,
+        since_ms: params.since_ms,
+        until_ms: params.until_ms,
+        name: parse_pattern(params.name.as_deref())?,
+        limit: params.limit.unwrap_or(usize::MAX).min(EVENTS_PER_RESPONSE),
+    };
+    handles.wait_for_history().await;
+    let recorder = &handles.inspector.recorder;
+    let (records, last) = recorder.lock_journal().find_records(&journal_query);
+    let downs = records
+        .iter()
+        .filter(|it| it.to == "down")
+        .map(|it| it.since_ms);
+    let mut details = HashMap::new();
+    if let Some(since_ms) = downs.clone().min() {
+        let mut query = HistoryQuery::default();
+        (query.since_ms, query.until_ms, query.name) = (since_ms, downs.max(), params.name);
+        let spans = handles
+            .query_history_with_details(&query)
+            .await
+            .spans
+            .into_iter();
+        let downs = spans.filter(|span| span.kind == SpanKind::Down);
+        details.extend(downs.filter_map(|it| Some(((it.origin, it.began_ms), it.detail?))));
+    }
+    let events = records.iter().map(|record| {
+        let mut event = json!(recorder.labels().label(record));
+        if record.to == "down"
+            && let Some(detail) = details.remove(&(record.origin.clone(), record.since_ms))
+        {
+            event["detail"] = detail.into();
+        }
+        event
+    });
+    Ok(Json(
+        json!({ "events": Vec::from_iter(events), "last": last }),
+    ))
+}
+
+/// Lists the origins whose verdict changed more than once since a given time.
+#[utoipa::path(
+    get, path = "/v1/flapping", operation_id = "flapping",
+    params(Flapping, ("until_ms" = Option<u64>, Query, description = "Counts only transitions until this time, in Unix milliseconds.")),
+    responses((status = 200, body = FlappingAnswer, description = "The flapping origins, each with its number of transitions."))
+)]
+pub(super) async fn list_flapping_origins(
+    State(handles): State<Handles>,
+    query: QueryResult<FlappingParameters>,
+) -> JsonResult<FlappingAnswer> {
+    let FlappingParameters { since_ms, until_ms } = extract_query(query)?;
+    handles.wait_for_history().await;
+    let journal = handles.inspector.recorder.lock_journal();
+    let period = since_ms..=until_ms.unwrap_or(u64::MAX);
+    let origins = journal.flapping_origins(&period, EVENTS_PER_RESPONSE);
+    Ok(Json(FlappingAnswer { origins }))
+}
+
+/// Returns this server's history of Downs, avoidances, overrides, freezes and the brake.
+#[utoipa::path(
+    get, path = "/v1/history", params(HistoryQuery), operation_id = "history",
+    responses((status = 200, body = ServerHistory, description = "The matching spans, and the periods in which the agent was running."))
+)]
+pub(super) async fn list_spans(
+    State(handles): State<Handles>,
+    query: QueryResult<HistoryQuery>,
+) -> JsonResult<ServerHistory> {
+    let query = extract_query(query)?;
+    parse_pattern(query.name.as_deref())?;
+    handles.wait_for_history().await;
+    Ok(Json(handles.query_history_with_details(&query).await))
+}
