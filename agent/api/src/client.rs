@@ -14,6 +14,7 @@ use tokio::net::UnixStream;
 
 use crate::host::HostDiagnosis;
 use crate::limits::{ANSWER_BYTES, QUERY_ANSWER, TIMEOUT};
+use crate::outages::{OutageReport, OutagesQuery};
 use crate::request::AdminCall;
 
 /// The reason that a request to the agent failed.
@@ -63,6 +64,17 @@ pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> 
 /// Fails like [`call_agent`]. An older agent rejects the request.
 pub fn fetch_host_diagnosis(socket: &Path) -> Result<HostDiagnosis, AdminError> {
     let request = (Method::GET, "/v1/host".to_owned(), String::new());
+    serde_json::from_value(call_route(socket, request, TIMEOUT)?)
+        .map_err(|error| AdminError::Refused(format!("the agent's response is invalid: {error}")))
+}
+
+/// Returns the outages that `query` selects, from the agent on `socket`.
+///
+/// # Errors
+///
+/// Fails like [`call_agent`]. An older agent rejects the request.
+pub fn fetch_outages(socket: &Path, query: &OutagesQuery) -> Result<OutageReport, AdminError> {
+    let request = with_query(Method::GET, "/v1/outages", to_json_value(query));
     serde_json::from_value(call_route(socket, request, TIMEOUT)?)
         .map_err(|error| AdminError::Refused(format!("the agent's response is invalid: {error}")))
 }
@@ -123,24 +135,24 @@ async fn send_http_request(socket: &Path, request: HttpRequest) -> io::Result<(S
     Ok((status, serde_json::from_slice(&body)?))
 }
 
+/// Returns a request without a body, which has the fields of `query` as its query parameters.
+fn with_query(method: Method, path: &str, query: Value) -> HttpRequest {
+    let pairs = query.as_object().into_iter().flatten();
+    let mut written = form_urlencoded::Serializer::new(String::new());
+    for (key, value) in pairs {
+        let value = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        written.append_pair(key, &value);
+    }
+    let target = format!("{path}?{}", written.finish());
+    (method, target, String::new())
+}
+
 /// Returns the HTTP method, target and body for `call`.
 fn to_http_request(call: &AdminCall) -> HttpRequest {
     let get = |path: &str| (Method::GET, path.to_owned(), String::new());
-    let with = |method, path: &str, query: Value| {
-        let pairs = query.as_object().into_iter().flatten();
-        let mut written = form_urlencoded::Serializer::new(String::new());
-        for (key, value) in pairs {
-            let value = value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned);
-            written.append_pair(key, &value);
-        }
-        (
-            method,
-            format!("{path}?{}", written.finish()),
-            String::new(),
-        )
-    };
+    let with = with_query;
     match call {
         AdminCall::Status => get("/v1/status"),
         AdminCall::Origins => get("/v1/origins"),

@@ -14,6 +14,7 @@ mod host;
 pub mod limits;
 mod local;
 mod origins;
+mod outages;
 mod overrides;
 mod overview;
 mod request;
@@ -21,13 +22,17 @@ mod screen;
 mod status;
 mod why;
 
-pub use client::{AdminError, call_agent, fetch_host_diagnosis};
+pub use client::{AdminError, call_agent, fetch_host_diagnosis, fetch_outages};
 pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
 pub use events::{Flapper, MemberVote, Record};
 pub use gossip::GossipFault;
 pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
+pub use outages::{
+    Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery, RecordedPeriod,
+    UnansweredMember,
+};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
 pub use overview::{
     Coverage, FollowedProxy, Overview, OwnProbes, Problem, TrialSummary, UncoveredServer,
