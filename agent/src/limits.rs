@@ -317,6 +317,40 @@ pub(crate) const LOG_LINES: usize = 16_384;
 /// value is truncated.
 pub(crate) const LOG_VALUE_BYTES: usize = 32 << 10;
 
+/// Maximum number of concurrent requests for other members' histories. Further requests wait.
+pub(crate) const MEMBER_REQUESTS_SENT: usize = 16;
+
+/// Maximum number of requests for its history that the agent answers concurrently. Further requests
+/// are queued.
+pub(crate) const MEMBER_REQUESTS_SERVED: usize = 2;
+
+/// Maximum number of queued requests for the agent's history. At the limit, the agent closes new
+/// connections, and the requesting member names it as not answering.
+pub(crate) const MEMBER_REQUESTS_QUEUED: usize = 6;
+
+/// Timeout for a member to accept a request for its history. After that, the member is named as not
+/// answering.
+pub(crate) const MEMBER_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Maximum total duration of a request for a member's history. After that, the member is named as
+/// not answering.
+pub(crate) const MEMBER_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Maximum size of a request for a member's history, in bytes. A larger request fails.
+pub(crate) const MEMBER_REQUEST_BYTES: usize = 16 << 10;
+
+/// Maximum size of a member's response with its history, in bytes. The member omits its oldest
+/// entries to fit, and `watchfire outages` reports that.
+pub(crate) const MEMBER_RESPONSE_BYTES: usize = 8 << 20;
+
+/// Minimum time between two rounds of requests to all members for `/v1/outages`. A further request
+/// waits.
+pub(crate) const OUTAGES_ROUND_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Maximum number of outages, of origins and of pools in one `/v1/outages` response. The response
+/// counts the omitted outages and origins.
+pub(crate) const OUTAGES_PER_RESPONSE: usize = 10_000;
+
 // Long polling must not hit the request timeout or use all connections of one user.
 const _: () = assert!(LONG_POLL_TIMEOUT.as_millis() * 2 <= METRICS_REQUEST.as_millis());
 const _: () = assert!(LONG_POLL_CLIENTS < ADMIN_PER_USER);
@@ -329,6 +363,9 @@ const _: () = assert!(METRICS_PER_ADDRESS <= METRICS_CONNECTIONS);
 const _: () = assert!(
     BULK_ACCEPTED
         + BULK_CONNECTED
+        + MEMBER_REQUESTS_SENT
+        + MEMBER_REQUESTS_SERVED
+        + MEMBER_REQUESTS_QUEUED
         + 2 * ADMIN_CONNECTIONS
         + METRICS_CONNECTIONS
         + watchfire_haproxy::limits::AGENT_CHECK_CONNECTIONS

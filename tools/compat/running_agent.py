@@ -99,6 +99,7 @@ WITH_AGENT = [
     "page",
     "events --name down",
     "flapping",
+    "outages",
     "table get up",
     "table get absent",
     "table dump --name up",

@@ -26,6 +26,8 @@ pub(crate) struct Handles {
     pub(crate) overrides: OverridesHandle,
     pub(crate) inspector: Arc<Inspector>,
     pub(crate) screens: Arc<ScreenService>,
+    pub(crate) members: Arc<crate::member_history::MemberClient>,
+    pub(crate) outages: Arc<super::outages::OutageService>,
     /// The origins that were added at run time through the admin API.
     pub(crate) added: Arc<AddedOrigins>,
 }

@@ -11,6 +11,7 @@ mod handlers;
 pub(crate) mod handles;
 mod host;
 pub(crate) mod inspector;
+pub(crate) mod outages;
 pub(crate) mod overrides;
 mod page;
 pub(crate) mod screen;
@@ -51,6 +52,7 @@ use crate::credentials::admin_token::AdminToken;
         h::explain_verdict,
         h::list_events,
         h::list_flapping_origins,
+        outages::list_outages,
         h::list_overrides,
         h::list_evictions,
         h::probe_from_all_members,
@@ -95,6 +97,7 @@ fn api_router(handles: Handles, token: Option<AdminToken>) -> Router {
         )
         .route("/v1/why", get(h::explain_verdict))
         .route("/v1/events", get(h::list_events))
+        .route("/v1/outages", get(outages::list_outages))
         .route("/v1/flapping", get(h::list_flapping_origins))
         .route(
             "/v1/overrides",

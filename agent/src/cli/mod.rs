@@ -23,6 +23,7 @@ mod history;
 mod init;
 mod member;
 mod origin;
+mod outages;
 mod output;
 mod page;
 mod probe_history;
@@ -137,6 +138,16 @@ enum CliCommand {
     /// URL contains a read-only access key, which is derived from the admin token in
     /// `admin.token_file`. Replacing the admin token invalidates the access key.
     Page(page::Options),
+    /// List the outages of the whole POP, and summarize the downtime.
+    ///
+    /// The agent combines its history with those of the other members. Each outage has its start,
+    /// duration, cause and affected servers. DETECTION is the time from the first failed probe or
+    /// failure report until the origin was avoided or Down. Outages that began together are grouped.
+    ///
+    /// The summary covers only the recorded period. An origin has downtime while it is Down or
+    /// avoided on any server, but not while it is drained. A pool has downtime while all its origins
+    /// do, and is degraded while any does.
+    Outages(outages::Options),
     /// List recent verdict changes (transitions) of all origins.
     ///
     /// Each agent records up to 64 transitions per origin, including transitions that other members
@@ -222,6 +233,7 @@ pub(crate) fn main() -> ExitCode {
         CliCommand::Why(options) => why::run_why_command(&options),
         CliCommand::Top(options) => top::run_top_command(&options),
         CliCommand::Page(options) => page::print_status_page_url(&options),
+        CliCommand::Outages(options) => outages::run_outages_command(&options),
         CliCommand::Events(options) => history::run_events_command(&options),
         CliCommand::Flapping(options) => history::run_flapping_command(&options),
         CliCommand::Origin(subcommand) => origin::run_origin_command(&subcommand),

@@ -31,6 +31,7 @@ use crate::gossip::{ExitReason, Gossip};
 use crate::history::Recorder;
 use crate::limits::{COMMANDS, EGRESS_CHECK_INTERVAL, LEAVE_TIMEOUT, SOCKET_CHECK_INTERVAL};
 use crate::links::Links;
+use crate::member_history::{self, MemberClient};
 use crate::sources::added::AddedOrigins;
 use crate::sources::reload::Configuration;
 use crate::sources::request::{ControlRequest, ReloadScope, Requests};
@@ -146,6 +147,9 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     spawn_membership_tasks(config, peers, &gossip);
     let links = configuration.sync_monitor().links;
     tokio::spawn(test_connections(links.clone(), commands.clone()));
+    let (_, closed) = mpsc::channel(1);
+    let inbound = std::mem::replace(&mut gossip.history_requests, closed);
+    member_history::serve_requests(inbound, &handles);
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
     let decisions = DecisionsFile::new(&config.state_dir, &config.name);
@@ -298,6 +302,8 @@ fn build_handles(
             commands.clone(),
             Arc::clone(&inspector),
         )),
+        members: Arc::new(MemberClient::new(config, commands.clone())),
+        outages: Arc::default(),
         inspector,
         requests,
         gossip: commands,

@@ -191,6 +191,12 @@ impl BulkStreams {
         }
     }
 
+    /// Removes the inbound stream `conn` without closing it, and returns its socket.
+    pub(crate) fn detach(&mut self, conn: ConnId, registry: &Registry) -> Option<TcpStream> {
+        let (&token, _) = self.find_stream(conn).filter(|it| it.1.is_accepted())?;
+        self.take(token, registry)
+    }
+
     /// Starts connecting to `to`, and queues the frame `hello` to be sent once connected.
     pub(crate) fn connect(
         &mut self,
@@ -359,12 +365,16 @@ impl BulkStreams {
     }
 
     fn remove(&mut self, token: Token, registry: &Registry) {
-        if let Some(mut stream) = self.by_token.remove(&token) {
-            self.tokens.remove(&stream.conn.0);
-            self.unread.remove(&token);
-            // Closing the socket deregisters it anyway; an error changes nothing.
-            let _ = registry.deregister(&mut stream.socket);
-        }
+        drop(self.take(token, registry));
+    }
+
+    fn take(&mut self, token: Token, registry: &Registry) -> Option<TcpStream> {
+        let mut stream = self.by_token.remove(&token)?;
+        self.tokens.remove(&stream.conn.0);
+        self.unread.remove(&token);
+        // After an error, the socket is deregistered when it is closed.
+        let _ = registry.deregister(&mut stream.socket);
+        Some(stream.socket)
     }
 }
 

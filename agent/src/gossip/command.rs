@@ -67,6 +67,8 @@ pub(crate) enum Command {
     Status(oneshot::Sender<Box<Snapshot>>),
     /// Requests the other members, including the dead and departed ones.
     Peers(oneshot::Sender<Vec<KnownMember>>),
+    /// Requests the members and the keys for requests of their histories.
+    Directory(oneshot::Sender<crate::member_history::Directory>),
     /// Requests the summary of the POP for the status page and `watchfire top`.
     Summary(oneshot::Sender<Box<AgentSummary>>),
     /// Requests the explanation of the named origin's verdict. The reply is `None` if the origin is

@@ -54,6 +54,7 @@ pub(super) struct GossipDriver {
     pub(super) departures: watch::Sender<()>,
     pub(super) kept: watch::Sender<Arc<PersistedOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,
+    pub(super) history_requests: mpsc::Sender<crate::member_history::Inbound>,
     /// Whether `gossip.join` refers to any agent other than this one.
     pub(super) expects_peers: bool,
     pub(super) observer: Observer,

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Registry, Token};
-use watchfire_core::io::{BulkEvent, Input};
+use watchfire_core::io::{BulkEvent, ConnId, Input};
 use watchfire_core::limits::LATE;
 use watchfire_host::limits::{
     DATAGRAMS_PER_TURN, ITEMS_PER_TIME_CHECK, REPORTS_PER_TURN, TABLE_HEARTBEAT,
@@ -23,8 +23,10 @@ use super::conditions::count_rejections;
 use super::datagrams::Received;
 use super::driver::{ExitReason, GossipDriver, LoopResult};
 use super::executor::Executor;
+use super::history_requests;
 use crate::clock;
 use crate::limits::BULK_FRAME_BYTES;
+use crate::member_history::Hello;
 
 pub(super) const WAKER: Token = Token(0);
 const UDP: Token = Token(1);
@@ -275,6 +277,11 @@ impl LoopState {
         while let Some(arrival) = self.arrivals.pop_front() {
             let now = clock::now();
             match arrival {
+                StreamEvent::Frame(conn, mut frame)
+                    if conn.0 & ConnId::ACCEPTED != 0 && Hello::is_announced_by(&frame) =>
+                {
+                    history_requests::hand_over(&mut self.driver, conn, &mut frame, &self.registry);
+                }
                 // The stream may already be closed, because a late read can return a response
                 // together with the end of the stream.
                 StreamEvent::Frame(conn, frame) => {

@@ -15,6 +15,7 @@ use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 
 use super::command::Command;
 use super::driver::{ExitReason, GossipDriver, LoopResult};
+use super::history_requests::build_directory;
 use super::members::{list_peers, member_name};
 use super::observer::TableChange;
 use super::periodic::PeriodicTasks;
@@ -220,6 +221,7 @@ impl Executor {
                 drop(reply.send(Box::new(status::build_snapshot(driver, generations))));
             }
             Command::Peers(reply) => drop(reply.send(list_peers(driver.host.node()))),
+            Command::Directory(reply) => _ = reply.send(build_directory(driver.host.node())),
             Command::Why(name, reply) => {
                 driver.host.request_name_resolution(now, &name);
                 drop(reply.send(explain_verdict(&name, driver)));

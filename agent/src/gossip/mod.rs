@@ -13,6 +13,7 @@ mod event_loop;
 mod executor;
 pub(crate) mod faults;
 mod generations;
+mod history_requests;
 mod local;
 mod log;
 mod members;
@@ -53,7 +54,7 @@ pub(crate) use self::observer::Timings;
 use crate::dns::TemplateMarks;
 use crate::history::Recorder;
 use crate::history::batch::RecorderBatch;
-use crate::limits::DEMAND_BATCHES;
+use crate::limits::{DEMAND_BATCHES, MEMBER_REQUESTS_QUEUED};
 
 /// An error in starting the gossip thread. No thread is left running after this error.
 #[derive(Debug, thiserror::Error)]
@@ -83,6 +84,8 @@ pub(crate) struct Gossip {
     pub(crate) departures: watch::Receiver<()>,
     /// Changes in the set of checks whose host names this member must resolve.
     pub(crate) name_demand: mpsc::Receiver<Vec<(CheckId, NameDemand)>>,
+    /// The connections on which other members request this agent's history.
+    pub(crate) history_requests: mpsc::Receiver<crate::member_history::Inbound>,
     /// The statistics of the probe threads.
     pub(crate) statistics: Statistics,
     /// The histograms of propagation delay, takeover time and loop iteration time.
@@ -148,6 +151,7 @@ impl Gossip {
         let (kept_sender, kept) = watch::channel(Arc::new(PersistedOverrides::default()));
         let (departure_sender, departures) = watch::channel(());
         let (demand_sender, name_demand) = mpsc::channel(DEMAND_BATCHES);
+        let (request_sender, history_requests) = mpsc::channel(MEMBER_REQUESTS_QUEUED);
         let (ending, ended) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("gossip".into())
@@ -170,6 +174,7 @@ impl Gossip {
                     kept: kept_sender,
                     departures: departure_sender,
                     name_demand: demand_sender,
+                    history_requests: request_sender,
                     expects_peers,
                     observer,
                     recorder: RecorderBatch::new(recorder),
@@ -185,6 +190,7 @@ impl Gossip {
             kept,
             departures,
             name_demand,
+            history_requests,
             ended,
             thread,
         };

@@ -1,0 +1,161 @@
+//! Requests the histories of other members.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use watchfire_api::{HistoryQuery, ServerHistory, UnansweredMember};
+use watchfire_config::AgentConfig;
+use watchfire_core::gate::Sealing;
+use watchfire_core::swim::State;
+use watchfire_wire::NodeId;
+
+use super::exchange::{Exchange, PROTOCOL_HISTORY};
+use super::{Request, Share};
+use crate::clock;
+use crate::gossip::command::{Command, CommandSender};
+use crate::gossip_source::{SourceAddress, prepare_connection};
+use crate::limits::{MEMBER_HANDSHAKE_TIMEOUT, MEMBER_REQUEST_TIMEOUT, MEMBER_REQUESTS_SENT};
+
+/// The other members, and the keys for requests to them.
+pub(crate) struct Directory {
+    pub(crate) keys: Sealing,
+    pub(crate) peers: Vec<Peer>,
+}
+
+pub(crate) struct Peer {
+    pub(crate) name: String,
+    pub(crate) addr: SocketAddr,
+    pub(crate) state: State,
+    pub(crate) protocol_max: u8,
+}
+
+/// The responses of the requested members, each sorted by name.
+#[derive(Default)]
+pub(crate) struct MemberHistories {
+    /// The name and the history of each member that answered.
+    pub(crate) answered: Vec<(String, ServerHistory)>,
+    pub(crate) unanswered: Vec<UnansweredMember>,
+}
+
+enum Failure {
+    Unsupported,
+    NotRunning,
+    Timeout,
+    Io(io::Error),
+}
+
+impl Failure {
+    fn describe(&self, name: String) -> UnansweredMember {
+        let (reason, detail) = match self {
+            Self::Unsupported => ("unsupported", "the release is too old to share its history".into()),
+            Self::NotRunning => ("not_running", "the agent is not running".into()),
+            Self::Timeout => ("timeout", "the request timed out".into()),
+            Self::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                ("failed", "the agent closed the connection; it may be busy, so retry".into())
+            }
+            Self::Io(error) => ("failed", format!("the request failed: {error}")),
+        };
+        let mut member = UnansweredMember::default();
+        (member.name, member.reason, member.detail) = (name, reason.to_owned(), detail);
+        member
+    }
+}
+
+/// Sends requests to other members, at most [`MEMBER_REQUESTS_SENT`] at a time.
+pub(crate) struct MemberClient {
+    node: NodeId,
+    gossip: CommandSender,
+    source: Mutex<SourceAddress>,
+    slots: Semaphore,
+}
+
+impl MemberClient {
+    pub(crate) fn new(config: &AgentConfig, gossip: CommandSender) -> Self {
+        Self {
+            node: NodeId::of_name(&config.name),
+            gossip,
+            source: Mutex::new(SourceAddress::of(&config.gossip)),
+            slots: Semaphore::new(MEMBER_REQUESTS_SENT),
+        }
+    }
+
+    /// Requests the part `share` of the history that `query` selects, from the other member named
+    /// `member`, or from all other members. Returns within [`MEMBER_REQUEST_TIMEOUT`].
+    ///
+    /// A name that belongs to no other member is in neither list of the result.
+    pub(crate) async fn fetch_member_history(
+        self: &Arc<Self>,
+        member: Option<&str>,
+        query: &HistoryQuery,
+        share: Share,
+    ) -> MemberHistories {
+        let mut histories = MemberHistories::default();
+        let directory = self.gossip.send_and_await_reply(Command::Directory).await;
+        let Some(Directory { keys, mut peers }) = directory else {
+            return histories;
+        };
+        peers.retain(|peer| member.is_none_or(|name| name == peer.name));
+        // Suspects come last, so that their timeouts delay no other request.
+        peers.sort_by_key(|peer| peer.state != State::Alive);
+        let query = query.clone();
+        let request = serde_json::to_vec(&Request { query, share });
+        let shared = Arc::new((keys, request.expect("a request is serializable")));
+        let mut tasks = JoinSet::new();
+        for peer in peers {
+            let (this, shared) = (Arc::clone(self), Arc::clone(&shared));
+            tasks.spawn(async move {
+                let fetch = this.fetch(&peer, &shared.0, &shared.1);
+                let result = timeout(MEMBER_REQUEST_TIMEOUT, fetch).await;
+                (peer.name, result.unwrap_or(Err(Failure::Timeout)))
+            });
+        }
+        let mut results = tasks.join_all().await;
+        results.sort_by(|a, b| a.0.cmp(&b.0));
+        for (name, result) in results {
+            match result {
+                Ok(history) => histories.answered.push((name, history)),
+                Err(failure) => histories.unanswered.push(failure.describe(name)),
+            }
+        }
+        histories
+    }
+
+    async fn fetch(
+        &self,
+        peer: &Peer,
+        keys: &Sealing,
+        request: &[u8],
+    ) -> Result<ServerHistory, Failure> {
+        if !peer.state.is_living() {
+            return Err(Failure::NotRunning);
+        }
+        // An older member would count the frame as refused.
+        if peer.protocol_max < PROTOCOL_HISTORY {
+            return Err(Failure::Unsupported);
+        }
+        let _slot = self.slots.acquire().await;
+        let ids = (self.node, NodeId::of_name(&peer.name));
+        let handshake = async { Exchange::initiate(self.connect(peer.addr).await?, keys, ids).await };
+        let exchange = timeout(MEMBER_HANDSHAKE_TIMEOUT, handshake).await;
+        let exchange = exchange.map_err(|_| Failure::Timeout)?.map_err(Failure::Io)?;
+        let response = exchange.request(request).await.map_err(Failure::Io)?;
+        let parse = move || Ok(serde_json::from_slice(&response)?);
+        let parsed = tokio::task::spawn_blocking(parse).await;
+        parsed.unwrap_or_else(|error| Err(error.into())).map_err(Failure::Io)
+    }
+
+    async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        let from = {
+            let mut source = self.source.lock().unwrap_or_else(PoisonError::into_inner);
+            source.select(clock::now(), to)
+        };
+        let socket = TcpSocket::from_std_stream(prepare_connection(from, to)?.into());
+        socket.set_nodelay(true)?;
+        socket.connect(to).await
+    }
+}
