@@ -37,6 +37,7 @@ mod sync;
 mod table;
 mod target;
 mod target_list;
+mod time;
 mod top;
 mod transcript;
 mod why;
