@@ -374,6 +374,9 @@ pub(crate) const MEMBER_RESPONSE_BYTES: usize = 8 << 20;
 /// waits.
 pub(crate) const OUTAGES_ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Maximum number of concurrent `/v1/outages` requests for the whole POP. A further request waits.
+pub(crate) const OUTAGES_REPORTS: usize = 4;
+
 /// Maximum number of outages, of origins and of pools in one `/v1/outages` response. The response
 /// counts the omitted outages and origins.
 pub(crate) const OUTAGES_PER_RESPONSE: usize = 10_000;

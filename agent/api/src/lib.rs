@@ -32,8 +32,7 @@ pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use outages::{
-    Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery, RecordedPeriod,
-    UnansweredMember,
+    Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery, RecordedRange, UnansweredMember,
 };
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
 pub use overview::{

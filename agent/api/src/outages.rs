@@ -34,7 +34,7 @@ pub struct OutageReport {
     /// The end of the period, in Unix milliseconds. It is never in the future.
     pub until_ms: u64,
     /// The parts of the period that at least one of `servers` recorded, oldest first.
-    pub recorded: Vec<RecordedPeriod>,
+    pub recorded: Vec<RecordedRange>,
     /// The names of the members whose histories were read, sorted.
     pub servers: Vec<String>,
     /// The members whose histories are missing. Outages that only they saw are not listed.
@@ -49,17 +49,18 @@ pub struct OutageReport {
     pub origins: Vec<OutageSummary>,
     /// The number of origins that `limit` excludes from `origins`.
     pub origins_omitted: usize,
-    /// The summary of each pool that has an outage, sorted by descending downtime.
+    /// The summary of each configured pool that has an outage, sorted by descending downtime. A pool
+    /// is omitted unless `name` matches all its origins.
     pub pools: Vec<OutageSummary>,
-    /// The members whose histories had more matching entries than one response holds. Their oldest
-    /// entries are missing; a shorter period or a name pattern returns them.
+    /// The members whose oldest matching entries may be missing, because of the size limit of the
+    /// history or of a response.
     pub truncated: Vec<String>,
 }
 
 /// A period during which an agent was running and recording.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 #[non_exhaustive]
-pub struct RecordedPeriod {
+pub struct RecordedRange {
     /// The start, in Unix milliseconds.
     pub start_ms: u64,
     /// The end, in Unix milliseconds.
@@ -93,11 +94,11 @@ pub struct Outage {
     /// The time at which the first server stopped using the origin, in Unix milliseconds. It can be
     /// before the start of the period.
     pub start_ms: u64,
-    /// The end, in Unix milliseconds, or null if the outage continues at the end of the period.
+    /// The end, in Unix milliseconds, or null if the outage continues.
     pub end_ms: Option<u64>,
     /// True if the record stops at `end_ms`, so that the outage may have lasted longer.
     pub end_unrecorded: bool,
-    /// The time from the start until the end of the outage or of the period, in milliseconds.
+    /// The time from the start until the end, or until now, in milliseconds.
     pub duration_ms: u64,
     /// The reason key, such as `bad_status`, or `override` for an operator's override.
     pub cause: String,
@@ -105,6 +106,9 @@ pub struct Outage {
     /// is absent if no member that answered has recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
+    /// The author of the override. The field is absent for other causes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operator: Option<String>,
     /// True if the outage applied to the whole POP. `servers` is then empty.
     pub all_servers: bool,
     /// The names of the affected servers, sorted, unless `all_servers` is true.
@@ -145,7 +149,8 @@ pub struct OutageSummary {
     /// The number of outages, without drains.
     pub outages: usize,
     /// The time during which the origin was Down or avoided on at least one server, in
-    /// milliseconds. For a pool, it is the time during which that was true of all its origins.
+    /// milliseconds. For a pool, it is the time during which all its origins were Down or drained
+    /// in the whole POP, and not all were drained.
     pub downtime_ms: u64,
     /// The time during which at least one of the origins had downtime, in milliseconds.
     pub degraded_ms: u64,

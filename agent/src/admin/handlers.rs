@@ -40,12 +40,12 @@ fn shutting_down_error() -> ApiError {
     )
 }
 
-fn bad_request(error: impl ToString) -> ApiError {
+pub(super) fn bad_request(error: impl ToString) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, error.to_string())
 }
 
 /// Returns the parsed query parameters, or a 400 response that describes the parse error.
-fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
+pub(super) fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
     match query {
         Ok(Query(query)) => Ok(query),
         Err(rejection) => Err(bad_request(rejection.body_text())),

@@ -146,8 +146,8 @@ enum CliCommand {
     /// failure report until the origin was avoided or Down. Outages that began together are grouped.
     ///
     /// The summary covers only the recorded period. An origin has downtime while it is Down or
-    /// avoided on any server, but not while it is drained. A pool has downtime while all its origins
-    /// do, and is degraded while any does.
+    /// avoided on any server, but not while it is drained. A pool is degraded while any of its
+    /// origins has downtime, and has downtime while the POP uses none of them.
     Outages(outages::Options),
     /// List recent verdict changes (transitions) of all origins.
     ///

@@ -1,15 +1,15 @@
 //! `watchfire outages`: lists the outages of the whole POP, and summarizes the downtime.
 
 use clap::Args;
-use watchfire_api::{Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery};
+use watchfire_api::{Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery, SpanKind};
 
 use super::client::ClientOptions;
-use super::history::parse_time_ms;
 use super::output::{Failure, print_json};
 use super::text::{count_with_noun, format_columns};
+use super::time::PeriodOptions;
 use crate::clock;
 use crate::limits::OUTAGES_PER_RESPONSE;
-use crate::outages::{LISTED_PER_GROUP, OutageKind};
+use crate::outages::LISTED_PER_GROUP;
 
 /// The number of rows of a summary without `--all`.
 const SUMMARY_ROWS: usize = 10;
@@ -25,13 +25,8 @@ const NAMED: usize = 3;
                         The exit status is 0 even if there are outages or a member does not \
                         answer.")]
 pub(super) struct Options {
-    /// Start the period at TIME, such as 2h (before now), 03:12, 2027-01-04 or '2027-01-04 3:12
-    /// +01:00'. A time without an offset is in UTC [default: the start of the record]
-    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
-    since: Option<u64>,
-    /// End the period at TIME [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
-    until: Option<u64>,
+    #[command(flatten)]
+    period: PeriodOptions,
     /// Show only origins whose name matches the pattern GLOB, such as 'shop/*'
     #[arg(long, value_name = "GLOB")]
     name: Option<String>,
@@ -47,7 +42,7 @@ pub(super) struct Options {
 
 pub(super) fn run_outages_command(options: &Options) -> Result<(), Failure> {
     let mut query = OutagesQuery::default();
-    (query.since_ms, query.until_ms) = (options.since.unwrap_or(0), options.until);
+    (query.since_ms, query.until_ms) = options.period.validate()?;
     (query.name, query.local) = (options.name.clone(), options.local);
     query.limit = options.all.then_some(OUTAGES_PER_RESPONSE);
     let socket = options.client.agent.resolve_socket_path()?;
@@ -84,7 +79,13 @@ fn format_coverage(report: &OutageReport) -> String {
             "Recorded from {} to {} UTC ({}) by {}.\n",
             format_time(first.start_ms),
             format_time(last.end_ms),
-            format_duration(report.recorded.iter().map(|it| it.end_ms - it.start_ms).sum()),
+            format_duration(
+                report
+                    .recorded
+                    .iter()
+                    .map(|it| it.end_ms - it.start_ms)
+                    .sum()
+            ),
             join_names(&report.servers)
         ),
         _ => "There is no record of this period.\n".to_owned(),
@@ -106,11 +107,12 @@ fn format_coverage(report: &OutageReport) -> String {
         text += &format!("No answer from {names}: {detail}.\n");
     }
     if !unanswered.is_empty() {
-        text += "Outages that only a missing member saw are not listed, nor are its status codes.\n";
+        text +=
+            "Outages that only a missing member saw are not listed, nor are its status codes.\n";
     }
     if !report.truncated.is_empty() {
         text += &format!(
-            "The oldest entries of {} are missing; narrow the request with --since or --name.\n",
+            "The oldest entries of {} may be missing because of size limits; try a later --since.\n",
             join_names(&report.truncated)
         );
     }
@@ -137,10 +139,11 @@ fn format_outages(report: &OutageReport, lists_all: bool) -> String {
         if members.is_empty() {
             continue;
         }
+        let ongoing = members.iter().copied().find(|it| it.end_ms.is_none());
         if !lists_all {
             members.truncate(LISTED_PER_GROUP);
         }
-        rows.push(format_group(group, outage, report.until_ms));
+        rows.push(format_group(group, ongoing.unwrap_or(outage)));
         rows.extend(members.iter().map(|it| format_outage(it, "  ")));
         if group.outages > members.len() {
             let more = format!("  and {} more", group.outages - members.len());
@@ -164,10 +167,9 @@ fn format_outage(outage: &Outage, indent: &str) -> Vec<String> {
     } else if outage.end_unrecorded {
         duration += " or more";
     }
-    let cause = match &outage.detail {
-        Some(detail) => format!("{}: {}", outage.cause, detail.replace(char::is_control, " ")),
-        None => outage.cause.clone(),
-    };
+    let mut cause = outage.cause.clone();
+    cause.extend(outage.operator.iter().map(|it| format!(" by {it}")));
+    cause.extend(outage.detail.iter().map(|it| format!(": {it}")));
     vec![
         format_time(outage.start_ms),
         duration,
@@ -175,13 +177,17 @@ fn format_outage(outage: &Outage, indent: &str) -> Vec<String> {
         format_kind(&outage.kind),
         format_servers(outage),
         outage.detection_ms.map_or("-".to_owned(), format_duration),
-        cause,
+        cause.replace(char::is_control, " "),
     ]
 }
 
 /// Returns the row above the outages of `group`, which affected the same servers as `member`.
-fn format_group(group: &OutageGroup, member: &Outage, until_ms: u64) -> Vec<String> {
-    let duration_ms = group.end_ms.unwrap_or(until_ms).saturating_sub(group.start_ms);
+fn format_group(group: &OutageGroup, member: &Outage) -> Vec<String> {
+    let now_ms = member.start_ms + member.duration_ms;
+    let duration_ms = group
+        .end_ms
+        .unwrap_or(now_ms)
+        .saturating_sub(group.start_ms);
     let suffix = group.end_ms.map_or(", ongoing", |_| "");
     vec![
         format_time(group.start_ms),
@@ -195,7 +201,7 @@ fn format_group(group: &OutageGroup, member: &Outage, until_ms: u64) -> Vec<Stri
 }
 
 fn format_kind(kind: &str) -> String {
-    match kind == OutageKind::LocalDown.key() {
+    match kind == SpanKind::LocalDown.as_str() {
         true => "down locally".to_owned(),
         false => kind.replace('_', " "),
     }
@@ -238,7 +244,11 @@ fn format_summary(noun: &str, all: &[OutageSummary], omitted: usize, limit: usiz
 
 fn join_names(names: &[String]) -> String {
     match names.len() > NAMED + 1 {
-        true => format!("{} and {} more", names[..NAMED].join(", "), names.len() - NAMED),
+        true => format!(
+            "{} and {} more",
+            names[..NAMED].join(", "),
+            names.len() - NAMED
+        ),
         false => names.join(", "),
     }
 }

@@ -37,8 +37,7 @@ pub(crate) struct Peer {
 /// The responses of the requested members, each sorted by name.
 #[derive(Default)]
 pub(crate) struct MemberHistories {
-    /// The name and the history of each member that answered.
-    pub(crate) answered: Vec<(String, ServerHistory)>,
+    pub(crate) answered: Vec<ServerHistory>,
     pub(crate) unanswered: Vec<UnansweredMember>,
 }
 
@@ -52,12 +51,16 @@ enum Failure {
 impl Failure {
     fn describe(&self, name: String) -> UnansweredMember {
         let (reason, detail) = match self {
-            Self::Unsupported => ("unsupported", "the release is too old to share its history".into()),
+            Self::Unsupported => (
+                "unsupported",
+                "the release is too old to share its history".into(),
+            ),
             Self::NotRunning => ("not_running", "the agent is not running".into()),
             Self::Timeout => ("timeout", "the request timed out".into()),
-            Self::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                ("failed", "the agent closed the connection; it may be busy, so retry".into())
-            }
+            Self::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => (
+                "failed",
+                "the agent closed the connection; it may be busy, so retry".into(),
+            ),
             Self::Io(error) => ("failed", format!("the request failed: {error}")),
         };
         let mut member = UnansweredMember::default();
@@ -118,7 +121,10 @@ impl MemberClient {
         results.sort_by(|a, b| a.0.cmp(&b.0));
         for (name, result) in results {
             match result {
-                Ok(history) => histories.answered.push((name, history)),
+                Ok(mut history) => {
+                    history.node = name;
+                    histories.answered.push(history);
+                }
                 Err(failure) => histories.unanswered.push(failure.describe(name)),
             }
         }
@@ -140,13 +146,18 @@ impl MemberClient {
         }
         let _slot = self.slots.acquire().await;
         let ids = (self.node, NodeId::of_name(&peer.name));
-        let handshake = async { Exchange::initiate(self.connect(peer.addr).await?, keys, ids).await };
+        let handshake =
+            async { Exchange::initiate(self.connect(peer.addr).await?, keys, ids).await };
         let exchange = timeout(MEMBER_HANDSHAKE_TIMEOUT, handshake).await;
-        let exchange = exchange.map_err(|_| Failure::Timeout)?.map_err(Failure::Io)?;
+        let exchange = exchange
+            .map_err(|_| Failure::Timeout)?
+            .map_err(Failure::Io)?;
         let response = exchange.request(request).await.map_err(Failure::Io)?;
         let parse = move || Ok(serde_json::from_slice(&response)?);
         let parsed = tokio::task::spawn_blocking(parse).await;
-        parsed.unwrap_or_else(|error| Err(error.into())).map_err(Failure::Io)
+        parsed
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(Failure::Io)
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
