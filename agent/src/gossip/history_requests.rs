@@ -19,7 +19,7 @@ pub(super) fn hand_over(
     let hello = Hello::open(node.keys(), frame).filter(|hello| {
         hello.to == node.actor().node
             && node.member(hello.from).is_some()
-            && !node.blocked_members().contains_key(&hello.from)
+            && !node.evictions().blocked_members().contains_key(&hello.from)
     });
     if let Some(hello) = hello
         && let Ok(slot) = driver.history_requests.try_reserve()
@@ -38,7 +38,11 @@ pub(super) fn hand_over(
 /// Returns the other members that are not evicted, and the keys for requests to them.
 pub(super) fn build_directory(node: &Node) -> Directory {
     let members = node.members().filter(|member| {
-        member.id() != node.actor().node && !node.blocked_members().contains_key(&member.id())
+        member.id() != node.actor().node
+            && !node
+                .evictions()
+                .blocked_members()
+                .contains_key(&member.id())
     });
     let peers = members.map(|member| Peer {
         name: member.profile.name.clone(),

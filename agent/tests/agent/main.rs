@@ -53,6 +53,7 @@ mod names;
 mod nginx;
 mod nginx_convert;
 mod on_call;
+mod outages;
 mod overrides;
 mod packages;
 mod page;
