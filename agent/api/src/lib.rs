@@ -15,6 +15,7 @@ mod host;
 pub mod limits;
 mod local;
 mod origins;
+mod outages;
 mod overrides;
 mod overview;
 mod request;
@@ -22,7 +23,7 @@ mod screen;
 mod status;
 mod why;
 
-pub use client::{AdminError, call_agent, fetch_host_diagnosis, fetch_route};
+pub use client::{AdminError, call_agent, fetch_host_diagnosis, fetch_outages, fetch_route};
 pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
 pub use events::{Flapper, MemberVote, Record};
 pub use gossip::GossipFault;
@@ -30,6 +31,9 @@ pub use history::{HistoryQuery, HistorySpan, RecordedPeriod, ServerHistory, Span
 pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
+pub use outages::{
+    Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery, RecordedRange, UnansweredMember,
+};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
 pub use overview::{
     Coverage, FollowedProxy, Overview, OwnProbes, Problem, TrialSummary, UncoveredServer,

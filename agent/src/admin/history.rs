@@ -54,7 +54,7 @@ impl Handles {
             let (members, recorder) = (self.members.clone(), recorder.clone());
             tokio::spawn(async move {
                 let fetched = members
-                    .fetch_member_history(Some(&owner), &query, Share::All)
+                    .fetch_member_history(Some(&owner), &query, Share::Decided)
                     .await;
                 let spans = fetched.answered.first().map(|it| it.1.spans.as_slice());
                 recorder.store_details(&owner, &query, spans.unwrap_or_default());

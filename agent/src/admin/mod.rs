@@ -12,6 +12,7 @@ pub(crate) mod handles;
 mod history;
 mod host;
 pub(crate) mod inspector;
+pub(crate) mod outages;
 pub(crate) mod overrides;
 mod page;
 pub(crate) mod screen;
@@ -53,6 +54,7 @@ use crate::credentials::admin_token::AdminToken;
         history::list_events,
         history::list_spans,
         history::list_flapping_origins,
+        outages::list_outages,
         h::list_overrides,
         h::list_evictions,
         h::probe_from_all_members,
@@ -99,6 +101,7 @@ fn api_router(handles: Handles, token: Option<AdminToken>) -> Router {
         .route("/v1/events", get(history::list_events))
         .route("/v1/history", get(history::list_spans))
         .route("/v1/flapping", get(history::list_flapping_origins))
+        .route("/v1/outages", get(outages::list_outages))
         .route(
             "/v1/overrides",
             get(h::list_overrides).post(h::apply_override),
