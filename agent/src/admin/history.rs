@@ -36,7 +36,7 @@ pub(super) struct FlappingParameters {
     until_ms: Option<u64>,
 }
 
-fn parse_pattern(name: Option<&str>) -> Result<Option<glob::Pattern>, ApiError> {
+pub(super) fn parse_pattern(name: Option<&str>) -> Result<Option<glob::Pattern>, ApiError> {
     name.map(glob::Pattern::new).transpose().map_err(|error| {
         bad_request(format!(
             "the origin name filter is not a valid glob pattern: {error}"

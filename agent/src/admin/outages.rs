@@ -6,7 +6,6 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use glob::Pattern;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 use watchfire_api::{HistoryQuery, OutageReport, OutagesQuery};
@@ -15,6 +14,7 @@ use watchfire_config::pattern::matches_name;
 use super::authorize::ApiError;
 use super::handlers::{bad_request, extract_query};
 use super::handles::Handles;
+use super::history::parse_pattern;
 use crate::clock;
 use crate::limits::{OUTAGES_PER_RESPONSE, OUTAGES_REPORTS, OUTAGES_ROUND_INTERVAL};
 use crate::member_history::{MemberHistories, Share};
@@ -54,12 +54,7 @@ pub(super) async fn list_outages(
     query: Result<Query<OutagesQuery>, QueryRejection>,
 ) -> Result<Json<OutageReport>, ApiError> {
     let params = extract_query(query)?;
-    let pattern = params.name.as_deref().map(Pattern::new).transpose();
-    let pattern = pattern.map_err(|error| {
-        bad_request(format!(
-            "the origin name filter is not a valid glob pattern: {error}"
-        ))
-    })?;
+    let pattern = parse_pattern(params.name.as_deref())?;
     if params.until_ms.is_some_and(|it| it < params.since_ms) {
         return Err(bad_request(
             "the period is empty, because since_ms is after until_ms",

@@ -5,6 +5,7 @@ use watchfire_api::{Outage, OutageGroup, OutageReport, OutageSummary, OutagesQue
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
+use super::similar_names::warn_if_unmatched;
 use super::text::{count_with_noun, format_columns};
 use super::time::PeriodOptions;
 use crate::clock;
@@ -47,6 +48,13 @@ pub(super) fn run_outages_command(options: &Options) -> Result<(), Failure> {
     query.limit = options.all.then_some(OUTAGES_PER_RESPONSE);
     let socket = options.client.agent.resolve_socket_path()?;
     let report = watchfire_api::fetch_outages(&socket, &query)?;
+    if let Some(name) = options
+        .name
+        .as_deref()
+        .filter(|_| report.outages.is_empty())
+    {
+        warn_if_unmatched(&options.client, name);
+    }
     if options.client.format.json {
         return print_json(&report);
     }
