@@ -56,7 +56,7 @@ impl Handles {
                 let fetched = members
                     .fetch_member_history(Some(&owner), &query, Share::Decided)
                     .await;
-                let spans = fetched.answered.first().map(|it| it.1.spans.as_slice());
+                let spans = fetched.answered.first().map(|it| it.spans.as_slice());
                 recorder.store_details(&owner, &query, spans.unwrap_or_default());
             })
         };
