@@ -116,7 +116,7 @@ fn format_coverage(report: &OutageReport) -> String {
     }
     if !unanswered.is_empty() {
         text +=
-            "Outages that only a missing member saw are not listed, nor are its status codes.\n";
+            "The list lacks their local outages, and the status codes that only they recorded.\n";
     }
     if !report.truncated.is_empty() {
         text += &format!(

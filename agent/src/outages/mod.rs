@@ -48,7 +48,7 @@ pub(crate) fn select_gap_filler<'a>(
     let candidates = members.iter().map(|it| (it, recorded(it).subtract(&own)));
     let (member, gaps) = candidates.max_by_key(|(_, gaps)| gaps.total_ms())?;
     let mut newest = gaps.as_slice()[gaps.as_slice().len().saturating_sub(GAPS)..].to_vec();
-    newest.first_mut()?.0 = gaps.as_slice()[0].0;
+    newest.first_mut()?.0 = gaps.as_slice().first()?.0;
     (gaps.total_ms() >= GAPS_MS_MIN).then_some((member.node.as_str(), newest))
 }
 

@@ -103,6 +103,7 @@ fn inspect(session: &mut Session) {
         "page",
         "events --name shop",
         "flapping",
+        "outages --until 2020-01-01",
         "table get shop",
         "table get absent",
         "table dump",

@@ -93,7 +93,6 @@ class Outages(unittest.TestCase):
         self.restart_agents()
 
         text = self.pop.command("outages", index=2).stdout
-        print(text)
         kinds = {failing: "down", hanging: "avoided", rejecting: "local_down", drained: "drained"}
         for index in range(3):
             report = self.list_outages(index)
