@@ -78,8 +78,8 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
     let why = &details.why;
     let is_covered = details.coverage.as_deref() != Some("none");
     let has_span = |at_ms| details.spans.iter().any(|it| it.contains(at_ms));
-    let has_record =
-        (options.at).is_none_or(|at_ms| is_covered && (!why.history.is_empty() || has_span(at_ms)));
+    let has_record = (options.at)
+        .is_none_or(|at_ms| is_covered && (why.decides.since_ms > 0 || has_span(at_ms)));
     if options.client.format.json {
         print_json(&answer)?;
     } else {
@@ -87,6 +87,11 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
             Some(at_ms) if has_record => format_past_explanation(&details, at_ms),
             Some(at_ms) if !is_covered => vec![format!(
                 "this agent has no record of {} at {}, because it was not running or its history does not reach back that far\n  help: run the command on another server, or list the gaps with `watchfire events --kind not_running`",
+                why.origin,
+                format_timestamp(at_ms)
+            )],
+            Some(at_ms) if !why.history.is_empty() => vec![format!(
+                "this agent has no record of a verdict for {} at {}",
                 why.origin,
                 format_timestamp(at_ms)
             )],
@@ -316,7 +321,7 @@ fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<String> {
     if details.coverage.as_deref() == Some("partial") {
         lines.push(format_field(
             "no record",
-            "local verdicts and avoidances of that time may be missing",
+            "local verdicts, avoidances and stops of the agent may be missing for that time",
         ));
     }
     for (kind, label) in [(SpanKind::Avoided, "AVOIDED"), (SpanKind::Braked, "BRAKED")] {

@@ -107,6 +107,16 @@ pub(crate) fn apply_recorded_spans(
             (_, Some(it)) => {
                 set_past_verdict(decides, "down", &it.reason, &it.decided_by, it.began_ms)
             }
+            // A Down that has ended without a transition, as by a removal, says nothing about `at_ms`.
+            (_, None)
+                if decides.verdict == "down"
+                    && spans.iter().any(|it| it.kind == SpanKind::Down) =>
+            {
+                clear_verdict(
+                    decides,
+                    "this agent had no verdict for the origin at that time",
+                );
+            }
             (_, None) => {}
         }
         let coverage = match period {

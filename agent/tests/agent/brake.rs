@@ -91,6 +91,13 @@ fn a_dead_uplink_makes_no_origin_down_and_its_return_is_no_herd() {
         agent.status()["braked"].is_null()
     });
     world.none_is_down_for(Duration::from_secs(3), "after the return");
+    world.wait("the history has the brake and its end", TIMEOUT, |agent| {
+        let events = agent.text(&["events", "--kind", "braked"]);
+        events
+            .lines()
+            .last()
+            .is_some_and(|it| it.contains("no longer braked after"))
+    });
 }
 
 #[test]

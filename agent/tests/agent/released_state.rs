@@ -139,6 +139,25 @@ fn assert_history(release: &str) {
     for (actual, expected) in events.iter().zip(&stored) {
         assert_includes(actual, expected);
     }
+    // The stored Downs become spans. Their file is separate, so the release still reads its own.
+    let output = watchfire(&[
+        "events",
+        "--config",
+        "agent.toml",
+        "--json",
+        "--kind",
+        "down",
+    ]);
+    let spans = json_lines(&String::from_utf8(output.stdout).unwrap());
+    for down in stored.iter().filter(|it| it["to"] == "down") {
+        let is_match =
+            |it: &Value| it["origin"] == down["origin"] && it["began_ms"] == down["since_ms"];
+        assert!(spans.iter().any(is_match), "{down} is not in {spans:?}");
+    }
+    let file = fs::read_to_string("state/edge-1.history").unwrap();
+    assert!(file.starts_with(&fixture(release, "edge-1.history")));
+    let is_released = |it: &Value| it["id"].is_string() || it["op"].is_string();
+    assert!(json_lines(&file).iter().all(is_released), "{file}");
 }
 
 fn agent_check_reply(name: &str) -> String {

@@ -1,6 +1,7 @@
 """Faults between the servers and the origins: local verdicts, lost uplinks and lost data centres."""
 
 import contextlib
+import datetime
 import functools
 import json
 import time
@@ -140,6 +141,7 @@ class LocalVerdicts(PathTest):
         self.assertIn('"WatchfireOriginDownLocally"', self.pop.command("why", origin.address).stdout)
         self.assertIn(expected, self.pop.command("doctor", check=False).stdout)
         self.assertEqual(get("/reachable")[0], 200)
+        moment = datetime.datetime.now(datetime.UTC).isoformat()
         self.pop.command("origin", "up", origin.address, index=1)
         self.wait_for_downs([])
         self.pop.command("origin", "auto", origin.address, index=1)
@@ -148,6 +150,9 @@ class LocalVerdicts(PathTest):
         network.set_filter([f"{network.to([origin])} {REFUSE}"])
         self.wait_for_downs([origin])
         self.assertEqual(json.loads(self.pop.command("status", "--json").stdout)["local"]["down"], [])
+        events = self.pop.command("events", "--name", origin.address).stdout
+        self.assertRegex(events, r"(?s)down on this server only  connect_timeout.*forced up.*no longer down on this")
+        self.assertIn("was down on this server only", self.pop.command("why", origin.address, "--at", moment).stdout)
 
     def remove_routes(self, stack, origins):
         server, hosts = create_network()[0][0], [origin.host for origin in origins]

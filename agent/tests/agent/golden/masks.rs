@@ -10,6 +10,7 @@ const PADDING: (&str, &str) = (r"([^ \n]) {3,}", "$1  ");
 /// Applied to all output, in this order: a pattern and its replacement.
 const COMMON: &[(&str, &str)] = &[
     (r"[0-9]{4}-[0-9-]{5}T[0-9:.]+Z", "[TIME]"),
+    (r"\(down for [0-9.]+ s\)", "(down for [N] s)"),
     // A build from an archive has no commit.
     (
         r#"(watchfire |version=")[0-9]+\.[0-9]+\.[0-9]+( \(\w+\))?"#,
