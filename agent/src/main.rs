@@ -24,6 +24,7 @@ mod http_client;
 mod labels;
 mod limits;
 mod links;
+mod member_exchange;
 mod member_history;
 mod metrics;
 mod outages;

@@ -11,7 +11,7 @@ use super::screen::ScreenService;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::status::{Snapshot, probe_counters_and_latencies};
 use crate::gossip::why::Explanation;
-use crate::limits::{HISTORY_SYNC_TIMEOUT, WHY_RESOLVE_TIMEOUT};
+use crate::limits::WHY_RESOLVE_TIMEOUT;
 use crate::sources::added::AddedOrigins;
 use crate::sources::reload::ConfigState;
 use crate::sources::request::Requests;
@@ -55,9 +55,7 @@ impl Handles {
     /// Waits, with a timeout, until the history contains every transition that has been written to
     /// the table.
     pub(crate) async fn wait_for_history(&self) {
-        let recorded = self.gossip.send_and_await_reply(Command::RecorderBarrier);
-        // After a timeout, the caller responds with the slightly outdated history.
-        let _ = tokio::time::timeout(HISTORY_SYNC_TIMEOUT, recorded).await;
+        self.gossip.wait_for_history().await;
     }
 
     /// Returns the gossip thread's status snapshot, extended with the state of DNS, failure

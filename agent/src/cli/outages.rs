@@ -120,7 +120,7 @@ fn format_coverage(report: &OutageReport) -> String {
     }
     if !report.truncated.is_empty() {
         text += &format!(
-            "The oldest entries of {} may be missing because of size limits; try a later --since.\n",
+            "The history of {} has reached a size limit, so outages and downtime may be missing.\n",
             join_names(&report.truncated)
         );
     }

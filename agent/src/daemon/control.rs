@@ -149,7 +149,11 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     tokio::spawn(test_connections(links.clone(), commands.clone()));
     let (_, closed) = mpsc::channel(1);
     let inbound = std::mem::replace(&mut gossip.history_requests, closed);
-    member_history::serve_requests(inbound, &handles);
+    member_history::serve_requests(
+        inbound,
+        commands.clone(),
+        handles.inspector.recorder.clone(),
+    );
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
     let decisions = DecisionsFile::new(&config.state_dir, &config.name);

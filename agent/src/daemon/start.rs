@@ -197,7 +197,7 @@ fn build_node(config: &AgentConfig, keys: Sealing) -> Result<(Node, Peers), Box<
         ..NodeConfig::new(config.name.clone(), config.gossip.advertise)
     }
     .with_period(config.gossip.period);
-    node_config.protocol.1 = crate::member_history::PROTOCOL_HISTORY;
+    node_config.protocol.1 = crate::member_exchange::PROTOCOL_HISTORY;
     node_config.ownership.brake = config.brake.clone();
 
     Ok((Node::new(node_config, now), peers))

@@ -17,7 +17,7 @@ use watchfire_probe::{Tenant, ThrottledDestinations, TrustedRoots};
 use super::queries;
 use super::status::Snapshot;
 use super::why::Explanation;
-use crate::limits::COMMANDS;
+use crate::limits::{COMMANDS, HISTORY_SYNC_TIMEOUT};
 use crate::state::peers::KnownMember;
 
 /// A request to the gossip thread.
@@ -68,7 +68,7 @@ pub(crate) enum Command {
     /// Requests the other members, including the dead and departed ones.
     Peers(oneshot::Sender<Vec<KnownMember>>),
     /// Requests the members and the keys for requests of their histories.
-    Directory(oneshot::Sender<crate::member_history::Directory>),
+    Directory(oneshot::Sender<super::history_requests::Directory>),
     /// Requests the summary of the POP for the status page and `watchfire top`.
     Summary(oneshot::Sender<Box<AgentSummary>>),
     /// Requests the explanation of the named origin's verdict. The reply is `None` if the origin is
@@ -135,6 +135,14 @@ impl CommandSender {
         self.sender.len() < COMMANDS / 2
             && self.sender.try_send(command).is_ok()
             && self.waker.wake().is_ok()
+    }
+
+    /// Waits, with a timeout, until the history contains every change that has been written to the
+    /// table.
+    pub(crate) async fn wait_for_history(&self) {
+        let recorded = self.send_and_await_reply(Command::RecorderBarrier);
+        // After a timeout, the caller responds with the slightly outdated history.
+        let _ = tokio::time::timeout(HISTORY_SYNC_TIMEOUT, recorded).await;
     }
 
     /// Sends the command that `question` builds around a reply channel, and waits for the reply.

@@ -54,7 +54,7 @@ pub(super) struct GossipDriver {
     pub(super) departures: watch::Sender<()>,
     pub(super) kept: watch::Sender<Arc<PersistedOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,
-    pub(super) history_requests: mpsc::Sender<crate::member_history::Inbound>,
+    pub(super) history_requests: mpsc::Sender<super::history_requests::Inbound>,
     /// Whether `gossip.join` refers to any agent other than this one.
     pub(super) expects_peers: bool,
     pub(super) observer: Observer,

@@ -26,7 +26,7 @@ use super::executor::Executor;
 use super::history_requests;
 use crate::clock;
 use crate::limits::BULK_FRAME_BYTES;
-use crate::member_history::Hello;
+use crate::member_exchange::Hello;
 
 pub(super) const WAKER: Token = Token(0);
 const UDP: Token = Token(1);

@@ -1,11 +1,35 @@
 //! Passes the connections on which members request this agent's history to the control thread.
 
+use std::net::SocketAddr;
+
 use mio::Registry;
+use watchfire_core::gate::Sealing;
 use watchfire_core::io::ConnId;
 use watchfire_core::node::Node;
+use watchfire_core::swim::State;
 
 use super::driver::GossipDriver;
-use crate::member_history::{Directory, Hello, Inbound, Peer};
+use crate::member_exchange::Hello;
+
+/// The other members, and the keys for requests to them.
+pub(crate) struct Directory {
+    pub(crate) keys: Sealing,
+    pub(crate) peers: Vec<Peer>,
+}
+
+pub(crate) struct Peer {
+    pub(crate) name: String,
+    pub(crate) addr: SocketAddr,
+    pub(crate) state: State,
+    pub(crate) protocol_max: u8,
+}
+
+/// A connection whose first frame the gossip thread has authenticated.
+pub(crate) struct Inbound {
+    pub(crate) socket: std::net::TcpStream,
+    pub(crate) hello: Hello,
+    pub(crate) keys: Sealing,
+}
 
 /// Hands over the stream `conn` if `frame` is an authentic hello from a member to this agent, and
 /// the control thread has room. Otherwise closes the stream.

@@ -13,7 +13,7 @@ mod event_loop;
 mod executor;
 pub(crate) mod faults;
 mod generations;
-mod history_requests;
+pub(crate) mod history_requests;
 mod local;
 mod log;
 mod members;
@@ -86,7 +86,7 @@ pub(crate) struct Gossip {
     /// Changes in the set of checks whose host names this member must resolve.
     pub(crate) name_demand: mpsc::Receiver<Vec<(CheckId, NameDemand)>>,
     /// The connections on which other members request this agent's history.
-    pub(crate) history_requests: mpsc::Receiver<crate::member_history::Inbound>,
+    pub(crate) history_requests: mpsc::Receiver<history_requests::Inbound>,
     /// The statistics of the probe threads.
     pub(crate) statistics: Statistics,
     /// The histograms of propagation delay, takeover time and loop iteration time.

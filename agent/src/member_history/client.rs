@@ -14,25 +14,13 @@ use watchfire_core::gate::Sealing;
 use watchfire_core::swim::State;
 use watchfire_wire::NodeId;
 
-use super::exchange::{Exchange, PROTOCOL_HISTORY};
 use super::{Request, Share};
 use crate::clock;
 use crate::gossip::command::{Command, CommandSender};
+use crate::gossip::history_requests::{Directory, Peer};
 use crate::gossip_source::{SourceAddress, prepare_connection};
 use crate::limits::{MEMBER_HANDSHAKE_TIMEOUT, MEMBER_REQUEST_TIMEOUT, MEMBER_REQUESTS_SENT};
-
-/// The other members, and the keys for requests to them.
-pub(crate) struct Directory {
-    pub(crate) keys: Sealing,
-    pub(crate) peers: Vec<Peer>,
-}
-
-pub(crate) struct Peer {
-    pub(crate) name: String,
-    pub(crate) addr: SocketAddr,
-    pub(crate) state: State,
-    pub(crate) protocol_max: u8,
-}
+use crate::member_exchange::{Exchange, PROTOCOL_HISTORY};
 
 /// The responses of the requested members, each sorted by name.
 #[derive(Default)]

@@ -2,15 +2,13 @@
 //! first frame of a connection; everything else runs on the control thread.
 
 mod client;
-mod exchange;
 mod server;
 
 use serde::{Deserialize, Serialize};
 use watchfire_api::{HistoryQuery, HistorySpan, SpanKind};
 
-pub(crate) use self::client::{Directory, MemberClient, MemberHistories, Peer};
-pub(crate) use self::exchange::{Hello, PROTOCOL_HISTORY};
-pub(crate) use self::server::{Inbound, serve_requests};
+pub(crate) use self::client::{MemberClient, MemberHistories};
+pub(crate) use self::server::serve_requests;
 
 /// The spans that a member returns, out of those that match the query.
 #[derive(Clone, Debug, Deserialize, Serialize)]

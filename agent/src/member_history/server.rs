@@ -7,38 +7,33 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use watchfire_api::ServerHistory;
-use watchfire_core::gate::Sealing;
 
-use super::exchange::{Exchange, Hello};
 use super::{Request, Share};
-use crate::admin::handles::Handles;
+use crate::gossip::command::CommandSender;
+use crate::gossip::history_requests::Inbound;
+use crate::history::Recorder;
 use crate::limits::{
     MEMBER_HANDSHAKE_TIMEOUT, MEMBER_REQUEST_TIMEOUT, MEMBER_REQUESTS_SERVED, MEMBER_RESPONSE_BYTES,
 };
+use crate::member_exchange::Exchange;
 
 /// An upper bound on the size of a response's frame without its payload.
 const FRAMING_BYTES: usize = 128;
 
-/// A connection whose first frame the gossip thread has authenticated.
-pub(crate) struct Inbound {
-    pub(crate) socket: std::net::TcpStream,
-    pub(crate) hello: Hello,
-    pub(crate) keys: Sealing,
-}
-
 /// Spawns a task that answers the connections from `inbound` until the gossip thread ends.
-pub(crate) fn serve_requests(mut inbound: mpsc::Receiver<Inbound>, handles: &Handles) {
-    let (handles, slots) = (
-        handles.clone(),
-        Arc::new(Semaphore::new(MEMBER_REQUESTS_SERVED)),
-    );
+pub(crate) fn serve_requests(
+    mut inbound: mpsc::Receiver<Inbound>,
+    gossip: CommandSender,
+    recorder: Recorder,
+) {
+    let slots = Arc::new(Semaphore::new(MEMBER_REQUESTS_SERVED));
     tokio::spawn(async move {
         while let Ok(slot) = Arc::clone(&slots).acquire_owned().await
             && let Some(connection) = inbound.recv().await
         {
-            let handles = handles.clone();
+            let answering = answer(connection, gossip.clone(), recorder.clone());
             tokio::spawn(async move {
-                let result = timeout(MEMBER_REQUEST_TIMEOUT, answer(connection, handles)).await;
+                let result = timeout(MEMBER_REQUEST_TIMEOUT, answering).await;
                 if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                     tracing::debug!(%error, "failed to send the history to another member");
                 }
@@ -48,15 +43,15 @@ pub(crate) fn serve_requests(mut inbound: mpsc::Receiver<Inbound>, handles: &Han
     });
 }
 
-async fn answer(connection: Inbound, handles: Handles) -> io::Result<()> {
+async fn answer(connection: Inbound, gossip: CommandSender, recorder: Recorder) -> io::Result<()> {
     let stream = TcpStream::from_std(connection.socket)?;
     stream.set_nodelay(true)?;
     let handshake = Exchange::accept(stream, &connection.keys, connection.hello);
     let (exchange, request) = timeout(MEMBER_HANDSHAKE_TIMEOUT, handshake).await??;
     let Request { query, share } = serde_json::from_slice(&request)?;
-    handles.wait_for_history().await;
+    gossip.wait_for_history().await;
     let response = tokio::task::spawn_blocking(move || {
-        let history = handles.inspector.recorder.query_history(&query);
+        let history = recorder.query_history(&query);
         encode_response(history, &share, MEMBER_RESPONSE_BYTES - FRAMING_BYTES)
     });
     exchange.respond(&response.await??).await

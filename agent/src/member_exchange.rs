@@ -63,7 +63,7 @@ impl Hello {
 }
 
 /// One end of a connection.
-pub(super) struct Exchange<'a, S> {
+pub(crate) struct Exchange<'a, S> {
     stream: S,
     keys: &'a Sealing,
     own_token: Token,
@@ -81,7 +81,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Exchange<'a, S> {
     }
 
     /// Performs the handshake as the client `from`, with the member `to`.
-    pub(super) async fn initiate(
+    pub(crate) async fn initiate(
         stream: S,
         keys: &'a Sealing,
         (from, to): (NodeId, NodeId),
@@ -95,13 +95,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Exchange<'a, S> {
     }
 
     /// Sends `request` and returns the response.
-    pub(super) async fn request(mut self, request: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) async fn request(mut self, request: &[u8]) -> io::Result<Vec<u8>> {
         self.send(Step::Request, self.peer_token, request).await?;
         self.receive(Step::Response, MEMBER_RESPONSE_BYTES).await
     }
 
     /// Answers `hello` as the server, and returns the client's request.
-    pub(super) async fn accept(
+    pub(crate) async fn accept(
         stream: S,
         keys: &'a Sealing,
         hello: Hello,
@@ -113,7 +113,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Exchange<'a, S> {
         Ok((this, request))
     }
 
-    pub(super) async fn respond(mut self, response: &[u8]) -> io::Result<()> {
+    pub(crate) async fn respond(mut self, response: &[u8]) -> io::Result<()> {
         self.send(Step::Response, self.peer_token, response).await
     }
 
