@@ -139,7 +139,11 @@ fn assert_history(release: &str) {
     for (actual, expected) in events.iter().zip(&stored) {
         assert_includes(actual, expected);
     }
-    // The stored Downs become spans. Their file is separate, so the release still reads its own.
+}
+
+/// Asserts that the stored Downs have become spans, and that `release` could still read its file.
+fn assert_spans(release: &str) {
+    let stored = json_lines(&fixture(release, "edge-1.history"));
     let output = watchfire(&[
         "events",
         "--config",
@@ -218,6 +222,7 @@ fn assert_state_is_found(release: &str, assert_more: impl FnOnce()) {
     former_peer.set_read_timeout(Some(TIMEOUT)).unwrap();
     former_peer.recv(&mut [0; 2_048]).unwrap();
     assert_more();
+    assert_spans(release);
 }
 
 #[test]
