@@ -369,6 +369,13 @@ pub(crate) const MEMBER_REQUESTS_QUEUED: usize = 6;
 /// answering.
 pub(crate) const MEMBER_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
+/// Maximum number of retries if a member closes the connection for a request of its history. After
+/// that, the member is named as not answering.
+pub(crate) const MEMBER_RETRIES: usize = 2;
+
+/// The delay before such a retry.
+pub(crate) const MEMBER_RETRY_DELAY: Duration = Duration::from_millis(250);
+
 /// Maximum total duration of a request for a member's history. After that, the member is named as
 /// not answering.
 pub(crate) const MEMBER_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);

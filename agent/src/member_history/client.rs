@@ -19,7 +19,10 @@ use crate::clock;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::history_requests::{Directory, Peer};
 use crate::gossip_source::{SourceAddress, prepare_connection};
-use crate::limits::{MEMBER_HANDSHAKE_TIMEOUT, MEMBER_REQUEST_TIMEOUT, MEMBER_REQUESTS_SENT};
+use crate::limits::{
+    MEMBER_HANDSHAKE_TIMEOUT, MEMBER_REQUEST_TIMEOUT, MEMBER_REQUESTS_SENT, MEMBER_RETRIES,
+    MEMBER_RETRY_DELAY,
+};
 use crate::member_exchange::{Exchange, PROTOCOL_HISTORY};
 
 /// The responses of the requested members, each sorted by name.
@@ -36,6 +39,11 @@ enum Failure {
     Io(io::Error),
 }
 
+fn is_closed(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+}
+
 impl Failure {
     fn describe(&self, name: String) -> UnansweredMember {
         let (reason, detail) = match self {
@@ -45,7 +53,7 @@ impl Failure {
             ),
             Self::NotRunning => ("not_running", "the agent is not running".into()),
             Self::Timeout => ("timeout", "the request timed out".into()),
-            Self::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => (
+            Self::Io(error) if is_closed(error) => (
                 "failed",
                 "the agent closed the connection; it may be busy, so retry".into(),
             ),
@@ -133,10 +141,7 @@ impl MemberClient {
             return Err(Failure::Unsupported);
         }
         let _slot = self.slots.acquire().await;
-        let ids = (self.node, NodeId::of_name(&peer.name));
-        let handshake =
-            async { Exchange::initiate(self.connect(peer.addr).await?, keys, ids).await };
-        let exchange = timeout(MEMBER_HANDSHAKE_TIMEOUT, handshake).await;
+        let exchange = timeout(MEMBER_HANDSHAKE_TIMEOUT, self.initiate(peer, keys)).await;
         let exchange = exchange
             .map_err(|_| Failure::Timeout)?
             .map_err(Failure::Io)?;
@@ -146,6 +151,23 @@ impl MemberClient {
         parsed
             .unwrap_or_else(|error| Err(error.into()))
             .map_err(Failure::Io)
+    }
+
+    /// Connects to `peer` and performs the handshake. Retries if the member closes the connection,
+    /// which it does while replication uses all streams that this address may open.
+    async fn initiate<'a>(
+        &self,
+        peer: &Peer,
+        keys: &'a Sealing,
+    ) -> io::Result<Exchange<'a, TcpStream>> {
+        let (ids, mut retries) = ((self.node, NodeId::of_name(&peer.name)), 0);
+        loop {
+            match Exchange::initiate(self.connect(peer.addr).await?, keys, ids).await {
+                Err(error) if is_closed(&error) && retries < MEMBER_RETRIES => retries += 1,
+                result => return result,
+            }
+            tokio::time::sleep(MEMBER_RETRY_DELAY).await;
+        }
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
