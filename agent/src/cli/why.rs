@@ -1,5 +1,7 @@
 //! `watchfire why`: explains the verdict of an origin. `watchfire top` shows the same text.
 
+mod past;
+
 use clap::Args;
 use watchfire_api::{
     AddressStatus, AdminCall, CheckWhy, HistorySpan, NameStatus, Record, SpanKind, Why, WhyDetails,
@@ -11,7 +13,7 @@ use super::client::ClientOptions;
 use super::history::{format_timestamp, format_transition};
 use super::output::{Failure, print_json};
 use super::probe_history;
-use super::span_events::{describe_span, describe_state, format_length};
+use super::span_events::{describe_span, format_length};
 use super::text::{
     count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
     runbook_reference,
@@ -84,7 +86,7 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
         print_json(&answer)?;
     } else {
         let lines = match options.at {
-            Some(at_ms) if has_record => format_past_explanation(&details, at_ms),
+            Some(at_ms) if has_record => past::format_past_explanation(&details, at_ms),
             Some(at_ms) if !is_covered => vec![format!(
                 "this agent has no record of {} at {}, because it was not running or its history does not reach back that far\n  help: run the command on another server, or list the gaps with `watchfire events --kind not_running`",
                 why.origin,
@@ -254,115 +256,6 @@ fn format_check_list(why: &Why, combine: &str) -> Vec<String> {
     });
     let table = format_columns(&rows.collect::<Vec<_>>());
     lines.extend(table.lines().map(str::to_owned));
-    lines
-}
-
-/// Returns the lines that explain the verdict that the origin had at the Unix time `at_ms`.
-fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<String> {
-    let (why, last) = (&details.why, &details.why.decides);
-    let at = format_timestamp(at_ms);
-    let find = |kind| {
-        details
-            .spans
-            .iter()
-            .find(|it| it.kind == kind && it.contains(at_ms))
-    };
-    let (down, local) = (find(SpanKind::Down), find(SpanKind::LocalDown));
-    let mut lines = match local {
-        Some(it) => vec![
-            format!(
-                "{} was {} at {at}: {}",
-                why.origin,
-                describe_state(it),
-                it.reason
-            ),
-            format_field("since", &format_timestamp(it.began_ms)),
-            format_field("in the POP", &format!("{}: {}", last.verdict, last.reason)),
-        ],
-        None if last.since_ms == 0 => {
-            vec![format!("{} has no recorded verdict at {at}", why.origin)]
-        }
-        None => vec![
-            format!(
-                "{} was measured {} at {at}: {}",
-                why.origin, last.verdict, last.reason
-            ),
-            format_field("since", &format_timestamp(last.since_ms)),
-        ],
-    };
-    if let Some(it) = local.or(down) {
-        lines.extend(it.ended_ms.map(|ms| {
-            format_field(
-                "until",
-                &format!(
-                    "{} ({})",
-                    format_timestamp(ms),
-                    format_length(it.began_ms, ms)
-                ),
-            )
-        }));
-        lines.extend(
-            it.first_failure_ms
-                .map(|ms| format_field("first failure", &format_timestamp(ms))),
-        );
-        let unknown = (it.reason == "bad_status").then_some("status unknown");
-        lines.extend(
-            it.detail
-                .as_deref()
-                .or(unknown)
-                .map(|it| format_field("response", it)),
-        );
-    }
-    lines.push(format_field("owner", owner_or_none(&last.owner)));
-    lines.extend(format_timeout_advice(last));
-    lines.push(format_runbook_field(
-        local.map_or(&last.reason, |it| &it.reason),
-    ));
-    if details.coverage.as_deref() == Some("partial") {
-        lines.push(format_field(
-            "no record",
-            "local verdicts, avoidances and stops of the agent may be missing for that time",
-        ));
-    }
-    for (kind, label) in [(SpanKind::Avoided, "AVOIDED"), (SpanKind::Braked, "BRAKED")] {
-        if let Some(it) = find(kind) {
-            lines.insert(1, format_field(label, &format_span(it)));
-        }
-    }
-    if let Some(it) = &why.operator {
-        let by = format!(
-            "{}, set by {} at {}{}{}",
-            op_display_name(&it.op),
-            it.who,
-            format_timestamp(it.at_ms),
-            format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
-        );
-        lines.insert(1, format_field("OVERRIDE", &by));
-    }
-    if let Some(it) = &why.frozen {
-        let by = format!(
-            "by {} at {}{}{}: probe results did not change the tables",
-            it.who,
-            format_timestamp(it.at_ms),
-            format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
-        );
-        lines.insert(1, format_field("FROZEN", &by));
-    }
-    lines.extend(probe_history::format_probe_history(
-        &why.decides,
-        HistoryLimits::PAGE.probes,
-    ));
-    lines.extend(format_transitions(
-        &why.history,
-        &details.spans,
-        HistoryLimits::PAGE.transitions,
-    ));
-    lines.extend(format_spans(
-        &details.spans,
-        HistoryLimits::PAGE.transitions,
-    ));
     lines
 }
 

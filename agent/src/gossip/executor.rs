@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use watchfire_api::MemberVote;
 use watchfire_core::io::{Event, Input, Published};
 use watchfire_host::LocalChange;
-use watchfire_host::{Effect, ProbeEffect};
+use watchfire_host::{Effect, OriginChange, ProbeEffect};
 use watchfire_probe::{Prober, Start};
 use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 
@@ -156,16 +156,18 @@ impl Executor {
         }
     }
 
+    fn apply_origin_change(&mut self, driver: &mut GossipDriver, change: &OriginChange) {
+        let removed = driver.host.apply_origin_change(clock::now(), change);
+        driver.observer.forget_checks(&removed);
+        self.spans.on_origins_changed();
+        log::log_truncated_origins(&driver.host.take_truncated_origins());
+    }
+
     /// Executes `command` from the control thread, and sends its reply if it has one.
     pub(super) fn handle_command(&mut self, command: Command, driver: &mut GossipDriver) {
         let now = clock::now();
         match command {
-            Command::Origins(change) => {
-                let removed = driver.host.apply_origin_change(now, &change);
-                driver.observer.forget_checks(&removed);
-                self.spans.on_origins_changed();
-                log::log_truncated_origins(&driver.host.take_truncated_origins());
-            }
+            Command::Origins(change) => self.apply_origin_change(driver, &change),
             Command::ThrottledDestinations(throttled_destinations) => {
                 driver
                     .host
