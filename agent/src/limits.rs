@@ -258,7 +258,44 @@ pub(crate) const DECISIONS: usize = 16_384;
 
 /// Size at which the agent rotates the file that persists its transition history, in bytes. The
 /// agent keeps one rotated file.
-pub(crate) const HISTORY_BYTES: u64 = 8 << 20;
+pub(crate) const HISTORY_BYTES: u64 = 6 << 20;
+
+/// Size at which the agent compacts the file that persists its outages, avoidances and overrides, in
+/// bytes.
+pub(crate) const SPAN_FILE_BYTES: u64 = 4 << 20;
+
+/// Maximum stored size of the history of outages, in bytes, which is enough for about 16,000. At the
+/// limit, the oldest outages of flapping origins are dropped, and then the oldest of all origins.
+pub(crate) const OUTAGE_SPAN_BYTES: usize = 2 << 20;
+
+/// Maximum stored size of the history of avoidances, in bytes, which is enough for about 3,000. Origins
+/// whose first verdict is Down have a separate limit of this size. At the limit, the oldest are dropped.
+pub(crate) const MINOR_SPAN_BYTES: usize = 384 << 10;
+
+/// Maximum size of the past overrides that a compaction of the history keeps, in bytes. At the limit,
+/// the oldest are dropped.
+pub(crate) const STORED_OVERRIDE_BYTES: usize = 512 << 10;
+
+/// Maximum length of the error that the history stores for a Down, in characters.
+pub(crate) const SPAN_DETAIL_CHARS: usize = 120;
+
+/// Maximum time that a request for the history waits for the status codes that other members have
+/// recorded. After that, the response omits them.
+pub(crate) const DETAIL_WAIT: Duration = Duration::from_millis(700);
+
+/// Minimum time between two requests to another member for the status code of the same Down.
+pub(crate) const DETAIL_RETRY_MS: u64 = 5_000;
+
+/// Maximum number of an agent's runs that its history covers. At the limit, the oldest is dropped.
+pub(crate) const RECORDED_PERIODS: usize = 256;
+
+/// Interval at which the agent records that it is running. After a crash, up to this much time before
+/// it counts as not recorded.
+pub(crate) const HISTORY_HEARTBEAT: Duration = Duration::from_secs(5);
+
+/// Time without a heartbeat of the history after which the agent counts as not having run, for
+/// example because its server was suspended.
+pub(crate) const HISTORY_STALL_MS: u64 = 30_000;
 
 /// Maximum number of transitions per second that the agent logs individually. Further transitions
 /// are summarized in one log line, with a count for each reason.
@@ -317,6 +354,50 @@ pub(crate) const LOG_LINES: usize = 16_384;
 /// value is truncated.
 pub(crate) const LOG_VALUE_BYTES: usize = 32 << 10;
 
+/// Maximum number of concurrent requests for other members' histories. Further requests wait.
+pub(crate) const MEMBER_REQUESTS_SENT: usize = 16;
+
+/// Maximum number of requests for its history that the agent answers concurrently. Further requests
+/// are queued.
+pub(crate) const MEMBER_REQUESTS_SERVED: usize = 2;
+
+/// Maximum number of queued requests for the agent's history. At the limit, the agent closes new
+/// connections, and the requesting member names it as not answering.
+pub(crate) const MEMBER_REQUESTS_QUEUED: usize = 6;
+
+/// Timeout for a member to accept a request for its history. After that, the member is named as not
+/// answering.
+pub(crate) const MEMBER_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// Maximum number of retries if a member closes the connection for a request of its history. After
+/// that, the member is named as not answering.
+pub(crate) const MEMBER_RETRIES: usize = 2;
+
+/// The delay before such a retry.
+pub(crate) const MEMBER_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Maximum total duration of a request for a member's history. After that, the member is named as
+/// not answering.
+pub(crate) const MEMBER_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Maximum size of a request for a member's history, in bytes. A larger request fails.
+pub(crate) const MEMBER_REQUEST_BYTES: usize = 16 << 10;
+
+/// Maximum size of a member's response with its history, in bytes. The member omits its oldest
+/// entries to fit, and `watchfire outages` reports that.
+pub(crate) const MEMBER_RESPONSE_BYTES: usize = 8 << 20;
+
+/// Minimum time between two rounds of requests to all members for `/v1/outages`. A further request
+/// waits.
+pub(crate) const OUTAGES_ROUND_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Maximum number of concurrent `/v1/outages` requests for the whole POP. A further request waits.
+pub(crate) const OUTAGES_REPORTS: usize = 4;
+
+/// Maximum number of outages, of origins and of pools in one `/v1/outages` response. The response
+/// counts the omitted outages and origins.
+pub(crate) const OUTAGES_PER_RESPONSE: usize = 10_000;
+
 // Long polling must not hit the request timeout or use all connections of one user.
 const _: () = assert!(LONG_POLL_TIMEOUT.as_millis() * 2 <= METRICS_REQUEST.as_millis());
 const _: () = assert!(LONG_POLL_CLIENTS < ADMIN_PER_USER);
@@ -329,6 +410,9 @@ const _: () = assert!(METRICS_PER_ADDRESS <= METRICS_CONNECTIONS);
 const _: () = assert!(
     BULK_ACCEPTED
         + BULK_CONNECTED
+        + MEMBER_REQUESTS_SENT
+        + MEMBER_REQUESTS_SERVED
+        + MEMBER_REQUESTS_QUEUED
         + 2 * ADMIN_CONNECTIONS
         + METRICS_CONNECTIONS
         + watchfire_haproxy::limits::AGENT_CHECK_CONNECTIONS

@@ -10,10 +10,12 @@ mod client;
 mod conditions;
 mod events;
 mod gossip;
+mod history;
 mod host;
 pub mod limits;
 mod local;
 mod origins;
+mod outages;
 mod overrides;
 mod overview;
 mod request;
@@ -21,13 +23,17 @@ mod screen;
 mod status;
 mod why;
 
-pub use client::{AdminError, call_agent, fetch_host_diagnosis};
+pub use client::{AdminError, call_agent, fetch_host_diagnosis, fetch_outages, fetch_route};
 pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
 pub use events::{Flapper, MemberVote, Record};
 pub use gossip::GossipFault;
+pub use history::{HistoryQuery, HistorySpan, RecordedPeriod, ServerHistory, SpanKind};
 pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
+pub use outages::{
+    Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery, RecordedRange, UnansweredMember,
+};
 pub use overrides::{OverrideRequest, OverrideResponse, OverrideStatus, OverridesStatus};
 pub use overview::{
     Coverage, FollowedProxy, Overview, OwnProbes, Problem, TrialSummary, UncoveredServer,

@@ -1,19 +1,24 @@
 //! `watchfire why`: explains the verdict of an origin. `watchfire top` shows the same text.
 
+mod past;
+
 use clap::Args;
 use watchfire_api::{
-    AddressStatus, AdminCall, CheckWhy, NameStatus, Record, Why, WhyDetails, WhyQuery,
+    AddressStatus, AdminCall, CheckWhy, HistorySpan, NameStatus, Record, SpanKind, Why, WhyDetails,
+    WhyQuery,
 };
 use watchfire_host::per_address::ENTRIES;
 
 use super::client::ClientOptions;
-use super::history::{format_timestamp, format_transition, parse_time_ms};
+use super::history::{format_timestamp, format_transition};
 use super::output::{Failure, print_json};
 use super::probe_history;
+use super::span_events::{describe_span, format_length};
 use super::text::{
     count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
     runbook_reference,
 };
+use super::time::parse_time_ms;
 use crate::clock;
 use crate::overview::{
     NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_dispute, describe_local_view, select_section,
@@ -30,8 +35,8 @@ use crate::overview::{
 pub(super) struct WhyOptions {
     /// Name of the origin; a part of a name or of an address lists the origins that contain it
     origin: String,
-    /// Show the verdict at an earlier TIME, which is a UTC time of day (03:12), a timestamp
-    /// (2026-01-31T03:12:00Z) or a duration before now (2h)
+    /// Show the state at an earlier TIME, which is a date (2026-01-31), a time of day (3:12), both, or
+    /// a duration before now (2h); a time is UTC unless an offset follows it (3:12+01:00)
     #[arg(long, value_name = "TIME", value_parser = parse_time_ms)]
     at: Option<u64>,
     #[command(flatten)]
@@ -73,12 +78,25 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
     let answer = options.client.send_request(&call)?;
     let details: WhyDetails = serde_json::from_value(answer.clone())?;
     let why = &details.why;
-    let has_record = options.at.is_none() || !why.history.is_empty();
+    let is_covered = details.coverage.as_deref() != Some("none");
+    let has_span = |at_ms| details.spans.iter().any(|it| it.contains(at_ms));
+    let has_record = (options.at)
+        .is_none_or(|at_ms| is_covered && (why.decides.since_ms > 0 || has_span(at_ms)));
     if options.client.format.json {
         print_json(&answer)?;
     } else {
         let lines = match options.at {
-            Some(at_ms) if has_record => format_past_explanation(why, at_ms),
+            Some(at_ms) if has_record => past::format_past_explanation(&details, at_ms),
+            Some(at_ms) if !is_covered => vec![format!(
+                "this agent has no record of {} at {}, because it was not running or its history does not reach back that far\n  help: run the command on another server, or list the gaps with `watchfire events --kind not_running`",
+                why.origin,
+                format_timestamp(at_ms)
+            )],
+            Some(at_ms) if !why.history.is_empty() => vec![format!(
+                "this agent has no record of a verdict for {} at {}",
+                why.origin,
+                format_timestamp(at_ms)
+            )],
             Some(at_ms) => vec![format!(
                 "this agent has no recorded verdict for {} at or before {}",
                 why.origin,
@@ -100,7 +118,7 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
 /// Returns the lines that explain an origin's current verdict, with as much history as `limits`
 /// allows.
 pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec<String> {
-    let mut lines = format_explanation(&details.why, limits);
+    let mut lines = format_explanation(&details.why, &details.spans, limits);
     for dispute in &details.disputes {
         let (text, remedy) = describe_dispute(dispute);
         lines.extend([format!("DISPUTED: {text}"), format!("  help: {remedy}")]);
@@ -108,7 +126,7 @@ pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec
     lines
 }
 
-fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String> {
+fn format_explanation(why: &Why, spans: &[HistorySpan], limits: HistoryLimits) -> Vec<String> {
     let mut lines = format_headlines(why);
     let decides = &why.decides;
     let since = match decides.since_ms {
@@ -155,7 +173,8 @@ fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String> {
     lines.extend(format_timeout_advice(decides));
     lines.push(format_runbook_field(select_runbook_section(why)));
     lines.extend(probe_history::format_probe_history(decides, limits.probes));
-    lines.extend(format_transitions(&why.history, limits.transitions));
+    lines.extend(format_transitions(&why.history, spans, limits.transitions));
+    lines.extend(format_spans(spans, limits.transitions));
     lines
 }
 
@@ -237,52 +256,6 @@ fn format_check_list(why: &Why, combine: &str) -> Vec<String> {
     });
     let table = format_columns(&rows.collect::<Vec<_>>());
     lines.extend(table.lines().map(str::to_owned));
-    lines
-}
-
-/// Returns the lines that explain the verdict that the origin had at the Unix time `at_ms`.
-fn format_past_explanation(why: &Why, at_ms: u64) -> Vec<String> {
-    let last = &why.decides;
-    let at = format_timestamp(at_ms);
-    let mut lines = vec![
-        format!(
-            "{} was measured {} at {at}: {}",
-            why.origin, last.verdict, last.reason
-        ),
-        format_field("since", &format_timestamp(last.since_ms)),
-        format_field("owner", owner_or_none(&last.owner)),
-    ];
-    lines.extend(format_timeout_advice(last));
-    lines.push(format_runbook_field(&last.reason));
-    if let Some(it) = &why.operator {
-        let by = format!(
-            "{}, set by {} at {}{}{}",
-            op_display_name(&it.op),
-            it.who,
-            format_timestamp(it.at_ms),
-            format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
-        );
-        lines.insert(1, format_field("OVERRIDE", &by));
-    }
-    if let Some(it) = &why.frozen {
-        let by = format!(
-            "by {} at {}{}{}: probe results did not change the tables",
-            it.who,
-            format_timestamp(it.at_ms),
-            format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
-        );
-        lines.insert(1, format_field("FROZEN", &by));
-    }
-    lines.extend(probe_history::format_probe_history(
-        &why.decides,
-        HistoryLimits::PAGE.probes,
-    ));
-    lines.extend(format_transitions(
-        &why.history,
-        HistoryLimits::PAGE.transitions,
-    ));
     lines
 }
 
@@ -416,15 +389,55 @@ pub(super) fn format_certificate_expiry(ends_ms: u64) -> String {
 }
 
 /// Returns the lines that list the last `max_count` transitions in `history`, newest first.
-fn format_transitions(history: &[Record], max_count: usize) -> Vec<String> {
+fn format_transitions(history: &[Record], spans: &[HistorySpan], max_count: usize) -> Vec<String> {
     let mut lines = Vec::new();
     if !history.is_empty() {
         lines.push(String::new());
         lines.push("recent transitions, newest first:".to_owned());
     }
     let newest = history.iter().rev().take(max_count);
-    lines.extend(newest.map(|record| format!("  {}", format_transition(record, false))));
+    lines.extend(newest.map(|record| {
+        let mut downs = spans
+            .iter()
+            .filter(|it| it.kind == SpanKind::Down && record.to == "down");
+        let detail = downs
+            .find(|it| it.began_ms == record.since_ms)
+            .and_then(|it| it.detail.as_deref());
+        format!("  {}", format_transition(record, detail, false))
+    }));
     lines
+}
+
+/// Returns the lines that list the last `max_count` spans other than shared verdicts, newest first.
+fn format_spans(spans: &[HistorySpan], max_count: usize) -> Vec<String> {
+    let newest = spans
+        .iter()
+        .rev()
+        .filter(|it| it.kind != SpanKind::Down)
+        .take(max_count);
+    let mut lines = Vec::from_iter(newest.map(|it| format!("  {}", format_span(it))));
+    if !lines.is_empty() {
+        lines.splice(
+            ..0,
+            [
+                String::new(),
+                "other routing changes on this server, newest first:".to_owned(),
+            ],
+        );
+    }
+    lines
+}
+
+fn format_span(span: &HistorySpan) -> String {
+    let length = span
+        .ended_ms
+        .map(|ms| format!("  for {}", format_length(span.began_ms, ms)));
+    format!(
+        "{}  {}{}",
+        format_timestamp(span.began_ms),
+        describe_span(span),
+        length.unwrap_or_default()
+    )
 }
 
 fn owner_or_none(owner: &str) -> &str {

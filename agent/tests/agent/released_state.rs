@@ -141,6 +141,29 @@ fn assert_history(release: &str) {
     }
 }
 
+/// Asserts that the stored Downs have become spans, and that `release` could still read its file.
+fn assert_spans(release: &str) {
+    let stored = json_lines(&fixture(release, "edge-1.history"));
+    let output = watchfire(&[
+        "events",
+        "--config",
+        "agent.toml",
+        "--json",
+        "--kind",
+        "down",
+    ]);
+    let spans = json_lines(&String::from_utf8(output.stdout).unwrap());
+    for down in stored.iter().filter(|it| it["to"] == "down") {
+        let is_match =
+            |it: &Value| it["origin"] == down["origin"] && it["began_ms"] == down["since_ms"];
+        assert!(spans.iter().any(is_match), "{down} is not in {spans:?}");
+    }
+    let file = fs::read_to_string("state/edge-1.history").unwrap();
+    assert!(file.starts_with(&fixture(release, "edge-1.history")));
+    let is_released = |it: &Value| it["id"].is_string() || it["op"].is_string();
+    assert!(json_lines(&file).iter().all(is_released), "{file}");
+}
+
 fn agent_check_reply(name: &str) -> String {
     let mut stream = TcpStream::connect("127.0.0.1:5777").unwrap();
     writeln!(stream, "{name}").unwrap();
@@ -199,6 +222,7 @@ fn assert_state_is_found(release: &str, assert_more: impl FnOnce()) {
     former_peer.set_read_timeout(Some(TIMEOUT)).unwrap();
     former_peer.recv(&mut [0; 2_048]).unwrap();
     assert_more();
+    assert_spans(release);
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
     let mut since = vec![(now_ms(), None); ORIGINS as usize];
     let mut periods: Vec<Period> = Vec::new();
     let pace = (lasts() / 1_200).max(Duration::from_millis(150));
-    let mut killed = false;
+    let mut unrecorded_ms = None;
     // How many periods end within a fixed time depends on the seed and on the machine's load.
     while begin.elapsed() < lasts() || (periods.len() < ASKED && begin.elapsed() < TIMEOUT) {
         std::thread::sleep(pace);
@@ -119,10 +119,13 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
             None => farm.clear_fault(origin..origin + 1).unwrap(),
         }
         since[n] = (now_ms(), next);
-        if !killed && begin.elapsed() > lasts() / 2 {
-            killed = true;
+        if unrecorded_ms.is_none() && begin.elapsed() > lasts() / 2 {
+            // The record ends with the last heartbeat, which has an interval of 5 s.
+            let from_ms = now_ms() - 6_000;
             pop.agents[2].kill();
             pop.agents[2].start();
+            pop.agents[2].wait_for_status(TIMEOUT);
+            unrecorded_ms = Some(from_ms..=now_ms());
         }
     }
 
@@ -133,7 +136,8 @@ fn why_knows_what_was_at_any_moment_of_a_bad_hour() {
         let span = usize::try_from(period.to_ms - settled).unwrap();
         let at_ms = settled + rng.index(span) as u64;
         let at = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(at_ms));
-        let agent = &pop.agents[asked % 3];
+        let is_unrecorded = unrecorded_ms.as_ref().is_some_and(|it| it.contains(&at_ms));
+        let agent = &pop.agents[asked % if is_unrecorded { 2 } else { 3 }];
         let told = agent.text(&["why", &period.name, "--at", &at.to_string()]);
         let expected = format!(
             "{} was measured {} at {at}: {}\n",
