@@ -15,6 +15,7 @@ mod daemon;
 mod demo;
 mod diagnosis;
 mod dns;
+mod explanation;
 mod file_list;
 mod gossip;
 mod gossip_port;

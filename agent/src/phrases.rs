@@ -1,4 +1,4 @@
-//! Plurals, times and remedies in text for people.
+//! Plurals, times, columns and remedies in text for people.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -68,4 +68,29 @@ pub(crate) fn suggest_probe_remedy(reason: &str, address: &str) -> String {
     } else {
         format!("see {reason} in the runbook")
     }
+}
+
+/// Formats `rows` of cells as text with left-aligned columns, one line per row.
+pub(crate) fn format_columns(rows: &[Vec<String>]) -> String {
+    let count = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let width = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..count).map(width).collect();
+    let mut text = String::new();
+    for row in rows {
+        let mut line = String::new();
+        for (cell, width) in row.iter().zip(&widths) {
+            line.push_str(&format!("{cell:<width$}  ", width = *width));
+        }
+        text.push_str(line.trim_end());
+        text.push('\n');
+    }
+    text
+}
+
+/// Returns a reference to `section` of the installed runbook.
+pub(crate) fn runbook_reference(section: &str) -> String {
+    format!("{MANUAL_DIR}/operations/runbook.md, section \"{section}\"")
 }

@@ -47,7 +47,7 @@ MODULES = {
         "bridges clock file_list gossip_port limits threads unix_socket version",
         "gossip_source phrases state",
         "links overview",
-        "credentials http_client labels sync_monitor",
+        "credentials explanation http_client labels sync_monitor",
         "demo diagnosis dns history",
         "gossip",
         "reports sources",

@@ -9,6 +9,7 @@
 mod client;
 mod conditions;
 mod events;
+mod explanation;
 mod gossip;
 mod host;
 pub mod limits;
@@ -24,6 +25,7 @@ mod why;
 pub use client::{AdminError, call_agent, fetch_host_diagnosis};
 pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
 pub use events::{Flapper, MemberVote, Record};
+pub use explanation::{Explanation, Fact};
 pub use gossip::GossipFault;
 pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};
 pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};

@@ -291,6 +291,9 @@ pub struct WhyDetails {
     /// The servers of this origin whose own check contradicts the verdict.
     #[serde(default)]
     pub disputes: Vec<crate::Dispute>,
+    /// The current verdict as text for people. The field is absent for a past time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub explanation: Option<crate::Explanation>,
 }
 
 impl From<Why> for WhyDetails {
@@ -298,6 +301,7 @@ impl From<Why> for WhyDetails {
         Self {
             why,
             disputes: Vec::new(),
+            explanation: None,
         }
     }
 }

@@ -18,6 +18,7 @@ use watchfire_table::EntryName;
 use super::authorize::ApiError;
 use super::connection_limits::Caller;
 use super::handles::Handles;
+use crate::explanation::explain_details;
 use crate::gossip::command::Command;
 use crate::gossip::why::rewind_explanation;
 use crate::history::Query as JournalQuery;
@@ -200,6 +201,7 @@ pub(super) async fn explain_verdict(
             EntryName::parse(&dispute.origin).is_some_and(|entry| entry.origin == origin);
         at_ms.is_none() && (dispute.origin == origin || is_entry)
     });
+    details.explanation = at_ms.is_none().then(|| explain_details(&details));
     Ok(Json(details))
 }
 

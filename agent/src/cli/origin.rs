@@ -13,9 +13,9 @@ use watchfire_core::limits::NAMES_PER_DECISION;
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
 use super::text::{count_with_noun, format_age, format_columns};
-use super::why::op_display_name;
 use super::{added_origins, report};
 use crate::clock;
+use crate::explanation::op_display_name;
 
 #[derive(Subcommand)]
 pub(super) enum OriginCommand {

@@ -1,4 +1,4 @@
-//! Helpers for human-readable output: printing, aligned columns, plurals and times.
+//! Helpers for human-readable output: printing, flags and shell quoting.
 
 use std::io::{ErrorKind, Write as _};
 use std::os::fd::AsFd as _;
@@ -9,7 +9,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 pub(super) use crate::phrases::MANUAL_DIR;
 pub(super) use crate::phrases::{
-    count_with_noun, format_age, format_expiry_suffix, format_reason_suffix,
+    count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
+    runbook_reference,
 };
 
 /// Set once a write to standard output has failed with `EPIPE`.
@@ -66,31 +67,6 @@ pub(super) fn stdout_closes_within(pause: Duration) -> bool {
     let mut watched = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
     let timeout = PollTimeout::try_from(pause).unwrap_or(PollTimeout::MAX);
     poll(&mut watched, timeout).is_ok_and(|ready| ready > 0)
-}
-
-/// Formats `rows` of cells as text with left-aligned columns, one line per row.
-pub(super) fn format_columns(rows: &[Vec<String>]) -> String {
-    let count = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..count).map(width).collect();
-    let mut text = String::new();
-    for row in rows {
-        let mut line = String::new();
-        for (cell, width) in row.iter().zip(&widths) {
-            line.push_str(&format!("{cell:<width$}  ", width = *width));
-        }
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
-    text
-}
-
-/// Returns a reference to `section` of the installed runbook.
-pub(super) fn runbook_reference(section: &str) -> String {
-    format!("{MANUAL_DIR}/operations/runbook.md, section \"{section}\"")
 }
 
 /// Returns the words for `flags`. A *frozen* entry is called held, because the brake sets that flag too.

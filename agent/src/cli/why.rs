@@ -1,23 +1,18 @@
 //! `watchfire why`: explains the verdict of an origin. `watchfire top` shows the same text.
 
 use clap::Args;
-use watchfire_api::{
-    AddressStatus, AdminCall, CheckWhy, NameStatus, Record, Why, WhyDetails, WhyQuery,
-};
-use watchfire_host::per_address::ENTRIES;
+use watchfire_api::{AdminCall, Fact, Record, Why, WhyDetails, WhyQuery};
 
 use super::client::ClientOptions;
 use super::history::{format_timestamp, format_transition, parse_time_ms};
 use super::output::{Failure, print_json};
 use super::probe_history;
-use super::text::{
-    count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
-    runbook_reference,
-};
+use super::text::{format_expiry_suffix, format_reason_suffix, runbook_reference};
 use crate::clock;
-use crate::overview::{
-    NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_dispute, describe_local_view, select_section,
+use crate::explanation::{
+    describe_timeout_advice, explain_verdict, op_display_name, owner_or_none,
 };
+use crate::overview::describe_dispute;
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -100,143 +95,21 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
 /// Returns the lines that explain an origin's current verdict, with as much history as `limits`
 /// allows.
 pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec<String> {
-    let mut lines = format_explanation(&details.why, limits);
+    let why = &details.why;
+    let explanation = explain_verdict(why);
+    let mut lines = vec![explanation.headline];
+    for fact in &explanation.facts {
+        lines.extend(format_fact(fact).split('\n').map(str::to_owned));
+    }
+    lines.extend(probe_history::format_probe_history(
+        &why.decides,
+        limits.probes,
+    ));
+    lines.extend(format_transitions(&why.history, limits.transitions));
     for dispute in &details.disputes {
         let (text, remedy) = describe_dispute(dispute);
         lines.extend([format!("DISPUTED: {text}"), format!("  help: {remedy}")]);
     }
-    lines
-}
-
-fn format_explanation(why: &Why, limits: HistoryLimits) -> Vec<String> {
-    let mut lines = format_headlines(why);
-    let decides = &why.decides;
-    let since = match decides.since_ms {
-        0 => "no verdict yet".to_owned(),
-        since_ms => format!("{} ago", format_age(since_ms)),
-    };
-    lines.push(format_field("since", &since));
-    lines.push(format_field("owner", owner_or_none(&decides.owner)));
-    match why.told_by.as_deref() {
-        None => {}
-        Some("added") => lines.push(format_field(
-            "source",
-            "added to this agent at run time (see `watchfire origin added`)",
-        )),
-        Some(url) => lines.push(format_field("source", url)),
-    }
-    if let Some(combine) = &why.combine {
-        lines.extend(format_check_list(why, combine));
-    }
-    lines.push(format_field(
-        "check",
-        &format!("{} (ID {})", decides.definition, decides.check),
-    ));
-    if let Some(it) = &decides.resolved {
-        lines.extend(format_dns_status(it));
-    }
-    let probed = match (decides.probed_here, decides.owner.as_str()) {
-        (true, _) => "this agent",
-        (false, "") => "no agent",
-        (false, _) => "another agent",
-    };
-    lines.push(format_field("probed by", probed));
-    if let Some(ends_ms) = decides.certificate_ends_ms {
-        lines.push(format_field(
-            "certificate",
-            &format_certificate_expiry(ends_ms),
-        ));
-    }
-    lines.push(format_field("owner ranking", &decides.ranks.join(", ")));
-    if !decides.shared_with.is_empty() {
-        lines.push(format_field("shared with", &decides.shared_with.join(", ")));
-    }
-    lines.extend(format_failure_reports(decides));
-    lines.extend(format_timeout_advice(decides));
-    lines.push(format_runbook_field(select_runbook_section(why)));
-    lines.extend(probe_history::format_probe_history(decides, limits.probes));
-    lines.extend(format_transitions(&why.history, limits.transitions));
-    lines
-}
-
-/// Returns the first lines of an explanation: the origin's verdict, and any override, freeze or
-/// brake that keeps the tables from showing the measured verdict.
-fn format_headlines(why: &Why) -> Vec<String> {
-    let mut lines = Vec::new();
-    let decides = &why.decides;
-    match &why.operator {
-        Some(it) => {
-            lines.push(format!(
-                "{} is {}: override set by {} {} ago{}{}",
-                why.origin,
-                op_display_name(&it.op),
-                it.who,
-                format_age(it.at_ms),
-                format_expiry_suffix(it.until_ms),
-                format_reason_suffix(&it.why)
-            ));
-            if it.name != why.origin {
-                let scope = format!("applies to all addresses of {}", it.name);
-                lines.push(format_field("override", &scope));
-            }
-            lines.push(format_field(
-                "measured",
-                &format!("{}: {}", decides.verdict, decides.because),
-            ));
-        }
-        None if !why.local.down.is_empty() => lines.push(format!(
-            "{} is {} in the POP, but a check of it is down on this server",
-            why.origin, decides.verdict
-        )),
-        None => lines.push(format!(
-            "{} is {}: {}",
-            why.origin, decides.verdict, decides.because
-        )),
-    }
-    let local = describe_local_view(&why.local, usize::MAX).into_iter();
-    lines.extend(local.map(|it| format_field(&it.label, &it.text)));
-    lines.extend(describe_avoidance(&why.local));
-    if let Some(it) = &why.frozen {
-        let by = format!(
-            "by {} {} ago{}{}: probe results do not change the tables",
-            it.who,
-            format_age(it.at_ms),
-            format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
-        );
-        lines.push(format_field("FROZEN", &by));
-    }
-    if decides.held {
-        let held = "the owner is withholding new Down verdicts, because the POP's own uplink may \
-                    have failed";
-        lines.push(format_field("BRAKED", held));
-    }
-    lines
-}
-
-/// Returns one line for each of the origin's checks, and marks the check that determines the
-/// verdict with `*`.
-fn format_check_list(why: &Why, combine: &str) -> Vec<String> {
-    let mut lines = vec![format_field(
-        "checks",
-        &format!("{combine} of these must pass (* determines the verdict):"),
-    )];
-    let rows = why.checks.iter().map(|it| {
-        let decides = it.check == why.decides.check;
-        vec![
-            if decides { "   *" } else { "    " }.to_owned(),
-            it.called.clone().unwrap_or_default(),
-            it.verdict.clone(),
-            match it.since_ms {
-                0 => String::new(),
-                since_ms => format!("for {}", format_age(since_ms)),
-            },
-            owner_or_none(&it.owner).to_owned(),
-            it.because.clone(),
-        ]
-    });
-    let table = format_columns(&rows.collect::<Vec<_>>());
-    lines.extend(table.lines().map(str::to_owned));
     lines
 }
 
@@ -252,8 +125,8 @@ fn format_past_explanation(why: &Why, at_ms: u64) -> Vec<String> {
         format_field("since", &format_timestamp(last.since_ms)),
         format_field("owner", owner_or_none(&last.owner)),
     ];
-    lines.extend(format_timeout_advice(last));
-    lines.push(format_runbook_field(&last.reason));
+    lines.extend(describe_timeout_advice(last).map(|fact| format_fact(&fact)));
+    lines.push(format_field("runbook", &runbook_reference(&last.reason)));
     if let Some(it) = &why.operator {
         let by = format!(
             "{}, set by {} at {}{}{}",
@@ -286,133 +159,12 @@ fn format_past_explanation(why: &Why, at_ms: u64) -> Vec<String> {
     lines
 }
 
+fn format_fact(fact: &Fact) -> String {
+    format_field(&fact.label, &fact.text)
+}
+
 fn format_field(what: &str, value: &str) -> String {
     format!("  {what:<13} {value}")
-}
-
-/// Returns the lines about recent failure reports and the probes that they triggered.
-fn format_failure_reports(why: &CheckWhy) -> impl Iterator<Item = String> {
-    let reported = why.reported.as_ref().map(|it| {
-        let text = format!(
-            "{} ago by this server's proxy, to {} ({} in the last {})",
-            format_age(it.last_ms),
-            it.prober,
-            count_with_noun(it.count, "report"),
-            format_age(it.first_ms)
-        );
-        format_field("reported", &text)
-    });
-    let triggered = why.triggered.as_ref().map(|it| {
-        let outcome = match it.outcome.as_deref() {
-            Some("pass") => "passed",
-            Some(_) => "failed",
-            None => "has no result",
-        };
-        let (at, by) = (format_age(it.at_ms), &it.reported_by);
-        let text = format!("{at} ago by a report from {by}; the probe {outcome}");
-        format_field("triggered", &text)
-    });
-    reported.into_iter().chain(triggered)
-}
-
-/// Returns the lines that explain why probes time out, if they do.
-fn format_timeout_advice(why: &CheckWhy) -> impl Iterator<Item = String> {
-    let lines = (why.timeout_advice.iter()).flat_map(|advice| advice.explanation.lines());
-    let labels = std::iter::once("timeouts").chain(std::iter::repeat(""));
-    labels
-        .zip(lines)
-        .map(|(label, line)| format_field(label, line))
-}
-
-/// Returns the section of the runbook for the state that decides the origin's entry on this server.
-fn select_runbook_section(why: &Why) -> &str {
-    let down = why.local.down.first();
-    let states = [
-        (why.operator.is_some(), "operator"),
-        (down.is_some(), down.map_or("", select_section)),
-        (why.local.cut_off, "WatchfireServerCutOff"),
-        (!why.local.unreachable.is_empty(), NO_ORIGIN_REACHABLE),
-        (!why.local.unmeasured.is_empty(), UNMEASURED_LOCALLY),
-        (why.decides.held, "WatchfireBraked"),
-    ];
-    let state = states.into_iter().find(|it| it.0);
-    state.map_or(&why.decides.reason, |it| it.1)
-}
-
-fn format_runbook_field(reason: &str) -> String {
-    format_field("runbook", &runbook_reference(reason))
-}
-
-/// Returns the lines that describe a check's host name: its resolved addresses, how long they have
-/// been unchanged, and any DNS errors.
-fn format_dns_status(it: &NameStatus) -> Vec<String> {
-    let address = it.address.as_deref().unwrap_or("none");
-    let mut lines = vec![format_field(
-        "address",
-        &format!("{address} (host name {})", it.name),
-    )];
-    if !it.probed.is_empty() {
-        let last = |at: &AddressStatus| match &at.reason {
-            Some(reason) => format!("{} ({reason})", at.address),
-            None => at.address.clone(),
-        };
-        let all: Vec<_> = it.probed.iter().map(last).collect();
-        let counts = format!("{} of {} must pass", it.counts, all.join(", "));
-        lines = vec![
-            format_field("host name", &it.name),
-            format_field("addresses", &counts),
-        ];
-    }
-    if !it.addresses.is_empty() {
-        let more = match it.left_out {
-            0 => String::new(),
-            more => format!(", and {more} more"),
-        };
-        let all = it.addresses.join(", ");
-        let resolved = format!("{all}{more} (unchanged for {})", format_age(it.since_ms));
-        lines.push(format_field("resolved to", &resolved));
-    }
-    if it.counts == "each" {
-        let count = it.addresses.len() + it.backups.len() + it.left_out;
-        let limit = match count > ENTRIES {
-            true => format!("; only {ENTRIES} of the {count} addresses can have an entry"),
-            false => String::new(),
-        };
-        let entries = format!("each permitted address has the entry ORIGIN/ADDRESS:PORT{limit}");
-        lines.push(format_field("table entries", &entries));
-    }
-    if let Some(source) = &it.source {
-        lines.push(format_field("resolved via", source));
-    }
-    if !it.backups.is_empty() {
-        lines.push(format_field("backups", &it.backups.join(", ")));
-    }
-    if let Some(target) = &it.unresolved_target {
-        lines.push(format_field("unresolved", target));
-    }
-    if let Some(since_ms) = it.missing_since_ms {
-        let message = format!("DNS has returned no address for {}", format_age(since_ms));
-        lines.push(format_field("not found", &message));
-    }
-    if let Some(why) = &it.failing {
-        let message =
-            format!("the last lookup failed, so any previous addresses remain in use: {why}");
-        lines.push(format_field("resolver", &message));
-    }
-    lines
-}
-
-/// Formats the certificate expiry time `ends_ms`, with the number of days until or since then.
-pub(super) fn format_certificate_expiry(ends_ms: u64) -> String {
-    let days = (i128::from(ends_ms) - i128::from(crate::clock::wall_ms())) / 86_400_000;
-    let (at, days) = (
-        format_timestamp(ends_ms),
-        count_with_noun(days.abs(), "day"),
-    );
-    match ends_ms < clock::wall_ms() {
-        true => format!("expired {at} ({days} ago)"),
-        false => format!("expires {at} (in {days})"),
-    }
 }
 
 /// Returns the lines that list the last `max_count` transitions in `history`, newest first.
@@ -424,70 +176,5 @@ fn format_transitions(history: &[Record], max_count: usize) -> Vec<String> {
     }
     let newest = history.iter().rev().take(max_count);
     lines.extend(newest.map(|record| format!("  {}", format_transition(record, false))));
-    lines
-}
-
-fn owner_or_none(owner: &str) -> &str {
-    match owner {
-        "" => "none",
-        owner => owner,
-    }
-}
-
-pub(super) fn op_display_name(op: &str) -> &str {
-    match op {
-        "drain" => "draining",
-        op => op,
-    }
-}
-
-/// The number of an origin's last avoidances that the text lists. `--json` lists all known ones.
-const AVOIDANCES_SHOWN: usize = 5;
-
-/// Returns the lines about the origin's early avoidance, and about its last avoidances.
-fn describe_avoidance(local: &watchfire_api::LocalStatus) -> Vec<String> {
-    let scope = |is_local| {
-        if is_local {
-            "on this server"
-        } else {
-            "in the whole POP"
-        }
-    };
-    let mut lines = Vec::new();
-    if let Some(avoided) = local.avoided.first() {
-        let current = local
-            .recent_avoidances
-            .last()
-            .filter(|last| last.ended_ms.is_none());
-        let cause = current.map_or("probes have failed or are overdue", |current| {
-            &current.cause
-        });
-        lines.push(format_field(
-            "AVOIDED",
-            &format!("{}, because {cause}", scope(avoided.local)),
-        ));
-    }
-    match (local.has_avoidance, &local.avoidance_obstacle) {
-        (Some(true), _) => lines.push(format_field("avoidance", "on")),
-        (_, Some(cause)) => lines.push(format_field("avoidance", &format!("off, because {cause}"))),
-        _ => {}
-    }
-    let ended = local
-        .recent_avoidances
-        .iter()
-        .rev()
-        .filter_map(|past| Some((past, past.ended_ms?)));
-    lines.extend(ended.take(AVOIDANCES_SHOWN).map(|(past, ended_ms)| {
-        let seconds = ended_ms.saturating_sub(past.began_ms) as f64 / 1_000.0;
-        let age = format_age(past.began_ms);
-        format_field(
-            "avoided",
-            &format!(
-                "{age} ago for {seconds:.1} s {}: {}",
-                scope(past.local),
-                past.cause
-            ),
-        )
-    }));
     lines
 }

@@ -4,7 +4,7 @@ use watchfire_api::Status;
 
 use crate::cli::history::format_timestamp;
 use crate::cli::text::{count_with_noun, format_age};
-use crate::cli::why::format_certificate_expiry;
+use crate::explanation::format_certificate_expiry;
 
 pub(super) fn describe(status: &Status) -> Vec<String> {
     let mut lines = Vec::new();
