@@ -1,10 +1,11 @@
 //! The states that need attention, with which every display begins.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use watchfire_api::{OverrideStatus, Problem, RowRef, Status};
+use watchfire_api::{LocalDown, OverrideStatus, Problem, RowRef, Status};
 use watchfire_table::{Flags, TableVerdict};
+use watchfire_wire::Reason;
 
 use super::census::Census;
 use crate::clock::wall_ms;
@@ -72,26 +73,40 @@ pub(super) fn find(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Pr
         ))
     });
     problems.extend(shorten(members, limit));
-    let avoided = status.local.avoided.iter().map(|avoided| {
-        let scope = if avoided.local {
-            " from this server"
-        } else {
-            ""
-        };
-        Problem::new(
-            "AVOIDED",
-            format!(
-                "{} is Up, but its last probes{scope} were bad",
-                avoided.origin
-            ),
-            "",
-        )
-    });
-    problems.extend(shorten(avoided, limit));
+    problems.extend(shorten(find_avoided(status, census), limit));
     problems.extend(find_in_origins(status, census, limit));
     let snapshots = status.outdated_snapshots.iter();
     problems.extend(snapshots.map(|text| Problem::new("OUTDATED", text.clone(), "")));
     problems
+}
+
+/// Returns the avoided origins that are Up on this server. Any other state supersedes an avoidance.
+fn find_avoided<'a>(
+    status: &'a Status,
+    census: &Census<'a>,
+) -> impl Iterator<Item = Problem> + use<'a> {
+    let local_downs = status.local.down.iter().map(|down| &*down.origin);
+    let not_up: HashSet<_> = census
+        .failing
+        .iter()
+        .map(|row| row.name)
+        .chain(local_downs)
+        .collect();
+    let avoided = status.local.avoided.iter();
+    avoided
+        .filter(move |avoided| !not_up.contains(&*avoided.origin))
+        .map(|avoided| {
+            let scope = if avoided.local {
+                " from this server"
+            } else {
+                ""
+            };
+            let text = format!(
+                "{} is Up, but its last probes{scope} were bad",
+                avoided.origin
+            );
+            Problem::new("AVOIDED", text, "")
+        })
 }
 
 fn find_in_origins(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Problem> {
@@ -214,10 +229,9 @@ pub(crate) fn describe_local_view(
     }
     for it in local.down.iter().take(limit) {
         let text = format!(
-            "{} has failed to reach {} ({}) from {} for {}: {}{}",
+            "{} has {} from {} for {}: {}{}",
             it.node,
-            it.origin,
-            it.address,
+            describe_failure(it),
             it.source,
             format_age(it.since_ms),
             it.reason,
@@ -232,6 +246,26 @@ pub(crate) fn describe_local_view(
     }
     problems.extend(super::unmeasured::describe(local, limit));
     problems
+}
+
+/// Returns how the probes of `down` fail, worded to follow "has" and to precede "from SOURCE".
+fn describe_failure(down: &LocalDown) -> String {
+    let origin = format!("{} ({})", down.origin, down.address);
+    match Reason::ALL
+        .iter()
+        .find(|reason| reason.key() == down.reason)
+    {
+        None
+        | Some(
+            Reason::ConnectRefused
+            | Reason::ConnectTimeout
+            | Reason::ConnectReset
+            | Reason::HostUnreachable
+            | Reason::PortUnreachable
+            | Reason::NoAnswer,
+        ) => format!("failed to reach {origin}"),
+        Some(_) => format!("reached {origin}, but its check has failed"),
+    }
 }
 
 /// Returns whether this agent should have contact with another member, and has none.
@@ -359,4 +393,52 @@ fn describe(it: &OverrideStatus) -> String {
         format_reason_suffix(&it.why),
     );
     format!("by {} {} ago{expiry}{reason}", it.who, format_age(it.at_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use watchfire_api::AvoidedOrigin;
+
+    use super::*;
+
+    /// Returns the banners while `shop/s1` is Down here for `reason`, and both servers are avoided.
+    fn find_banners(reason: &str) -> Vec<String> {
+        let mut down = LocalDown::default();
+        down.origin = "shop/s1".into();
+        down.node = "edge-1".into();
+        down.address = "192.0.2.1:80".into();
+        down.reason = reason.into();
+        let mut status = Status::default();
+        status.local.down.push(down);
+        for origin in ["shop/s1", "shop/s2"] {
+            let mut avoided = AvoidedOrigin::default();
+            avoided.origin = origin.into();
+            status.local.avoided.push(avoided);
+        }
+        let problems = find(&status, &Census::default(), 5).into_iter();
+        problems.map(|problem| problem.text).collect()
+    }
+
+    #[test]
+    fn only_a_failure_to_connect_is_called_a_failure_to_reach() {
+        for reason in ["connect_timeout", "connect_refused", "net_unreachable"] {
+            let text = &find_banners(reason)[0];
+            assert!(
+                text.starts_with("edge-1 has failed to reach shop/s1"),
+                "{text}"
+            );
+        }
+        for reason in ["bad_status", "tls_expired", "first_byte_timeout"] {
+            let text = &find_banners(reason)[0];
+            assert!(text.starts_with("edge-1 has reached shop/s1"), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_origin_that_is_down_here_is_not_called_up() {
+        assert_eq!(
+            find_banners("bad_status")[1..],
+            ["shop/s2 is Up, but its last probes were bad"]
+        );
+    }
 }
