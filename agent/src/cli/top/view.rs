@@ -94,7 +94,7 @@ fn header_lines(model: &Model) -> Vec<Line<'static>> {
         ConnectionState::Lost(since_ms, _) => Span::styled(
             format!(
                 "DISCONNECTED since {}; retrying",
-                format_time_of_day(*since_ms)
+                format_past_time(*since_ms, crate::clock::wall_ms())
             ),
             alarm_style(),
         ),
@@ -312,11 +312,15 @@ fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
     let first = first_visible_row(model, Pane::Events, visible);
     let rows = model.events.iter().rev().skip(first).take(visible);
     let names = Vec::from_iter(rows.clone().map(|it| &*it.origin));
-    let name_width = usize::from(area.width).saturating_sub(38) * 3 / 5;
+    let times = rows
+        .clone()
+        .map(|it| format_past_time(it.since_ms, model.now_ms).len());
+    let time_width = times.fold("TRANSITIONS".len(), usize::max);
+    let name_width = usize::from(area.width).saturating_sub(27 + time_width) * 3 / 5;
     let rows = rows.map(|it| {
         let to = parse_verdict(&it.to);
         Row::new([
-            Cell::from(format_time_of_day(it.since_ms)),
+            Cell::from(format_past_time(it.since_ms, model.now_ms)),
             Cell::from(sanitize_for_terminal(&shorten(
                 &it.origin, &names, name_width,
             ))),
@@ -327,7 +331,7 @@ fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         ])
     });
     let widths = [
-        Constraint::Length(11),
+        to_length(time_width),
         to_length(name_width),
         Constraint::Length(21),
         Constraint::Fill(2),
@@ -493,6 +497,18 @@ fn alarm_style() -> Style {
 fn format_time_of_day(ms: u64) -> String {
     let s = ms / 1_000 % 86_400;
     format!("{:02}:{:02}:{:02}", s / 3_600, s / 60 % 60, s % 60)
+}
+
+/// Formats the Unix time `ms` in UTC. The date is included unless it is that of `now_ms`, and its
+/// year only if that differs too.
+fn format_past_time(ms: u64, now_ms: u64) -> String {
+    let [then, now] = [ms, now_ms].map(crate::clock::format_rfc3339_seconds);
+    let shared_prefix = ["YYYY-MM-DDT", "YYYY-"]
+        .map(str::len)
+        .into_iter()
+        .find(|len| then.get(..*len) == now.get(..*len));
+    let rest = then.get(shared_prefix.unwrap_or(0)..).unwrap_or_default();
+    rest.trim_end_matches('Z').replace('T', " ")
 }
 
 /// Formats a duration of `ms` milliseconds in at most ten characters, such as `3m 20s`.

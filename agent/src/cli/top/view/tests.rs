@@ -93,7 +93,7 @@ fn unreachable_agent_is_shown_as_disconnected() {
     let lost = apply_event(model_with_three_origins(), UiEvent::Lost("gone".into()));
     let text = render_to_string(&lost, 80, 24);
     assert!(
-        text.contains("DISCONNECTED since 00:01:01; retrying"),
+        text.contains("DISCONNECTED since 1970-01-01 00:01:01; retrying"),
         "{text}"
     );
     assert!(
@@ -123,5 +123,27 @@ fn a_trials_result_is_visible_on_an_80_by_24_terminal() {
         "the proxy in 6.",
     ] {
         assert!(text.contains(part), "no {part} in\n{text}");
+    }
+}
+
+#[test]
+fn a_transition_has_a_date_unless_it_is_from_today() {
+    const DAY_MS: u64 = 86_400_000;
+    for (now_ms, time) in [
+        (DAY_MS - 1, "00:01:00 "),
+        (DAY_MS, "01-01 00:01:00 "),
+        (365 * DAY_MS, "1970-01-01 00:01:00 "),
+    ] {
+        let mut next = screen_response(2, &[]);
+        next.events = vec![transition_record("shop-2", "down")];
+        next.now_ms = now_ms;
+        let model = apply_event(model_with_three_origins(), UiEvent::Screen(Box::new(next)));
+        let text = render_to_string(&model, 80, 24);
+        let row = text.lines().find(|line| line.contains("up -> ")).unwrap();
+        assert!(
+            row.trim_start_matches(['"', ' ']).starts_with(time),
+            "{text}"
+        );
+        assert!(row.contains("shop-2"), "{text}");
     }
 }
