@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::browser::Browser;
 use crate::support::{Pop, scrape, start_farm, write_secret};
+use serde_json::json;
 use watchfire_origin::OriginFault;
 use watchfire_table::TableVerdict::{Down, Up};
 
@@ -63,6 +64,189 @@ fn assert_quiet(browser: &Browser, url: &str) {
     }
     assert_eq!(browser.take_console_messages(), [""; 0]);
     assert_ne!(browser.run("return document.title"), "taken");
+}
+
+/// Replaces the text of the search field.
+fn search(browser: &Browser, query: &str) {
+    browser.run(&format!(
+        "const field = document.getElementById('search');
+         field.value = '{query}';
+         field.dispatchEvent(new Event('input'))"
+    ));
+}
+
+/// Waits until the element that `selector` selects has text that matches the regular expression.
+fn wait_for_text(browser: &Browser, selector: &str, pattern: &str) {
+    browser.wait(
+        &format!("/{pattern}/.test(document.querySelector('{selector}')?.innerText)"),
+        TIMEOUT,
+    );
+}
+
+/// Asserts that the first origin is Down and visible, and that the page needs no horizontal scrolling.
+fn assert_failure_is_on_the_first_screen(browser: &Browser) {
+    let layout = browser.run(
+        "const row = document.querySelector('#list tbody tr'), page = document.documentElement;
+         return [row.innerText.includes('down'), row.getBoundingClientRect().bottom < innerHeight,
+                 page.scrollWidth <= page.clientWidth]",
+    );
+    assert_eq!(layout, json!([true, true, true]));
+}
+
+#[test]
+fn pools_outages_and_explanations_are_shown_and_have_links() {
+    let Some(browser) = Browser::start(false) else {
+        return;
+    };
+    let names = [
+        "api/s1",
+        "api/s2",
+        "api/s3",
+        "images/s1",
+        "images/s2",
+        "search/s[1]",
+        "search/s1",
+        "shop/s1",
+        "shop/s2",
+        "shop/s3",
+        "shop/s4",
+    ];
+    let farm = start_farm(11);
+    let mut origins = String::from("[defaults]\npath = \"/health\"\ninterval = \"300ms\"\n");
+    for (index, name) in (0..).zip(names) {
+        let address = farm.address(index);
+        writeln!(
+            origins,
+            "[[origin]]\nname = \"{name}\"\naddress = \"{address}\""
+        )
+        .unwrap();
+    }
+    let mut pop = Pop::new(3);
+    open(&pop);
+    pop.start_with(&origins);
+    pop.wait_for(Up, names.len(), TIMEOUT);
+    let agent = &pop.agents[0];
+    let url = url(agent);
+    browser.go(&url);
+    farm.set_fault(5..6, OriginFault::Status(503)).unwrap();
+    farm.set_fault(8..9, OriginFault::Status(503)).unwrap();
+    pop.wait_for(Down, 2, TIMEOUT);
+    agent.cli_ok(&["origin", "drain", "api/s3", "--why", "kernel update"]);
+    let pools = "search: 1 of 2[^]*api: 2 of 3[^]*shop: 3 of 4[^]*images: 2 of 2";
+    wait_for_text(&browser, "#pools", pools);
+
+    // One failed origin is an outage of that origin, and a partial outage of its pool.
+    browser.wait(
+        "['#list tr:first-child .failed', '#pools tr:first-child .partial', '#pools .drained']
+           .every((it) => document.querySelector(it))
+         && !document.querySelector('#pools .failed, #pools tr:last-child .partial')",
+        TIMEOUT,
+    );
+
+    // The duration counts up while no origin changes.
+    let read_duration = "document.querySelector('#list .age').textContent";
+    for _ in 0..2 {
+        let shown = browser.run(&format!("return {read_duration}"));
+        browser.wait(&format!("{read_duration} !== {shown}"), TIMEOUT);
+    }
+    keep(&browser, "page-5.webp");
+    browser.resize(390, 700);
+    assert_failure_is_on_the_first_screen(&browser);
+    browser.resize(1280, 800);
+
+    // A pool's name starts a search, and an origin's name opens its dialog. The URL restores both.
+    browser.run("document.querySelector('#pools button').click()");
+    browser.run("document.querySelector('#list button').click()");
+    let link = browser.run("return location.href");
+    let (base, _) = url.split_once('#').unwrap();
+    assert_eq!(
+        link,
+        format!("{base}?q=search%2F*&origin=search%2Fs%5B1%5D")
+    );
+    browser.go(link.as_str().unwrap());
+    wait_for_text(&browser, "#shown", "^2 of 11");
+    wait_for_text(
+        &browser,
+        "#record-body",
+        r"down\t.*ongoing\tbad_status \(.*503.*\)\tall",
+    );
+
+    // The dialog has the headline and the fields that `why` prints.
+    let why = agent.cli_ok(&["why", "search/s[1]"]);
+    let shown = browser.run(
+        "return [...document.querySelectorAll('.headline, #record dt')].map((it) => it.textContent)",
+    );
+    let printed = Vec::from_iter(why.lines().take_while(|line| !line.is_empty()));
+    assert_eq!(shown[0], printed[0]);
+    assert_eq!(
+        shown.as_array().unwrap().len(),
+        printed.len(),
+        "{shown}\n{why}"
+    );
+    for (label, line) in shown.as_array().unwrap().iter().zip(printed) {
+        assert!(
+            line.trim_start().starts_with(label.as_str().unwrap()),
+            "{shown}\n{why}"
+        );
+    }
+
+    // The open dialog follows the recovery.
+    farm.clear_fault(5..6).unwrap();
+    wait_for_text(&browser, ".headline", " is up: ");
+    wait_for_text(&browser, "#record-body", r"down\t[^,\t]* m?s\tbad_status");
+    browser.type_keys("\u{E00C}");
+    browser.wait("location.search === '?q=search%2F*'", TIMEOUT);
+    assert_quiet(&browser, &url);
+}
+
+#[test]
+fn times_are_local_and_bars_show_only_what_was_recorded() {
+    let Some(browser) = Browser::start(false) else {
+        return;
+    };
+    let mut pop = Pop::new(1);
+    open(&pop);
+    pop.start_with("");
+    browser.set_time_zone("America/New_York");
+    browser.go(&url(&pop.agents[0]));
+    let times = browser.run(
+        "return import('/time.js').then(({ formatTime, localizeTimes, setAgentTime }) => {
+           setAgentTime(Date.parse('2026-01-31T06:00:00Z'));
+           const times = ['2026-01-31T05:00:00Z', '2026-01-31T04:59:59Z', '2025-07-31T16:00:00Z'];
+           return [...times.map((it) => formatTime(Date.parse(it))), localizeTimes('until 2026-01-31T07:00:00Z')];
+         })",
+    );
+    assert_eq!(
+        times,
+        json!([
+            "00:00:00 EST",
+            "2026-01-30 23:59:59 EST",
+            "2025-07-31 12:00:00 EDT",
+            "until 02:00:00 EST"
+        ])
+    );
+
+    // The record begins at noon. The two origins of a pool fail from 14 to 16 and from 15 to 17 o'clock.
+    let bars = browser.run(
+        "return Promise.all([import('/history.js'), import('/timeline.js')]).then(([{ indexReport }, { drawPool }]) => {
+           const hour = 3600000;
+           const outage = (origin, from, to) => ({ origin, pool: 'shop', kind: 'down', start_ms: from * hour, end_ms: to * hour - 1 });
+           const draw = (omitted) => {
+             const report = {
+               until_ms: 24 * hour, recorded: [{ start_ms: 12 * hour, end_ms: 24 * hour }], truncated: [],
+               outages: [outage('shop/a', 14, 16), outage('shop/b', 15, 17)], outages_omitted: omitted,
+               origins: [], origins_omitted: 0, pools: [{ name: 'shop', outages: 2 + omitted, downtime_ms: hour, availability: 11 / 12 }],
+             };
+             const [bar, availability] = drawPool(indexReport(report, 10), { name: 'shop', size: 2, counts: [0, 2, 0, 0] });
+             const describe = (it) => `${it.classList} ${it.getAttribute('x') / 4}+${it.getAttribute('width') / 4}`;
+             return [...[...bar.querySelectorAll('rect')].map(describe), availability].join(', ');
+           };
+           return [draw(0), draw(1)];
+         })",
+    );
+    let outages = "partial 14+1, failed 15+1, partial 16+1, 91.66 %";
+    assert_eq!(bars[0], format!("healthy 12+12, {outages}"));
+    assert_eq!(bars[1], outages, "an omitted outage may lie anywhere");
 }
 
 #[test]
@@ -130,7 +314,7 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
         "document.getElementById('shown').textContent.startsWith('1 of 5')",
         TIMEOUT,
     );
-    browser.run("document.getElementById('search').value = ''; find('')");
+    search(&browser, "");
     browser.run("document.getElementById('map').focus()");
     browser.type_keys("\u{E014}\u{E012}");
     let under = browser.run("return document.getElementById('under').textContent");
@@ -168,7 +352,6 @@ fn five_origins_a_hostile_name_among_them_are_shown_and_followed() {
         TIMEOUT,
     );
     assert_quiet(&browser, &url);
-    keep(&browser, "page-5.webp");
 
     // The page reports that the agent has stopped, and then that it has returned.
     pop.agents[0].kill();
@@ -225,17 +408,16 @@ fn twenty_thousand_origins_are_shown_searched_and_served_quickly() {
         "the page shows {MANY} origins {:?} after it was asked for",
         went.elapsed()
     );
-    let drawn = browser.run(
-        "const began = performance.now(); find('tenant-3.*'); find('');
-         return performance.now() - began",
-    );
-    eprintln!("it searches twice in {drawn} ms");
-    browser.run("find('tenant-7.*')");
+    for (width, height) in [(390, 700), (1280, 800)] {
+        browser.resize(width, height);
+        assert_failure_is_on_the_first_screen(&browser);
+    }
+    search(&browser, "tenant-7.*");
     browser.wait(
         "document.getElementById('shown').textContent.startsWith('541 of 20000')",
         TIMEOUT,
     );
-    browser.run("find('')");
+    search(&browser, "");
     // The map must have painted pixels for the origins.
     let inked = browser.run(
         "const map = document.getElementById('map');

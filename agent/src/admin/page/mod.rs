@@ -15,20 +15,39 @@ const PAGE_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self';
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
+/// Returns the entry of [`FILES`] for the JavaScript module `$name`.
+macro_rules! script {
+    ($name:literal) => {
+        (
+            concat!("/", $name),
+            "text/javascript; charset=utf-8",
+            include_str!($name),
+        )
+    };
+}
+
 /// The URL path, content type and content of each static file of the status page.
-const FILES: [(&str, &str, &str); 4] = [
+const FILES: [(&str, &str, &str); 16] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     (
         "/page.css",
         "text/css; charset=utf-8",
         include_str!("page.css"),
     ),
-    (
-        "/page.js",
-        "text/javascript; charset=utf-8",
-        include_str!("page.js"),
-    ),
     ("/icon.svg", "image/svg+xml", include_str!("icon.svg")),
+    script!("activity.js"),
+    script!("api.js"),
+    script!("dialog.js"),
+    script!("dom.js"),
+    script!("header.js"),
+    script!("history.js"),
+    script!("lists.js"),
+    script!("map.js"),
+    script!("page.js"),
+    script!("search.js"),
+    script!("state.js"),
+    script!("time.js"),
+    script!("timeline.js"),
 ];
 
 /// Returns a router that serves the static files of the status page.
@@ -70,6 +89,19 @@ pub(super) async fn add_security_headers(response: Response) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_imported_module_is_served() {
+        for (path, _, text) in FILES {
+            for import in text.split(" from \".").skip(1) {
+                let module = import.split('"').next().unwrap();
+                assert!(
+                    FILES.iter().any(|file| file.0 == module),
+                    "{path}: {module}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn page_loads_no_external_resources_and_injects_no_html() {

@@ -148,6 +148,22 @@ impl Browser {
         )
     }
 
+    /// Sets the page's time zone to the IANA zone `name`, and its locale to American English.
+    pub(crate) fn set_time_zone(&self, name: &str) {
+        self.devtools(
+            "Emulation.setTimezoneOverride",
+            &json!({ "timezoneId": name }),
+        );
+        self.devtools("Emulation.setLocaleOverride", &json!({ "locale": "en-US" }));
+    }
+
+    /// Sets the size of the viewport, in CSS pixels.
+    pub(crate) fn resize(&self, width: u32, height: u32) {
+        let metrics =
+            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        self.devtools("Emulation.setDeviceMetricsOverride", &metrics);
+    }
+
     /// Returns a screenshot in WebP format.
     pub(crate) fn screenshot(&self) -> Vec<u8> {
         let params = json!({ "format": "webp", "quality": 70 });

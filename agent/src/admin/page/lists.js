@@ -1,0 +1,57 @@
+// Renders the lists of origins and pools.
+
+import { $, MARKS, badge, make, originButton, row, searchButton, setText, update } from "./dom.js";
+import { PERIOD_MS, recent } from "./history.js";
+import { DOWN, DRAINING, UNKNOWN, UP, flagsOf, state, verdictOf } from "./state.js";
+import { age, formatDuration } from "./time.js";
+import { drawOrigin, drawPool } from "./timeline.js";
+
+const FIRST_ROWS = { list: 14, pools: 8 };
+const MORE_ROWS = 50, ROWS_MAX = 500;
+let limits = { ...FIRST_ROWS };
+
+export function showMoreRows(id) {
+  limits[id] = Math.min(ROWS_MAX, limits[id] + MORE_ROWS);
+}
+
+export function resetRows() {
+  limits = { ...FIRST_ROWS };
+}
+
+function renderOrigin(entry) {
+  const flags = flagsOf(entry);
+  return row(originButton(entry.name), [badge(verdictOf(entry)), flags.length ? " (" + flags.join(", ") + ")" : ""],
+    entry.since ? age(entry.since) : "–", entry.reason, entry.owner, ...drawOrigin(recent.history, entry));
+}
+
+function renderPool(pool) {
+  const verdict = verdictOf({ verdict: [DOWN, UNKNOWN, DRAINING].find((code) => pool.counts[code]) ?? UP });
+  const title = [UP, DOWN, DRAINING, UNKNOWN].filter((code) => pool.counts[code]).map((code) => pool.counts[code] + " " + verdictOf({ verdict: code })).join(", ");
+  // A space would separate two terms of the search.
+  const name = searchButton(pool.name, pool.name.replace(/\s/g, "*") + "/*");
+  return row(make("span", { class: "verdict " + verdict, title }, MARKS[verdict]),
+    [name, ": ", make("span", { class: "count", title }, pool.counts[UP] + " of " + pool.size)], ...drawPool(recent.history, pool));
+}
+
+function renderTable(id, items, render) {
+  update($(id).tBodies[0], items.slice(0, limits[id]).map(render));
+  $(id + "-more").hidden = items.length <= limits[id] || limits[id] === ROWS_MAX;
+}
+
+function describeRecord() {
+  if (recent.error || !recent.history) return recent.error;
+  const { recorded, until_ms: end, outages_omitted: omitted, truncated } = recent.history.report;
+  const ms = recorded.reduce((sum, it) => sum + Math.max(0, it.end_ms - Math.max(it.start_ms, end - PERIOD_MS)), 0);
+  return `This server has recorded ${ms > PERIOD_MS - 60000 ? "all" : formatDuration(ms)} of the last 24 hours.`
+    + (omitted || truncated.length ? " Some bars omit older outages, which the origin's details list." : "");
+}
+
+export function renderLists({ entries, pools }) {
+  renderTable("list", entries, renderOrigin);
+  renderTable("pools", pools, renderPool);
+  const listed = entries.length > limits.list ? `; the first ${limits.list} are listed` : "";
+  setText($("shown"), `${entries.length} of ${state.entries.size} entries match${listed}.`);
+  setText($("pools-shown"), `${Math.min(pools.length, limits.pools)} of ${state.pools.size} pools are listed.`);
+  $("pools-section").hidden = state.pools.size === 0;
+  setText($("recorded"), describeRecord());
+}
