@@ -228,7 +228,7 @@ fn times_are_local_and_bars_show_only_what_was_recorded() {
 
     // The record begins at noon. The two origins of a pool fail from 14 to 16 and from 15 to 17 o'clock.
     let bars = browser.run(
-        "return Promise.all([import('/history.js'), import('/timeline.js')]).then(([{ indexReport }, { drawPool }]) => {
+        "return Promise.all([import('/history.js'), import('/timeline.js')]).then(([{ findRecord, indexReport }, { drawPool }]) => {
            const hour = 3600000;
            const outage = (origin, from, to) => ({ origin, pool: 'shop', kind: 'down', start_ms: from * hour, end_ms: to * hour - 1 });
            const draw = (omitted) => {
@@ -237,7 +237,7 @@ fn times_are_local_and_bars_show_only_what_was_recorded() {
                outages: [outage('shop/a', 14, 16), outage('shop/b', 15, 17)], outages_omitted: omitted,
                origins: [], origins_omitted: 0, pools: [{ name: 'shop', outages: 2 + omitted, downtime_ms: hour, availability: 11 / 12 }],
              };
-             const [bar, availability] = drawPool(indexReport(report, 10), { name: 'shop', size: 2, counts: [0, 2, 0, 0] });
+             const [bar, availability] = drawPool(findRecord(indexReport(report, 10), 'pools', 'shop'), { name: 'shop', size: 2, counts: [0, 2, 0, 0] });
              const describe = (it) => `${it.classList} ${it.getAttribute('x') / 4}+${it.getAttribute('width') / 4}`;
              return [...[...bar.querySelectorAll('rect')].map(describe), availability].join(', ');
            };
@@ -412,6 +412,13 @@ fn twenty_thousand_origins_are_shown_searched_and_served_quickly() {
         browser.resize(width, height);
         assert_failure_is_on_the_first_screen(&browser);
     }
+    // Bars appear for failing origins, and for healthy ones.
+    browser.wait("document.querySelector('#list .failed')", TIMEOUT);
+    search(&browser, "is:up");
+    browser.wait(
+        "document.querySelector('#list .healthy') && !document.querySelector('#list .failed')",
+        TIMEOUT,
+    );
     search(&browser, "tenant-7.*");
     browser.wait(
         "document.getElementById('shown').textContent.startsWith('541 of 20000')",

@@ -2,9 +2,9 @@
 
 import { pause, request } from "./api.js";
 import { $, badge, formatCount, make, note, row, table, update } from "./dom.js";
-import { PERIOD_MS, indexReport } from "./history.js";
+import { escapeGlob, findRecord, indexReport } from "./history.js";
 import { state } from "./state.js";
-import { age, formatPreciseDuration, formatTime, localizeTimes, now, timestamp } from "./time.js";
+import { age, formatPreciseDuration, formatTime, localizeTimes, timestamp } from "./time.js";
 import { drawOrigin } from "./timeline.js";
 
 const WHY_REFRESH_MS = 2000;
@@ -25,26 +25,29 @@ function renderFact({ label, text }) {
     make("dd", null, first, ...(rest.length ? [make("pre", null, rest.join("\n"))] : []))];
 }
 
-function renderOutage(outage) {
+function renderOutage(outage, name) {
   const color = { avoided: "unknown", drained: "draining" }[outage.kind] || "down";
   const duration = outage.end_ms == null ? [age(outage.start_ms), ", ongoing"]
     : (outage.end_unrecorded ? "at least " : "") + formatPreciseDuration(outage.duration_ms);
   return row(timestamp(outage.start_ms), make("span", { class: "verdict " + color }, KINDS[outage.kind] || outage.kind), duration,
-    outage.cause + (outage.detail ? " (" + outage.detail + ")" : ""), outage.all_servers ? "all" : outage.servers.join(", "),
+    (outage.origin === name ? "" : outage.origin + ": ") + outage.cause + (outage.operator ? " by " + outage.operator : "") + (outage.detail ? " (" + outage.detail + ")" : ""),
+    outage.all_servers ? "all" : outage.servers.join(", "),
     outage.detection_ms == null ? "" : formatPreciseDuration(outage.detection_ms));
 }
 
-function renderOutages({ name, outages: report, day }) {
+function renderOutages({ name, outages: report }) {
   if (!report) return [note("Loading")];
   if (report instanceof Error) return [alarm(report)];
-  const [bar, availability] = drawOrigin(indexReport(day, OUTAGES_MAX), state.entries.get(name) || { name });
-  const total = report.outages.length + report.outages_omitted;
-  const period = report.recorded.length ? " since " + formatTime(report.since_ms) : "";
+  const [bar, availability] = drawOrigin(findRecord(indexReport(report, OUTAGES_MAX), "origins", name), state.entries.get(name) || { name });
+  const rows = report.outages.slice(-OUTAGES_SHOWN).map((outage) => renderOutage(outage, name)).reverse();
+  const isShortened = report.outages.length + report.outages_omitted > rows.length;
   return [
-    bar, make("p", { class: "axis note" }, ...["24 h ago", "availability " + availability, "now"].map((text) => make("span", null, text))),
-    ...(total ? [table(["Start", "Kind", "Duration", "Cause", "Servers", "Detected in"], report.outages.map(renderOutage).reverse())] : []),
-    note(`${formatCount(total, "record")}${period}, from ${formatCount(report.servers.length, "server")}.`
-      + (report.outages_omitted ? " `watchfire outages` also lists the older ones." : "")),
+    bar, make("p", { class: "axis note" }, ...["24 h ago", "12 h ago", "now"].map((text) => make("span", null, text))),
+    ...(rows.length ? [table(["Start", "Kind", "Duration", "Cause", "Servers", "Detected in"], rows)] : []),
+    note(`${rows.length ? "The availability is " + availability : "There is no outage"} in the record of `
+      + `${formatCount(report.servers.length, "server")} since ${formatTime(report.since_ms)}.`
+      + (isShortened ? " The command watchfire outages also lists the older outages." : "")
+      + (report.truncated.length ? " The history is full, so older outages may be missing." : "")),
     ...report.unanswered.map((it) => make("p", { class: "alarm notice" }, `The history of ${it.name} is missing: ${it.detail}`)),
   ];
 }
@@ -93,13 +96,11 @@ async function followExplanation(shown) {
 }
 
 async function followOutages(shown) {
-  const name = shown.name.replace(/[*?[\]]/g, "[$&]");
   for (let requestedAt = 0, previous = null; shown === current; await pause(WHY_REFRESH_MS)) {
     const entry = JSON.stringify([state.entries.get(shown.name), state.avoided.has(shown.name)]);
     if (entry === previous && Date.now() - requestedAt < OUTAGES_REFRESH_MS) continue;
     [previous, requestedAt] = [entry, Date.now()];
-    const queries = [{ limit: OUTAGES_SHOWN }, { limit: OUTAGES_MAX, since_ms: Math.max(0, now() - PERIOD_MS) }];
-    [shown.outages, shown.day] = await Promise.all(queries.map((query) => request("/v1/outages", { name, ...query }))).catch((error) => [error]);
+    shown.outages = await request("/v1/outages", { name: escapeGlob(shown.name), limit: OUTAGES_MAX }).catch((error) => error);
     render(shown);
   }
 }

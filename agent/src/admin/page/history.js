@@ -1,45 +1,89 @@
 // Polls this server's outages of the last 24 hours, and indexes them by origin and pool.
+//
+// One request normally covers all origins. If its response omits outages, as after a mass failure,
+// the origins and pools that are on the screen are requested individually.
 
 import { pause, request } from "./api.js";
 import { state } from "./state.js";
 import { now } from "./time.js";
 
 export const PERIOD_MS = 24 * 3600 * 1000;
-const OUTAGES_MAX = 10000;
+const OUTAGES_MAX = 2000, ROW_OUTAGES_MAX = 10000;
+// The number of individual requests between two pauses.
+const ROW_REQUESTS_MAX = 24;
 const REFRESH_MS = 30000;
-// The minimum time between requests. It grows with the size of the response.
+// The minimum time between requests for all origins. It grows with the size of the response.
 const PAUSE_MS = 2000, PAUSE_PER_OUTAGE_MS = 2;
 
-export const recent = { history: null, error: "", isOutdated: true };
+// `wanted` maps the name pattern of each row that needs an individual request to the time of its last change.
+export const recent = { history: null, error: "", isOutdated: true, wanted: new Map() };
+// The individual responses, by name pattern.
+const rows = new Map();
+
+export const escapeGlob = (name) => name.replace(/[*?[\]]/g, "[$&]");
 
 // Indexes a response of /v1/outages that was requested with `limit`.
 export function indexReport(report, limit) {
   const origins = new Map(), pools = new Map();
   const find = (map, name) => map.get(name) || map.set(name, { outages: [], summary: null }).get(name);
+  let firstEnd = report.until_ms;
   for (const outage of report.outages) {
     find(origins, outage.origin).outages.push(outage);
-    if (outage.pool != null) find(pools, outage.pool).outages.push(outage);
+    if (outage.pool != null && state.entries.get(outage.origin)?.isOrigin !== false) find(pools, outage.pool).outages.push(outage);
+    firstEnd = Math.min(firstEnd, outage.end_ms ?? firstEnd);
   }
   for (const summary of report.origins) find(origins, summary.name).summary = summary;
   for (const summary of report.pools) find(pools, summary.name).summary = summary;
-  return { report, origins, pools, hasAllOrigins: report.origins_omitted === 0, hasAllPools: report.pools.length < limit };
+  const hasAll = { origins: report.origins_omitted === 0, pools: report.pools.length < limit };
+  // A full history drops the outages that ended first.
+  return { report, origins, pools, hasAll, retainedSince: report.truncated.length ? firstEnd : 0 };
 }
 
-// Calls `onChange` after each request. Requests are sent early if `recent.isOutdated` is set.
-export async function followHistory(onChange) {
+// Returns the part of `history` about `name`, which is one of the "origins" or "pools".
+export function findRecord(history, kind, name) {
+  const { outages = [], summary = null } = history[kind].get(name) || {};
+  const isComplete = !history.report.outages_omitted || (!summary && history.hasAll[kind]);
+  return { report: history.report, outages, summary, isComplete, retainedSince: history.retainedSince };
+}
+
+// Returns the most complete record of an origin or pool, and schedules a request for what is missing.
+export function findRecentRecord(kind, { name, since }) {
+  const record = recent.history && findRecord(recent.history, kind, name);
+  if (!record || record.isComplete) return record;
+  const pattern = escapeGlob(name) + (kind === "pools" ? "/*" : "");
+  recent.wanted.set(pattern, since);
+  return rows.has(pattern) ? findRecord(rows.get(pattern).history, kind, name) : record;
+}
+
+async function load(query) {
+  return indexReport(await request("/v1/outages", { since_ms: Math.max(0, now() - PERIOD_MS), local: true, ...query }), query.limit);
+}
+
+async function loadRows(onRow) {
+  for (const name of rows.keys()) if (!recent.wanted.has(name)) rows.delete(name);
+  const loadedAt = ([name, since]) => rows.get(name)?.since === since ? rows.get(name).requestedAt : 0;
+  const due = [...recent.wanted].filter((it) => Date.now() - loadedAt(it) >= REFRESH_MS).sort((a, b) => loadedAt(a) - loadedAt(b));
+  for (const [name, since] of due.slice(0, ROW_REQUESTS_MAX)) {
+    rows.set(name, { since, requestedAt: Date.now(), history: await load({ name, limit: ROW_OUTAGES_MAX }) });
+    onRow();
+  }
+}
+
+// Calls `onAll` after a response for all origins, and `onRow` after any other response or an error.
+export async function followHistory(onAll, onRow) {
   for (let requestedAt = 0; ; await pause(PAUSE_MS + PAUSE_PER_OUTAGE_MS * (recent.history?.report.outages.length || 0))) {
-    if (!recent.isOutdated && Date.now() - requestedAt < REFRESH_MS) continue;
-    // A change during the request, or just before it, may be missing from the response.
-    recent.isOutdated = state.screen.origins.name.length > 0 && !state.screen.whole;
-    requestedAt = Date.now();
     try {
-      const report = await request("/v1/outages", { since_ms: Math.max(0, now() - PERIOD_MS), local: true, limit: OUTAGES_MAX });
-      recent.history = indexReport(report, OUTAGES_MAX);
-      recent.error = "";
+      if (recent.isOutdated || Date.now() - requestedAt >= REFRESH_MS) {
+        [recent.isOutdated, requestedAt] = [false, Date.now()];
+        recent.history = await load({ limit: OUTAGES_MAX });
+        recent.error = "";
+        onAll();
+      }
+      await loadRows(onRow);
     } catch (error) {
       recent.error = "Failed to load the history: " + error.message;
       recent.isOutdated = true;
+      onRow();
     }
-    onChange();
   }
 }

@@ -1,7 +1,7 @@
 // Renders the lists of origins and pools.
 
 import { $, MARKS, badge, make, originButton, row, searchButton, setText, update } from "./dom.js";
-import { PERIOD_MS, recent } from "./history.js";
+import { PERIOD_MS, findRecentRecord, recent } from "./history.js";
 import { DOWN, DRAINING, UNKNOWN, UP, flagsOf, state, verdictOf } from "./state.js";
 import { age, formatDuration } from "./time.js";
 import { drawOrigin, drawPool } from "./timeline.js";
@@ -19,9 +19,10 @@ export function resetRows() {
 }
 
 function renderOrigin(entry) {
-  const flags = flagsOf(entry);
+  // Only an override drains an origin.
+  const flags = flagsOf(entry).filter((flag) => flag !== "forced" || entry.verdict !== DRAINING);
   return row(originButton(entry.name), [badge(verdictOf(entry)), flags.length ? " (" + flags.join(", ") + ")" : ""],
-    entry.since ? age(entry.since) : "–", entry.reason, entry.owner, ...drawOrigin(recent.history, entry));
+    entry.since ? age(entry.since) : "–", entry.reason, entry.owner, ...drawOrigin(findRecentRecord("origins", entry), entry));
 }
 
 function renderPool(pool) {
@@ -30,7 +31,7 @@ function renderPool(pool) {
   // A space would separate two terms of the search.
   const name = searchButton(pool.name, pool.name.replace(/\s/g, "*") + "/*");
   return row(make("span", { class: "verdict " + verdict, title }, MARKS[verdict]),
-    [name, ": ", make("span", { class: "count", title }, pool.counts[UP] + " of " + pool.size)], ...drawPool(recent.history, pool));
+    [name, ": ", make("span", { class: "count", title }, pool.counts[UP] + " of " + pool.size)], ...drawPool(findRecentRecord("pools", pool), pool));
 }
 
 function renderTable(id, items, render) {
@@ -38,20 +39,26 @@ function renderTable(id, items, render) {
   $(id + "-more").hidden = items.length <= limits[id] || limits[id] === ROWS_MAX;
 }
 
+function describeSelection(selected, total, limit, noun) {
+  if (total === 0) return `There are no ${noun}.`;
+  if (selected < total) return `${selected} of ${total} ${noun} match.` + (selected > limit ? ` The first ${limit} are listed.` : "");
+  return total > limit ? `The first ${limit} of ${total} ${noun} are listed.` : "";
+}
+
 function describeRecord() {
   if (recent.error || !recent.history) return recent.error;
-  const { recorded, until_ms: end, outages_omitted: omitted, truncated } = recent.history.report;
+  const { recorded, until_ms: end, truncated } = recent.history.report;
   const ms = recorded.reduce((sum, it) => sum + Math.max(0, it.end_ms - Math.max(it.start_ms, end - PERIOD_MS)), 0);
   return `This server has recorded ${ms > PERIOD_MS - 60000 ? "all" : formatDuration(ms)} of the last 24 hours.`
-    + (omitted || truncated.length ? " Some bars omit older outages, which the origin's details list." : "");
+    + (truncated.length ? " Its history is full, so older outages may be missing." : "");
 }
 
 export function renderLists({ entries, pools }) {
+  recent.wanted.clear();
   renderTable("list", entries, renderOrigin);
   renderTable("pools", pools, renderPool);
-  const listed = entries.length > limits.list ? `; the first ${limits.list} are listed` : "";
-  setText($("shown"), `${entries.length} of ${state.entries.size} entries match${listed}.`);
-  setText($("pools-shown"), `${Math.min(pools.length, limits.pools)} of ${state.pools.size} pools are listed.`);
+  setText($("shown"), describeSelection(entries.length, state.entries.size, limits.list, "entries"));
+  setText($("pools-shown"), describeSelection(pools.length, state.pools.size, limits.pools, "pools"));
   $("pools-section").hidden = state.pools.size === 0;
   setText($("recorded"), describeRecord());
 }

@@ -89,7 +89,7 @@ function start() {
   $("legend").append(...drawLegend());
   listen();
   applyUrl();
-  followHistory(reselect);
+  followHistory(reselect, () => renderLists(selection));
   // Without a connection, nothing shows that a state has lasted.
   setInterval(() => document.hidden || document.body.classList.contains("lost") || advanceAges(), 1000);
 }

@@ -21,7 +21,8 @@ const drawFrame = (label, rects) => make("svg",
   { class: "timeline", viewBox: `0 0 ${CELLS} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": label },
   make("title", null, label), make("line", { class: "unrecorded", x1: 0, x2: CELLS, y1: HEIGHT - 1, y2: HEIGHT - 1 }), ...rects);
 
-// Returns the worst level of each cell. FAILED requires that all `size` origins were Down at once.
+// Returns the worst level of each cell. FAILED requires that all `size` origins were Down or drained
+// at once, and that one of them was Down.
 function findLevels(outages, size, start, end) {
   const levels = new Array(CELLS).fill(HEALTHY);
   const raise = (level, from, to) => {
@@ -31,15 +32,16 @@ function findLevels(outages, size, start, end) {
   const changes = [];
   for (const { kind, origin, start_ms: from, end_ms: to } of outages) {
     raise(kind === "drained" ? DRAINED : PARTIAL, from, to ?? end);
-    if (kind !== "drained" && kind !== "avoided") changes.push([from, origin, 1], [to ?? end, origin, -1]);
+    if (kind !== "avoided") changes.push([from, origin, kind, 1], [to ?? end, origin, kind, -1]);
   }
-  const down = new Map();
-  let previous = start;
-  for (const [time, origin, step] of changes.sort((a, b) => a[0] - b[0])) {
-    if (down.size >= size && time > previous) raise(FAILED, previous, time);
-    const depth = (down.get(origin) || 0) + step;
-    if (depth) down.set(origin, depth);
-    else down.delete(origin);
+  const unused = new Map();
+  let previous = start, failures = 0;
+  for (const [time, origin, kind, step] of changes.sort((a, b) => a[0] - b[0])) {
+    if (unused.size >= size && failures > 0 && time > previous) raise(FAILED, previous, time);
+    const depth = (unused.get(origin) || 0) + step;
+    if (depth) unused.set(origin, depth);
+    else unused.delete(origin);
+    if (kind !== "drained") failures += step;
     previous = time;
   }
   return levels;
@@ -49,14 +51,14 @@ function findLevels(outages, size, start, end) {
 const formatAvailability = (fraction) => fraction >= 1 ? "100 %" : (Math.floor(fraction * 10000) / 100).toFixed(2) + " %";
 
 // Returns the bar and the availability of `size` origins, which have had no verdict since `unknownSince`.
-function draw(report, { outages = [], summary = null } = {}, hasAllSummaries, size, unknownSince) {
+function draw(record, size, unknownSince) {
+  if (!record) return [drawFrame("no record", []), "–"];
+  const { report, outages, summary, isComplete, retainedSince } = record;
   const end = report.until_ms, start = end - PERIOD_MS;
-  const listed = outages.filter((it) => it.kind !== "drained").length;
-  // If outages may be missing from the response, no time is drawn as healthy.
-  const isComplete = !report.truncated.length && (!report.outages_omitted || (summary ? summary.outages <= listed : hasAllSummaries));
   const rects = [];
+  // A time in which outages may be missing is not drawn as healthy.
   for (const period of isComplete ? report.recorded : []) {
-    const from = Math.max(start, period.start_ms), to = Math.min(period.end_ms, unknownSince);
+    const from = Math.max(start, retainedSince, period.start_ms), to = Math.min(period.end_ms, unknownSince);
     if (to <= from) continue;
     const right = (to - start) / CELL_MS;
     rects.push(drawRect(HEALTHY, Math.min((from - start) / CELL_MS, right - .5), right, `recorded from ${formatTime(from)} to ${formatTime(to)}`));
@@ -75,13 +77,8 @@ function draw(report, { outages = [], summary = null } = {}, hasAllSummaries, si
   return [drawFrame(label, rects), summary ? formatAvailability(summary.availability) : hasRecord ? "100 %" : "–"];
 }
 
-const drawEmpty = () => [drawFrame("no record", []), "–"];
-
-export const drawOrigin = (history, entry) => !history ? drawEmpty()
-  : draw(history.report, history.origins.get(entry.name), history.hasAllOrigins, 1, entry.verdict === UNKNOWN ? entry.since : Infinity);
-
-export const drawPool = (history, pool) => !history ? drawEmpty()
-  : draw(history.report, history.pools.get(pool.name), history.hasAllPools, pool.size, pool.counts[UNKNOWN] === pool.size ? pool.since : Infinity);
+export const drawOrigin = (record, entry) => draw(record, 1, entry.verdict === UNKNOWN ? entry.since : Infinity);
+export const drawPool = (record, pool) => draw(record, pool.size, pool.counts[UNKNOWN] === pool.size ? pool.since : Infinity);
 
 export function drawLegend() {
   const item = (text, rects) => make("span", null, drawFrame(text, rects), " " + text);
