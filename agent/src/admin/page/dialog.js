@@ -54,7 +54,11 @@ function renderOutages({ name, outages: report }) {
 
 function renderTransitions(why) {
   if (!why.history.length) return [];
-  const rows = why.history.map((it) => row(timestamp(it.since_ms), badge(it.from), badge(it.to), it.reason, it.owner
+  const describe = ({ to, reason, since_ms: since }) => {
+    const detail = to === "down" && why.spans.find((span) => span.kind === "down" && span.began_ms === since)?.detail;
+    return detail ? `${reason} (${detail})` : reason;
+  };
+  const rows = why.history.map((it) => row(timestamp(it.since_ms), badge(it.from), badge(it.to), describe(it), it.owner
     + (it.reported_by ? " (reported by " + it.reported_by + ")" : "")
     + (it.opinions ? " (second opinions: " + it.opinions.map((vote) => vote.node + " " + vote.said).join(", ") + ")" : "")));
   return [heading("Recent transitions"), table(["Time", "From", "To", "Reason", "Owner"], rows.reverse())];
