@@ -1,7 +1,7 @@
 //! `watchfire why`: explains the verdict of an origin. `watchfire top` shows the same text.
 
 use clap::Args;
-use watchfire_api::{AdminCall, Fact, HistorySpan, Record, SpanKind, Why, WhyDetails, WhyQuery};
+use watchfire_api::{AdminCall, Fact, HistorySpan, Record, SpanKind, WhyDetails, WhyQuery};
 
 use super::client::ClientOptions;
 use super::history::{format_timestamp, format_transition};

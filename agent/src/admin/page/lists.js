@@ -6,7 +6,8 @@ import { DOWN, DRAINING, UNKNOWN, UP, flagsOf, state, verdictOf } from "./state.
 import { age, formatDuration } from "./time.js";
 import { drawOrigin, drawPool } from "./timeline.js";
 
-const FIRST_ROWS = { list: 14, pools: 8 };
+// On a phone, the pools are below the origins.
+const FIRST_ROWS = { list: matchMedia("(max-width: 42rem)").matches ? 8 : 14, pools: 8 };
 const MORE_ROWS = 50, ROWS_MAX = 500;
 let limits = { ...FIRST_ROWS };
 
