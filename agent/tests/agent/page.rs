@@ -426,6 +426,7 @@ fn twenty_thousand_origins_are_shown_searched_and_served_quickly() {
     );
     search(&browser, "");
     // The map must have painted pixels for the origins.
+    browser.wait("document.getElementById('map').height > 300", TIMEOUT);
     let inked = browser.run(
         "const map = document.getElementById('map');
          const ink = map.getContext('2d').getImageData(0, 0, map.width, map.height).data;

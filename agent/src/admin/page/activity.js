@@ -22,7 +22,8 @@ function renderMembers({ pop, lateness }) {
 
 function renderOverrides({ given }) {
   $("given-section").hidden = given.length === 0;
-  update($("given").tBodies[0], given.map((it) => row(originButton(it.name), it.op, [it.who + ", ", age(it.at_ms), " ago"], it.why)));
+  update($("given"), given.map((it) => make("li", null,
+    make("span", null, it.op + " ", originButton(it.name), " " + it.why), make("span", { class: "note" }, it.who + ", ", age(it.at_ms), " ago"))));
 }
 
 function renderTransitions() {

@@ -19,6 +19,12 @@ let current = null;
 const heading = (text) => make("h3", null, text);
 const alarm = (error) => make("p", { class: "alarm" }, error.message);
 
+// Returns a table whose rows wrap on a phone, where the last two cells then need their own labels.
+function records(heads, rows) {
+  for (const { cells } of rows) for (const index of [heads.length - 2, heads.length - 1]) cells[index].dataset.label = heads[index].toLowerCase();
+  return make("div", { class: "records" }, table(heads, rows));
+}
+
 function renderFact({ label, text }) {
   const [first, ...rest] = localizeTimes(text).split("\n");
   return [make("dt", /^[A-Z]/.test(label) ? { class: "down" } : null, label),
@@ -43,7 +49,7 @@ function renderOutages({ name, outages: report }) {
   const isShortened = report.outages.length + report.outages_omitted > rows.length;
   return [
     bar, make("p", { class: "axis note" }, ...["24 h ago", "12 h ago", "now"].map((text) => make("span", null, text))),
-    ...(rows.length ? [table(["Start", "Kind", "Duration", "Cause", "Servers", "Detected in"], rows)] : []),
+    ...(rows.length ? [records(["Start", "Kind", "Duration", "Cause", "Servers", "Detected in"], rows)] : []),
     note(`${rows.length ? "The availability is " + availability : "There is no outage"} in the record of `
       + `${formatCount(report.servers.length, "server")} since ${formatTime(report.since_ms)}.`
       + (isShortened ? " The command watchfire outages also lists the older outages." : "")

@@ -19,6 +19,7 @@ const PAUSE_MS = 2000, PAUSE_PER_OUTAGE_MS = 2;
 export const recent = { history: null, error: "", isOutdated: true, wanted: new Map() };
 // The individual responses, by name pattern.
 const rows = new Map();
+let prefetched = null;
 
 export const escapeGlob = (name) => name.replace(/[*?[\]]/g, "[$&]");
 
@@ -55,8 +56,11 @@ export function findRecentRecord(kind, { name, since }) {
   return rows.has(pattern) ? findRecord(rows.get(pattern).history, kind, name) : record;
 }
 
-async function load(query) {
-  return indexReport(await request("/v1/outages", { since_ms: Math.max(0, now() - PERIOD_MS), local: true, ...query }), query.limit);
+const requestRecent = (query) => request("/v1/outages", { since_ms: Math.max(0, now() - PERIOD_MS), local: true, ...query });
+
+// Starts the first request, so that the agent answers it while the page loads the origins.
+export function prefetchHistory() {
+  prefetched = requestRecent({ limit: OUTAGES_MAX }).catch(() => null);
 }
 
 async function loadRows(onRow) {
@@ -64,7 +68,7 @@ async function loadRows(onRow) {
   const loadedAt = ([name, since]) => rows.get(name)?.since === since ? rows.get(name).requestedAt : 0;
   const due = [...recent.wanted].filter((it) => Date.now() - loadedAt(it) >= REFRESH_MS).sort((a, b) => loadedAt(a) - loadedAt(b));
   for (const [name, since] of due.slice(0, ROW_REQUESTS_MAX)) {
-    rows.set(name, { since, requestedAt: Date.now(), history: await load({ name, limit: ROW_OUTAGES_MAX }) });
+    rows.set(name, { since, requestedAt: Date.now(), history: indexReport(await requestRecent({ name, limit: ROW_OUTAGES_MAX }), ROW_OUTAGES_MAX) });
     onRow();
   }
 }
@@ -74,8 +78,11 @@ export async function followHistory(onAll, onRow) {
   for (let requestedAt = 0; ; await pause(PAUSE_MS + PAUSE_PER_OUTAGE_MS * (recent.history?.report.outages.length || 0))) {
     try {
       if (recent.isOutdated || Date.now() - requestedAt >= REFRESH_MS) {
-        [recent.isOutdated, requestedAt] = [false, Date.now()];
-        recent.history = await load({ limit: OUTAGES_MAX });
+        // The first response may be older than the origins, so it is requested again.
+        [recent.isOutdated, requestedAt] = [prefetched !== null, Date.now()];
+        const report = await prefetched || await requestRecent({ limit: OUTAGES_MAX });
+        prefetched = null;
+        recent.history = indexReport(report, OUTAGES_MAX);
         recent.error = "";
         onAll();
       }

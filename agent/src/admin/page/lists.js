@@ -28,10 +28,11 @@ function renderOrigin(entry) {
 
 function renderPool(pool) {
   const verdict = verdictOf({ verdict: [DOWN, UNKNOWN, DRAINING].find((code) => pool.counts[code]) ?? UP });
+  const isPartial = verdict === "down" && pool.counts[UP] > 0;
   const title = [UP, DOWN, DRAINING, UNKNOWN].filter((code) => pool.counts[code]).map((code) => pool.counts[code] + " " + verdictOf({ verdict: code })).join(", ");
   // A space would separate two terms of the search.
   const name = searchButton(pool.name, pool.name.replace(/\s/g, "*") + "/*");
-  return row(make("span", { class: "verdict " + verdict, title }, MARKS[verdict]),
+  return row(make("span", { class: "verdict " + (isPartial ? "unknown" : verdict), title }, isPartial ? "!" : MARKS[verdict]),
     [name, ": ", make("span", { class: "count", title }, pool.counts[UP] + " of " + pool.size)], ...drawPool(findRecentRecord("pools", pool), pool));
 }
 

@@ -6,14 +6,17 @@ import { formatDuration, now } from "./time.js";
 
 // The height that the size of the cells aims for, in pixels.
 const HEIGHT = 240;
+const DRAW_DELAY_MS = 50;
 const canvas = $("map");
-let cells = [], size = 4, columns = 1, cursor = 0;
+let cells = [], size = 4, columns = 1, cursor = 0, drawTimer = 0;
 
 export function showInMap(entries) {
   // A cursor that was never moved stays on the first cell.
   cursor = cursor > 0 ? Math.max(0, entries.indexOf(cells[cursor])) : 0;
   cells = entries;
-  draw();
+  // A large map is slow to draw, so the lists are shown first.
+  clearTimeout(drawTimer);
+  drawTimer = setTimeout(draw, DRAW_DELAY_MS);
 }
 
 // The shape shows the verdict without colour: Up is a dot, Down is a full cell, draining is the

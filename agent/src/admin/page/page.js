@@ -5,7 +5,7 @@ import { pause, promptForKey, request } from "./api.js";
 import { showDialog } from "./dialog.js";
 import { $ } from "./dom.js";
 import { renderHeader, showConnection } from "./header.js";
-import { followHistory, recent } from "./history.js";
+import { followHistory, prefetchHistory, recent } from "./history.js";
 import { renderLists, resetRows, showMoreRows } from "./lists.js";
 import { listenToMap, showInMap } from "./map.js";
 import { select } from "./search.js";
@@ -132,4 +132,6 @@ async function followScreen() {
   }
 }
 
-pause(0).then(followScreen);
+await pause(0);
+followScreen();
+prefetchHistory();
