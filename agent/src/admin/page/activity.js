@@ -23,7 +23,7 @@ function renderMembers({ pop, lateness }) {
 function renderOverrides({ given }) {
   $("given-section").hidden = given.length === 0;
   update($("given"), given.map((it) => make("li", null,
-    make("span", null, it.op + " ", originButton(it.name), " " + it.why), make("span", { class: "note" }, it.who + ", ", age(it.at_ms), " ago"))));
+    make("span", null, it.op + " ", originButton(it.name), it.why ? ` (${it.why})` : ""), make("span", { class: "note" }, it.who + ", ", age(it.at_ms), " ago"))));
 }
 
 function renderTransitions() {

@@ -19,9 +19,9 @@ let current = null;
 const heading = (text) => make("h3", null, text);
 const alarm = (error) => make("p", { class: "alarm" }, error.message);
 
-// Returns a table whose rows wrap on a phone, where the last two cells then need their own labels.
-function records(heads, rows) {
-  for (const { cells } of rows) for (const index of [heads.length - 2, heads.length - 1]) cells[index].dataset.label = heads[index].toLowerCase();
+// Returns a table whose rows wrap on a phone, where the cells under `labelled` then show their heading.
+function records(heads, labelled, rows) {
+  for (const { cells } of rows) for (const head of labelled) cells[heads.indexOf(head)].dataset.label = head.toLowerCase();
   return make("div", { class: "records" }, table(heads, rows));
 }
 
@@ -49,7 +49,7 @@ function renderOutages({ name, outages: report }) {
   const isShortened = report.outages.length + report.outages_omitted > rows.length;
   return [
     bar, make("p", { class: "axis note" }, ...["24 h ago", "12 h ago", "now"].map((text) => make("span", null, text))),
-    ...(rows.length ? [records(["Start", "Kind", "Duration", "Cause", "Servers", "Detected in"], rows)] : []),
+    ...(rows.length ? [records(["Start", "Kind", "Duration", "Cause", "Servers", "Detected in"], ["Servers", "Detected in"], rows)] : []),
     note(`${rows.length ? "The availability is " + availability : "There is no outage"} in the record of `
       + `${formatCount(report.servers.length, "server")} since ${formatTime(report.since_ms)}.`
       + (isShortened ? " The command watchfire outages also lists the older outages." : "")
@@ -67,7 +67,7 @@ function renderTransitions(why) {
   const rows = why.history.map((it) => row(timestamp(it.since_ms), badge(it.from), badge(it.to), describe(it), it.owner
     + (it.reported_by ? " (reported by " + it.reported_by + ")" : "")
     + (it.opinions ? " (second opinions: " + it.opinions.map((vote) => vote.node + " " + vote.said).join(", ") + ")" : "")));
-  return [heading("Recent transitions"), table(["Time", "From", "To", "Reason", "Owner"], rows.reverse())];
+  return [heading("Recent transitions"), records(["Time", "From", "To", "Reason", "Owner"], ["To", "Owner"], rows.reverse())];
 }
 
 function renderProbes(why) {

@@ -27,24 +27,21 @@ export const escapeGlob = (name) => name.replace(/[*?[\]]/g, "[$&]");
 export function indexReport(report, limit) {
   const origins = new Map(), pools = new Map();
   const find = (map, name) => map.get(name) || map.set(name, { outages: [], summary: null }).get(name);
-  let firstEnd = report.until_ms;
   for (const outage of report.outages) {
     find(origins, outage.origin).outages.push(outage);
     if (outage.pool != null && state.entries.get(outage.origin)?.isOrigin !== false) find(pools, outage.pool).outages.push(outage);
-    firstEnd = Math.min(firstEnd, outage.end_ms ?? firstEnd);
   }
   for (const summary of report.origins) find(origins, summary.name).summary = summary;
   for (const summary of report.pools) find(pools, summary.name).summary = summary;
   const hasAll = { origins: report.origins_omitted === 0, pools: report.pools.length < limit };
-  // A full history drops the outages that ended first.
-  return { report, origins, pools, hasAll, retainedSince: report.truncated.length ? firstEnd : 0 };
+  return { report, origins, pools, hasAll };
 }
 
 // Returns the part of `history` about `name`, which is one of the "origins" or "pools".
 export function findRecord(history, kind, name) {
   const { outages = [], summary = null } = history[kind].get(name) || {};
   const isComplete = !history.report.outages_omitted || (!summary && history.hasAll[kind]);
-  return { report: history.report, outages, summary, isComplete, retainedSince: history.retainedSince };
+  return { report: history.report, outages, summary, isComplete };
 }
 
 // Returns the most complete record of an origin or pool, and schedules a request for what is missing.

@@ -52,7 +52,7 @@ function describeRecord() {
   const { recorded, until_ms: end, truncated } = recent.history.report;
   const ms = recorded.reduce((sum, it) => sum + Math.max(0, it.end_ms - Math.max(it.start_ms, end - PERIOD_MS)), 0);
   return `This server has recorded ${ms > PERIOD_MS - 60000 ? "all" : formatDuration(ms)} of the last 24 hours.`
-    + (truncated.length ? " Its history is full, so older outages may be missing." : "");
+    + (truncated.length ? " Its history is full, so older outages were dropped." : "");
 }
 
 export function renderLists({ entries, pools }) {

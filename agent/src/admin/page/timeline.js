@@ -53,12 +53,12 @@ const formatAvailability = (fraction) => fraction >= 1 ? "100 %" : (Math.floor(f
 // Returns the bar and the availability of `size` origins, which have had no verdict since `unknownSince`.
 function draw(record, size, unknownSince) {
   if (!record) return [drawFrame("no record", []), "–"];
-  const { report, outages, summary, isComplete, retainedSince } = record;
+  const { report, outages, summary, isComplete } = record;
   const end = report.until_ms, start = end - PERIOD_MS;
   const rects = [];
   // A time in which outages may be missing is not drawn as healthy.
   for (const period of isComplete ? report.recorded : []) {
-    const from = Math.max(start, retainedSince, period.start_ms), to = Math.min(period.end_ms, unknownSince);
+    const from = Math.max(start, period.start_ms), to = Math.min(period.end_ms, unknownSince);
     if (to <= from) continue;
     const right = (to - start) / CELL_MS;
     rects.push(drawRect(HEALTHY, Math.min((from - start) / CELL_MS, right - .5), right, `recorded from ${formatTime(from)} to ${formatTime(to)}`));
