@@ -47,7 +47,7 @@ MODULES = {
         "bridges clock file_list gossip_port limits outages threads unix_socket version",
         "gossip_source member_exchange phrases state",
         "links overview",
-        "credentials http_client labels sync_monitor",
+        "credentials explanation http_client labels sync_monitor",
         "demo diagnosis dns history",
         "gossip",
         "member_history reports sources",

@@ -298,6 +298,9 @@ pub struct WhyDetails {
     /// avoidances may be missing) or `none` (the agent was not running, or the record was dropped).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<String>,
+    /// The current verdict as text for people. The field is absent for a past time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub explanation: Option<crate::Explanation>,
 }
 
 impl From<Why> for WhyDetails {
@@ -307,6 +310,7 @@ impl From<Why> for WhyDetails {
             disputes: Vec::new(),
             spans: Vec::new(),
             coverage: None,
+            explanation: None,
         }
     }
 }
