@@ -191,6 +191,11 @@ fn start_agent() -> Running {
 fn assert_state_is_found(release: &str, assert_more: impl FnOnce()) {
     restore_state(release);
     fs::write("origins.toml", "this is not TOML\n").unwrap();
+    // The time of this file dates the last load of release 0.3.0, so it must precede the edit below.
+    if let Ok(conversion) = fs::File::open("state/edge-1.follow-f13533d033fecd06.json") {
+        let earlier = SystemTime::now() - Duration::from_secs(60);
+        conversion.set_modified(earlier).unwrap();
+    }
     // Since release 0.3.0, the configuration follows this file. No proxy has loaded this edit.
     fs::write(
         "loaded.cfg",
