@@ -127,7 +127,6 @@ impl<'a, D: Driver> Worker<'a, D> {
         self.engine.take_actions(&mut self.actions);
         self.driver.perform_actions(&self.engine, &self.actions);
         let all_reported = self.send_reports();
-        self.record_finished_probes();
         self.publish_stats_if_due(polled_at);
         let ready = clock::now();
         let timeout = self.wait_timeout(ready, all_reported);
@@ -219,6 +218,8 @@ impl<'a, D: Driver> Worker<'a, D> {
 
     /// Moves reports into the mailbox until it is full. Returns `true` if no report is left over.
     fn send_reports(&mut self) -> bool {
+        // The receiver of a report may look its probe up at once.
+        self.record_finished_probes();
         let mut any = false;
         let all = loop {
             let next = self.held.pop_front();
