@@ -147,13 +147,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     spawn_membership_tasks(config, peers, &gossip);
     let links = configuration.sync_monitor().links;
     tokio::spawn(test_connections(links.clone(), commands.clone()));
-    let (_, closed) = mpsc::channel(1);
-    let inbound = std::mem::replace(&mut gossip.history_requests, closed);
-    member_history::serve_requests(
-        inbound,
-        commands.clone(),
-        handles.inspector.recorder.clone(),
-    );
+    serve_member_requests(&mut gossip, &handles.inspector.recorder);
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
     let decisions = DecisionsFile::new(&config.state_dir, &config.name);
@@ -217,6 +211,13 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
             }
         }
     }
+}
+
+/// Starts to answer the other members' requests for the history in `recorder`.
+fn serve_member_requests(gossip: &mut Gossip, recorder: &Recorder) {
+    let (_, closed) = mpsc::channel(1);
+    let inbound = std::mem::replace(&mut gossip.history_requests, closed);
+    member_history::serve_requests(inbound, gossip.commands.clone(), recorder.clone());
 }
 
 /// Runs the integrations' tests of connections on the `gossip` thread. Never returns.

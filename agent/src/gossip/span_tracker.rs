@@ -80,11 +80,14 @@ pub(super) fn collect_evidence(driver: &GossipDriver, check: CheckId, wall_ms: u
     evidence
 }
 
+/// The start of a span in Unix milliseconds, and the origins that it affects.
+type OpenSpan = (u64, Vec<Arc<str>>);
+
 /// The spans that this thread has started and must end.
 #[derive(Default)]
 pub(super) struct SpanTracker {
-    /// The start and the affected origins of each avoided or locally Down check.
-    open: HashMap<(SpanKind, CheckId), (u64, Vec<Arc<str>>)>,
+    /// The span of each avoided or locally Down check.
+    open: HashMap<(SpanKind, CheckId), OpenSpan>,
     /// The number of checks that keep each origin's span open.
     holders: HashMap<(SpanKind, Arc<str>), usize>,
     /// The checks whose Down the brake of their owner may be withholding.
