@@ -17,10 +17,11 @@ fn the_packages_ship_the_manual_and_every_page_that_a_message_names() {
     let status = python.current_dir(agent.join("../tools/package")).status();
     assert!(status.unwrap().success());
 
-    let pattern = format!("{DOC_DIR}[a-z/-]+\\.md");
+    let pattern = format!("({DOC_DIR}|MANUAL_DIR[}}]/)[a-z/-]+\\.md");
     let mut grep = Command::new("grep");
     grep.args(["-rhoE", &pattern, "src", "config/src", "examples"]);
     let named = String::from_utf8(grep.current_dir(agent).output().unwrap().stdout).unwrap();
+    let named = named.replace("MANUAL_DIR}/", DOC_DIR);
     let named: BTreeSet<_> = named.lines().map(|path| &path[DOC_DIR.len()..]).collect();
     assert!(named.contains("operations/runbook.md"), "{named:?}");
     let contents = fs::read_to_string(agent.join("../docs/SUMMARY.md")).unwrap();
