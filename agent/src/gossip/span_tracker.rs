@@ -19,7 +19,7 @@ use crate::limits::{HISTORY_HEARTBEAT, SPAN_DETAIL_CHARS};
 /// series is the origin's background.
 const REPORT_LEAD_MS: u64 = 60_000;
 
-/// What this server knows about the current failure of a check.
+/// The local evidence about the current failure of a check.
 #[derive(Default)]
 pub(super) struct Evidence {
     /// The status code or the TLS error of the last failed probe.
