@@ -15,6 +15,7 @@ sys.path[0] = str(Path(__file__).resolve().parents[1])
 # The module and the purpose of each command.
 COMMANDS = {
     "test": ("tests.runner", "run a module, a class or a test, such as test_nginx"),
+    "compare gain": ("scenarios.gain", "every fault of an origin on a busy POP, for the chart of README"),
     "compare failover": ("scenarios.failover", "faults of agents and networks"),
     "compare duel": ("scenarios.duel", "random faults of origins, against tuned proxies"),
     "compare pools": ("scenarios.pools", "pools with generated settings"),

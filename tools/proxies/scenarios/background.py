@@ -2,6 +2,7 @@
 
 from proxies.harness.campaign import Campaign, create_parser
 from proxies.harness.scenario import (
+    BACKOFFS_SETTLE_S,
     Check,
     Event,
     Measure,
@@ -68,6 +69,19 @@ def create_noisy_neighbours() -> Scenario:
     return Scenario("background-neighbours", site, Traffic(16, 0.04, warm_up_s=60), events, stall_s=1)
 
 
+def create_hidden_failure() -> Scenario:
+    """Counts the probes of origins whose health path passes while all of their requests fail."""
+    site = Site("haproxy", create_pools(2) + create_pools(4, 30)[2:], 16)
+    failing = [pool.hosts[0] for pool in site.pools]
+    measures = [
+        Measure(f"probes per minute of a {state} origin, at an interval of {pools[0].check.interval_s} s", 0, 2 * WATCH_S, "probes", hosts, divisor=4)
+        for pools in (site.pools[:2], site.pools[2:])
+        for state, hosts in (("failing", [pool.hosts[0] for pool in pools]), ("healthy", [pool.hosts[1] for pool in pools]))
+    ]
+    events = [Event(0, "behave", {"hosts": failing, "client_status": 503}), Event(BACKOFFS_SETTLE_S, "observe", measures=measures)]
+    return Scenario("background-hidden-failure", site, Traffic(32, keeps_alive=True), events, stall_s=1)
+
+
 def create_all() -> list[Scenario]:
     return [create_steady(), create_long_interval(), create_blocked_server(), create_noisy_neighbours()]
 
@@ -77,6 +91,6 @@ def main() -> int:
     parser.add_argument("--only", default="", metavar="TEXT", help="play only the scenarios whose name contains this")
     args = parser.parse_args()
     campaign = Campaign(args)
-    campaign.run([scenario for scenario in create_all() if args.only in scenario.name])
+    campaign.run([scenario for scenario in (*create_all(), create_hidden_failure()) if args.only in scenario.name])
     campaign.print_outcomes()
     return campaign.finish()

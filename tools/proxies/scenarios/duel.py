@@ -52,9 +52,13 @@ OPTIONS: dict[str, Json] = {
 }
 # The examples and their controls have no retries. Their programs end a try after 1 s.
 EXAMPLE_OPTIONS = {"lines": ["retries 0"], "location": "proxy_connect_timeout 1s; proxy_read_timeout 1000ms; proxy_next_upstream off;"}
+REDISPATCH = ["timeout connect 1s", "option redispatch 1"]
+RETRY_ON = "retry-on all-retryable-errors"
 CONDITIONS = ("long-tail", "pauses", "distant", "loaded")
 LOADED_RATE = 60
 STEADY_S = 16
+# The ranges of a fault's length, and of the time until the pool's next fault.
+FAULT_S, GAP_S = (8, 20), (12, 25)
 SAMPLE_S = 0.1
 
 
@@ -76,9 +80,9 @@ def draw_faults(twins: list[Pool], rng: random.Random, servers: int, args: argpa
     events[0].measures += measure(twins, "none", STEADY_S + at_s, "failed")
     while at_s < args.seconds - 25:
         kind = rng.choice(origin_faults.COMMON)
-        lasts = rng.uniform(8, 20)
+        lasts = rng.uniform(*FAULT_S)
         event = origin_faults.create(STEADY_S + at_s, kind, twins, rng.randrange(3), lasts, rng.randrange(servers))
-        period_s = min(lasts + rng.uniform(12, 25), args.seconds - at_s)
+        period_s = min(lasts + rng.uniform(*GAP_S), args.seconds - at_s)
         event.measures = measure(twins, kind, period_s, "failed") + measure(twins, kind, period_s, "slow")
         events.append(event)
         at_s += period_s
@@ -115,8 +119,7 @@ def create(args: argparse.Namespace) -> Scenario:
     site.examples = [*EXAMPLES, *CONTROLS] if args.examples else []
     if tunings:
         site.settings = '[[origins.follow.pool]]\nmatch = "watchfire*"\navoid = false\n'
-    lines = ["timeout connect 1s", "option redispatch 1"] if args.redispatch or args.retry_on else []
-    lines += ["retry-on all-retryable-errors"] if args.retry_on else []
+    lines = REDISPATCH * (args.redispatch or args.retry_on) + [RETRY_ON] * args.retry_on
     events = []
     for number in range(args.pools):
         for name, keywords in {"plain": "", **tunings}.items():

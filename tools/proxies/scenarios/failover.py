@@ -1,6 +1,6 @@
 """Counts the client requests that fail during faults of agents and networks.
 
-Three agents have hand-written checks without early avoidance, and one of their servers runs the proxy.
+Three agents have hand-written checks, and one of their servers runs the proxy.
 docs/benchmarks.md describes the method.
 """
 
@@ -27,7 +27,15 @@ from proxies.harness.scenario import (
     Traffic,
 )
 from proxies.scenarios import failover_chart
-from proxies.scenarios.failover_faults import FAULTS, HOSTS, LASTS, OTHER, SHORT, Fault
+from proxies.scenarios.failover_faults import (
+    FAST,
+    FAULTS,
+    HOSTS,
+    LASTS,
+    OTHER,
+    SHORT,
+    Fault,
+)
 
 RATE = 30
 # The lengths of the phases. The fault lasts for its detection time and then for SETTLED_S.
@@ -36,12 +44,13 @@ PHASES = ("healthy", "detection", "settled", "recovery")
 TITLES = dict(zip(PROXIES, ("HAProxy", "nginx", "Envoy", "Varnish"), strict=True))
 
 
-def configure(fault: Fault, proxy: str) -> Site:
+def configure(fault: Fault, proxy: str, avoids: bool) -> Site:
     check = Check(interval_s=1)
     pool = Pool("shop", [*map(Member, HOSTS[: fault.origins])], check, rate=RATE)
     pool.options = {"location": "proxy_connect_timeout 1s; proxy_read_timeout 1s;", "route": {"retry_policy": {"retry_on": "connect-failure"}}}
-    site = Site(proxy, [pool], servers=3, proxied=1, source="hand-written", avoids=False, options={"uses_cds": True})
-    site.defaults = {"degraded_status": "202"} | fault.defaults
+    site = Site(proxy, [pool], servers=3, proxied=1, source="hand-written", avoids=avoids, options={"uses_cds": True})
+    # The quick start has early avoidance in place of a fast interval.
+    site.defaults = {"degraded_status": "202"} | ({} if avoids and fault.defaults == FAST else fault.defaults)
     site.unused_hosts = [f"10.20.{n + 101}.1" for n in range(fault.unused_origins)]
     outliers = {"cluster": {"outlier_detection": {"max_ejection_percent": 50}}}
     match fault.setup:
@@ -96,18 +105,18 @@ def list_measures(fault: Fault, proxy: str) -> list[Measure]:
     return measures
 
 
-def create(fault: Fault, proxy: str) -> Scenario:
+def create(fault: Fault, proxy: str, avoids: bool) -> Scenario:
     begins = HEALTHY_S + (LEAD_IN_S if fault.lead_in else 0)
     lasts = fault.detection_s + SETTLED_S
     stages = {-1: fault.prepare, 0: fault.lead_in, begins: fault.begin, begins + fault.detection_s: fault.settle, begins + lasts: fault.end}
     events = [Event(begins, "observe", measures=list_measures(fault, proxy))]
     for at_s, actions in stages.items():
         events += [Event(at_s, kind, {key: lasts if value == LASTS else value for key, value in args.items()}) for kind, args in actions]
-    return Scenario(f"{fault.name}-{proxy}", configure(fault, proxy), Traffic(timeout_s=5, warm_up_s=WARM_UP_S), events, stall_s=1)
+    return Scenario(f"{fault.name}-{proxy}", configure(fault, proxy, avoids), Traffic(timeout_s=5, warm_up_s=WARM_UP_S), events, stall_s=1)
 
 
-def select(names: Sequence[str], proxies: Sequence[str] = PROXIES) -> list[Scenario]:
-    return [create(fault, proxy) for fault in FAULTS if fault.name in names for proxy in fault.proxies if proxy in proxies]
+def select(names: Sequence[str], proxies: Sequence[str] = PROXIES, avoids: bool = False) -> list[Scenario]:
+    return [create(fault, proxy, avoids) for fault in FAULTS if fault.name in names for proxy in fault.proxies if proxy in proxies]
 
 
 def summarize(fault: Fault, outcome: Outcome) -> Json:
@@ -129,13 +138,16 @@ def main() -> int:
     parser = create_parser(__doc__, jobs=6)
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"any of {', '.join(by_name)}")
     parser.add_argument("--short", action="store_true", help="run the selection for CI")
+    parser.add_argument("--avoid", action="store_true", help="enable early avoidance, as the quick start does")
+    parser.add_argument("--charted", action="store_true", help="play the faults of the manual's chart")
     parser.add_argument("--proxies", nargs="+", choices=PROXIES, default=PROXIES)
     parser.add_argument("--chart", type=Path, default=REPOSITORY / "target/failover.svg")
     args = parser.parse_args()
     if unknown := set(args.faults) - set(by_name):
         parser.error(f"unknown fault {min(unknown)}; --help lists the faults")
     campaign = Campaign(args)
-    outcomes = campaign.run(select(args.faults or (SHORT if args.short else [*by_name]), args.proxies))
+    names = args.faults or (SHORT if args.short else [*(failover_chart.CHARTED if args.charted else by_name)])
+    outcomes = campaign.run(select(names, args.proxies, args.avoid))
     cells = [summarize(by_name[outcome.scenario.name.rpartition("-")[0]], outcome) for outcome in outcomes]
     args.chart.write_text(failover_chart.chart(cells))
     print(json.dumps(cells) if args.json else failover_chart.table(cells))

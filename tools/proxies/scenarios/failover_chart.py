@@ -1,13 +1,14 @@
 """The table and the chart of the failover benchmark."""
 
 from collections.abc import Sequence
-from html import escape
 from typing import Any
+
+from proxies.harness.scenario import ALONE, OURS
+from proxies.scenarios.svg import BOLD, bar, document, stripe, text
 
 Cell = dict[str, Any]
 
 SIDES = ("watchfire", "control")
-COLOURS = {"watchfire": "#d9480f", "control": "#868e96"}
 TITLE_WIDTH, COLUMN_WIDTH, LABEL_WIDTH, BAR_WIDTH, ROW_HEIGHT, TOP = 290, 150, 62, 76, 30, 82
 # The chart's rows include the fault in which Watchfire does worst with each proxy.
 CHARTED = {
@@ -61,32 +62,22 @@ def chart(cells: Sequence[Cell]) -> str:
     proxies = list(dict.fromkeys(cell["proxy"] for cell in cells))
     width, height = TITLE_WIDTH + COLUMN_WIDTH * len(proxies), TOP + ROW_HEIGHT * len(faults) + 8
 
-    def text(x: float, y: float, content: str, style: str = "") -> str:
-        return f'<text x="{x:.0f}" y="{y:.0f}" {style}>{escape(content)}</text>'
-
-    def bar(x: float, y: float, length: float, side: str) -> str:
-        return f'<rect x="{x}" y="{y}" width="{length:.1f}" height="9" fill="{COLOURS[side]}"/>'
-
-    bold = 'font-weight="bold"'
-    heading = f"Failed client requests in percent, in {len(faults)} of {len(measured)} faults"
     parts = [
-        f'<rect width="{width}" height="{height}" fill="white"/>',
-        text(8, 22, heading, f'{bold} font-size="15"'),
-        bar(8, 36, 18, "watchfire") + text(32, 45, "with Watchfire (first number)"),
-        bar(230, 36, 18, "control") + text(254, 45, "the proxy alone (second number)"),
-        *(text(TITLE_WIDTH + COLUMN_WIDTH * n + LABEL_WIDTH, TOP - 8, it, bold) for n, it in enumerate(proxies)),
+        text(8, 22, "Failed client requests during each fault, in percent", f'{BOLD} font-size="15"'),
+        bar(8, 36, 18, 9, OURS) + text(32, 45, "with Watchfire (first number)"),
+        bar(230, 36, 18, 9, ALONE) + text(254, 45, "the proxy alone (second number)"),
+        *(text(TITLE_WIDTH + COLUMN_WIDTH * n + LABEL_WIDTH, TOP - 8, it, BOLD) for n, it in enumerate(proxies)),
     ]
     for row, fault in enumerate(faults):
         y = TOP + ROW_HEIGHT * row
         if row % 2 == 0:
-            parts.append(f'<rect y="{y}" width="{width}" height="{ROW_HEIGHT}" fill="#f1f3f5"/>')
+            parts.append(stripe(y, ROW_HEIGHT))
         parts.append(text(8, y + 19, CHARTED.get(fault, fault)))
         for cell in (it for it in cells if it["fault"] == fault):
             x = TITLE_WIDTH + COLUMN_WIDTH * proxies.index(cell["proxy"]) + LABEL_WIDTH
             shares = {side: during_fault(cell, side) / cell["sent"] for side in SIDES}
             label = " / ".join(f"{share * 100:.0f}" for share in shares.values())
             parts.append(text(x - 6, y + 19, label, 'text-anchor="end"'))
-            for index, (side, share) in enumerate(shares.items()):
-                parts.append(bar(x, y + 5 + 11 * index, max(1, share * BAR_WIDTH), side))
-    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}"'
-    return "\n".join([f'{head} font-family="sans-serif" font-size="12">', *parts, "</svg>\n"])
+            for index, (side, share) in enumerate(zip((OURS, ALONE), shares.values(), strict=True)):
+                parts.append(bar(x, y + 5 + 11 * index, max(1, share * BAR_WIDTH), 9, side))
+    return document(width, height, 12, parts)

@@ -4,6 +4,8 @@ from proxies.harness.scenario import Event, Json, Pool
 
 # The last two affect the whole pool, and are harmless: its latency rises, or only its health path fails.
 COMMON = ("error", "refuse", "gone", "hang", "drain", "one-server", "slow", "blip")
+# These add the status 500, an origin that fails half of its responses, and the status 403 for one server.
+ALL = (*COMMON, "error-500", "brown-out", "forbidden")
 
 
 def create(at_s: float, kind: str, pools: list[Pool], member: int, seconds: float, server: int = 0) -> Event:
