@@ -19,7 +19,8 @@ jobs:
           - .ci/run $EXTENT lab
           - tools/package/release
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    # This allows for all stages of `.ci/run full` on two cores, although a job runs only one.
+    timeout-minutes: 120
     env:
       EXTENT: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 'full' || '' }}
     container:
@@ -27,15 +28,25 @@ jobs:
       # The tests create namespaces and use io_uring.
       options: --privileged --shm-size 4g
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The routing record upgrades from earlier releases.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      # The cache holds Cargo's registry and the compiled dependencies. Only the default branch saves it, which
+      # keeps the repository within its 10 GB. Tags and release artefacts are always built without it.
+      - if: github.ref_type != 'tag' && matrix.command != 'tools/package/release'
+        uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.command }}
+          cache-bin: false
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      # The cache restores the directories of the tools empty, and their installers expect them to be absent.
+      - run: mkdir -p target && find target -mindepth 1 -maxdepth 1 -type d -empty -delete
       - run: ${{ matrix.command }}
       - if: matrix.command == 'tools/package/release'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist/
@@ -50,7 +61,7 @@ jobs:
       GH_REPO: ${{ github.repository }}
       TAG: ${{ github.ref_name }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist
