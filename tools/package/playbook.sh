@@ -144,8 +144,10 @@ write_configurations() {
     there /root/old/usr/bin/watchfire config convert "$proxy" "$source" > "$work/config/origins.d/$proxy.toml"
     printf '[[origins.follow]]\nkind = "%s"\nfiles = ["%s"]\n' "$proxy" "$source" >> "$work/followed/agent.toml"
   done
-  # The rollback must meet a key that the previous release does not support. These are for nginx.
+  # These keys apply to nginx.
   printf '%s\n' 'health_path = "/"' 'pool = [{ match = "shop", move_clients = true }]' >> "$work/followed/agent.toml"
+  # The rollback must meet a key that the previous release does not support.
+  printf '[reports]\nsocket = "/run/watchfire/reports.sock"\nannouncer = "www-data"\n' >> "$work/followed/agent.toml"
 }
 
 start_client() {
