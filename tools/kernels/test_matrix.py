@@ -67,7 +67,7 @@ class Verification(unittest.TestCase):
 class Selection(unittest.TestCase):
     def test_every_documented_kind_has_a_variant(self) -> None:
         reference = (REPOSITORY / "docs/reference/origin-keys.md").read_text()
-        values = reference.split("### `kind`")[1].split("- Values:")[1].splitlines()[0]
+        values = reference.split("### `kind`")[1].split("- Values:")[1].partition("\n- ")[0]
         tested = {variant.keys["kind"] for variant in plan.VARIANTS}
         self.assertEqual(tested, set(re.findall(r'"(.+?)"', values)))
 

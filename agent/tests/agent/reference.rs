@@ -49,7 +49,8 @@ impl Markdown {
     /// Compares the page with `docs/reference/{name}`, or overwrites it if `SNAPSHOTS=overwrite`.
     fn assert_committed(self, name: &str) {
         let path = repository().join("docs/reference").join(name);
-        snapbox::assert_data_eq!(self.0, snapbox::Data::read_from(&path, None).raw());
+        let page = watchfire_testkit::wrap_markdown(&self.0);
+        snapbox::assert_data_eq!(page, snapbox::Data::read_from(&path, None).raw());
     }
 }
 

@@ -11,6 +11,7 @@
 //! - [`has_program`] and [`report_skip`] skip a test that lacks a program or a privilege.
 //! - [`in_sandbox`] runs a test in its own network, where it can use fixed ports.
 //! - [`StallMeter`] excludes the machine's stalls from a measured duration.
+//! - [`wrap_markdown`] wraps the prose of a generated page.
 //!
 //! ```
 //! use watchfire_testkit::{CutLinks, EventQueue, SeededRng};
@@ -35,6 +36,7 @@
 
 mod installed;
 mod links;
+mod markdown;
 mod ports;
 mod process;
 mod proxy;
@@ -49,6 +51,7 @@ pub use installed::{
     report_skip,
 };
 pub use links::CutLinks;
+pub use markdown::wrap_markdown;
 pub use ports::{free_addrs, free_port};
 pub use process::{AgentProcess, Running, run_ok, wait_until};
 pub use proxy::{ProxyProcess, nginx_config, nginx_lua_config, nginx_user};

@@ -39,7 +39,7 @@ fn assert_page(name: &str, body: &str) {
     );
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference");
     let expected = snapbox::Data::read_from(&directory.join(name), None).raw();
-    snapbox::assert_data_eq!(page, expected);
+    snapbox::assert_data_eq!(watchfire_testkit::wrap_markdown(&page), expected);
 }
 
 /// Creates a directory with the files that the documented examples refer to.
