@@ -13,14 +13,26 @@ run_manual() {
   [ -n "$commands" ] && there sh -euc "cd /root/packages; $commands"
 }
 
-# Runs the commands of the phase $1 that `watchfire init` prints for the file $2.
+# Runs the commands of the phase $1 that `watchfire init` prints for the file $2. $3 has options for the shell.
 run_steps() {
   local commands
   commands=$(there watchfire init --json --join watchfire.pop1.example.net --avoid --follow --from "$2" | python3 -c '
 import json, sys
 print("\n".join(line for step in json.load(sys.stdin)["steps"] if step["phase"] == sys.argv[1] for line in step["commands"]))' "$1")
   echo "$commands"
-  there sh -c "cd /root/packages; $commands"
+  [ -n "$commands" ] && there sh "-${3:-}c" "cd /root/packages; $commands"
+}
+
+# Follows the quick start for the proxy $1 through the phase $2. The page leaves the edits of files to `watchfire init`.
+follow_quickstart() {
+  case $1:$2 in
+    varnish:trial) run_manual start/quickstart.md varnish 1 && run_steps trial /etc/varnish/default.vcl eu ;;
+    *:trial) run_manual start/quickstart.md "$1" 1 ;;
+    haproxy:steering) run_manual start/quickstart.md haproxy 2 ;;
+    nginx:steering) run_steps steering /etc/nginx/nginx.conf eu ;;
+    varnish:steering) run_steps steering /etc/varnish/default.vcl eu ;;
+    *) return 1 ;;
+  esac
 }
 
 # Writes Envoy's configuration, with the cluster's health check from standard input.
@@ -92,7 +104,7 @@ count_failures() {
 
 has_state() { within 20 has "\"state\":\"$1\"" there watchfire status --json; }
 
-begin_trial() { run_manual start/quickstart.md "$1" 1 && has_state trial && within 20 has '1 up, 1 down' there watchfire status; }
+begin_trial() { follow_quickstart "$1" trial && has_state trial && within 20 has '1 up, 1 down' there watchfire status; }
 
 end_trial() {
   if [ "$1" = envoy ]; then
@@ -104,7 +116,7 @@ end_trial() {
     configure_envoy < "$work/lines"
     there sh -c "$commands"
   else
-    run_manual start/quickstart.md "$1" 2
+    follow_quickstart "$1" steering
   fi && has_state steering
 }
 

@@ -1,4 +1,4 @@
-"""Installs a build on a server with the quick start's own commands.
+"""Installs a build on a server with the quick start's commands, and with the steps that `watchfire init` prints.
 
 The sandbox has no systemd and no package manager, so the files are installed beforehand, and `systemctl`
 starts the units' command lines.
@@ -25,6 +25,10 @@ HAND_WRITTEN = "/etc/watchfire/origins.d/own.toml"
 JOIN_NAME = "watchfire.pop1.example.net"
 # The keys that the quick start gives a check of nginx, whose path is a guess.
 GUESSED_PATH = {"expect": "200-399", "degraded_status": "400-499"}
+# The programs of the proxies whose files are edited by the commands that `watchfire init` prints.
+EDITED_PROGRAMS = {"nginx": "/usr/sbin/nginx", "varnish": "/usr/sbin/varnishd"}
+# The name of the module kit, which no server needs, because its module is installed beforehand.
+KIT = "watchfire-modules-"
 SYNC_UNIT = "watchfire-sync-haproxy"
 REPORTS_SOCKET = "/run/watchfire/reports.sock"
 
@@ -88,9 +92,18 @@ class Installation:
         time.sleep(0.05)
         if not self.proxy.driver.processes:
             return self.start_agent()
-        for line in commands:
+        for line in commands + self.list_edit_commands():
             self.run(line)
         self.proxy.integrate(self.report["steps"], self.run)
+
+    def list_edit_commands(self) -> list[str]:
+        """Returns the commands that the quick start leaves to `watchfire init`, except for Envoy's."""
+        if self.site.proxy not in EDITED_PROGRAMS:
+            return []
+        # The first command starts the agent, which the quick start's own commands do.
+        _, *commands = (line for step in self.report["steps"] for line in step["commands"] if KIT not in line)
+        assert commands, f"`watchfire init` has printed no command that edits the configuration: {self.report['steps']}"
+        return commands
 
     def prepare_joining(self, peers: "list[Installation]") -> None:
         seeds = "".join(f"{peer.server.host.gossip.split(':')[0]} {JOIN_NAME}\n" for peer in peers[:3])
@@ -105,15 +118,17 @@ class Installation:
         unwanted += [option for option in re.findall(r"--[\w-]+", line) if option not in usage]
         # The servers have two networks, so the gossip needs the option that the manual gives for that case.
         line = f"{line.partition('--from')[0]}--interface gossip --json --from {' '.join(self.proxy.followed_files())}"
-        # No systemd has started Envoy, whose program is not a distribution's.
-        line += " --proxy-unit envoy" * (self.site.proxy == "envoy" and "--proxy-unit" in usage)
         for option in unwanted:
             line = re.sub(rf" {option}( /\S+)*", "", line)
-        report = json.loads(self.server.run(line, (0, 1)))
+        # No systemd has started the proxy, so `init` cannot find the unit for its steps.
+        setup = f" --proxy-unit {self.site.proxy}" * (self.site.proxy != "haproxy")
+        if program := EDITED_PROGRAMS.get(self.site.proxy):
+            setup += f" --proxy-program {program}"
+        report = json.loads(self.server.run(line + setup * ("--proxy-unit" in usage), (0, 1)))
         assert report.get("follows") or "--follow" in unwanted, report["warnings"]
         if "steps" not in report:
             # Releases before 0.5.0 print their steps only for people.
-            current = f"'{THIS.program}' {line.partition(' ')[2]} --dir /run/steps"
+            current = f"'{THIS.program}' {line.partition(' ')[2]}{setup} --dir /run/steps"
             report["steps"] = json.loads(self.server.run(current, (0, 1)))["steps"]
         return report
 

@@ -1,4 +1,5 @@
-//! Runs the commands of `docs/start/quickstart.md` against real proxies.
+//! Runs the commands of `docs/start/quickstart.md` and the steps that `watchfire init` prints, and
+//! verifies the lines that the page shows for each proxy.
 //!
 //! The sandbox has no systemd and no package manager. `systemctl` is a shim that runs the
 //! `ExecStart` line of the packaged unit, and `apt-get` does nothing. `tools/package/trial` can run
@@ -8,18 +9,21 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use serde_json::Value;
 use watchfire_testkit::{has_haproxy, has_nginx, in_sandbox};
 
 use super::markdown::{blocks_in, in_repository};
 use super::shell::{Shell, wait_until};
 use crate::library;
 
+const PAGE: &str = "docs/start/quickstart.md";
+
 const SET_UP: &str = r#"
 for dir in /run /var/lib /var/log; do mount -t tmpfs none $dir; done
 mkdir etc /run/haproxy /run/watchfire-sync-haproxy /var/lib/nginx /var/log/nginx
 cp -R /etc/{passwd,group,nsswitch.conf,ld.so.cache,alternatives,ssl} etc 2> /dev/null || true
 mount --bind etc /etc
-mkdir -p /etc/haproxy /etc/nginx/conf.d
+mkdir -p /etc/envoy /etc/haproxy /etc/nginx/conf.d /etc/varnish
 echo '192.0.2.1 watchfire.pop1.example.net' > /etc/hosts
 ip link add eth0 type veth peer name peer0
 ip address add 192.0.2.1/24 dev eth0
@@ -94,6 +98,24 @@ server {
 }
 ";
 
+const VARNISH: &str = r#"vcl 4.1;
+backend web1 { .host = "192.0.2.10:7001"; .probe = { .url = "/"; } }
+"#;
+
+const ENVOY: &str = "
+static_resources:
+  clusters:
+  - name: shop
+    health_checks:
+    - {timeout: 1s, interval: 1s, healthy_threshold: 2, unhealthy_threshold: 3, http_health_check: {path: /}}
+    load_assignment:
+      cluster_name: shop
+      endpoints:
+      - lb_endpoints:
+        - endpoint: {address: {socket_address: {address: 192.0.2.10, port_value: 7001}}}
+        - endpoint: {address: {socket_address: {address: 192.0.2.10, port_value: 7002}}}
+";
+
 fn start_origins(home: &Path) -> Shell {
     let mut shell = Shell::start("bash", home);
     shell.succeed(&format!("AGENT='{}'", in_repository("agent").display()));
@@ -101,29 +123,62 @@ fn start_origins(home: &Path) -> Shell {
     shell
 }
 
-/// Runs the guide's commands for the proxy whose configuration is in `file`. After the first two,
-/// they must be the ones that `watchfire init` prints.
-fn follow_guide(shell: &mut Shell, file: &str) {
-    let blocks = blocks_in("docs/start/quickstart.md", "sh");
-    let trial = blocks
-        .iter()
-        .position(|block| block.text.contains(file))
-        .unwrap();
-    let printed = shell.succeed(&Vec::from_iter(blocks[trial].text.lines().take(2)).join("\n"));
-    let printed = Vec::from_iter(
-        printed
-            .lines()
-            .filter_map(|line| line.strip_prefix("       ")),
-    );
-    let steps = [2, 0].into_iter().zip(&blocks[trial..]);
-    let steps = Vec::from_iter(
-        steps.map(|(skipped, block)| Vec::from_iter(block.text.lines().skip(skipped))),
-    );
-    assert_eq!(printed, steps.concat());
-    for (commands, state) in steps.iter().zip(["trial", "steering"]) {
+/// Returns the page's commands for the proxy whose configuration is in `file`.
+fn read_commands(file: &str) -> Vec<String> {
+    let page = fs::read_to_string(in_repository(PAGE)).unwrap();
+    let mut sections = page.split("\n## ");
+    let section = sections.find(|it| it.contains(&format!("--from {file}\n")));
+    let blocks = section.unwrap().split("```sh\n").skip(1);
+    let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "```"));
+    lines.map(str::to_owned).collect()
+}
+
+/// Returns the text of each block of the page that is written in `language`.
+fn read_blocks(language: &str) -> Vec<String> {
+    let blocks = blocks_in(PAGE, language).into_iter();
+    blocks.map(|block| block.text).collect()
+}
+
+/// Runs the page's installation and its `watchfire init` for `file`, and then the printed commands.
+/// Those must begin with the page's remaining commands. Returns the number that the page omits.
+fn follow_guide(shell: &mut Shell, file: &str) -> usize {
+    let commands = read_commands(file);
+    let (set_up, shown) = commands.split_at(2);
+    let output = shell.succeed(&set_up.join("\n"));
+    let phases: [&str; 2] = output.split_once("\nTo end the trial").unwrap().into();
+    let phases = phases
+        .map(|text| Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("       "))));
+    let printed = phases.concat();
+    assert_eq!(printed[..shown.len()], *shown);
+    for (commands, state) in phases.iter().zip(["trial", "steering"]) {
         shell.succeed(&commands.join("\n"));
         shell.wait_for("watchfire status --json", &format!("\"state\":\"{state}\""));
     }
+    printed.len() - shown.len()
+}
+
+/// Runs the page's `watchfire init` for the `file` of a stopped `proxy`, and returns the steps that
+/// follow the page's own commands.
+fn plan_remaining_steps(shell: &mut Shell, proxy: &str, file: &str) -> Vec<Value> {
+    let commands = read_commands(file);
+    let report = shell.succeed(&format!(
+        "{} --json --proxy-program /usr/sbin/{proxy} --proxy-unit {proxy}",
+        commands[1]
+    ));
+    let report: Value = serde_json::from_str(&report).unwrap();
+    let (first, others) = report["steps"].as_array().unwrap().split_first().unwrap();
+    assert_eq!(first["commands"], Value::from(&commands[2..]));
+    others.to_vec()
+}
+
+/// Returns the lines that the file `after` has gained, without blank lines. Panics if it has lost a
+/// line of the file `before`.
+fn diff_gained_lines(shell: &mut Shell, before: &str, after: &str) -> String {
+    let difference = shell.run(&format!("diff {before} {after}")).output;
+    assert!(!difference.contains("\n<"), "{difference}");
+    let gained = difference.lines().filter_map(|it| it.strip_prefix("> "));
+    let gained = gained.filter(|line| !line.is_empty());
+    gained.flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Waits until the responses to 30 consecutive requests come from exactly the `expected` origins.
@@ -148,7 +203,9 @@ fn haproxy_avoids_a_dead_origin() {
         shell.succeed("haproxy -D -f /etc/haproxy/haproxy.cfg");
         wait_for_traffic(&mut shell, &["web1", "web2", "web3"]);
 
-        follow_guide(&mut shell, "haproxy.cfg");
+        assert_eq!(follow_guide(&mut shell, "/etc/haproxy/haproxy.cfg"), 0);
+        let config = fs::read_to_string("/etc/haproxy/haproxy.cfg").unwrap();
+        assert_eq!(config, HAPROXY);
         // In the field srv_check_state, 2 means that the check is configured but disabled.
         let disabled_checks = "echo 'show servers state' | socat - /run/haproxy/admin.sock | \
                                awk '$14 == 2 { n++ } END { print n, \"disabled\" }'";
@@ -185,8 +242,54 @@ fn nginx_avoids_a_dead_origin() {
              mount --bind cgroup /proc/$(cat /run/nginx.pid)/cgroup",
         );
 
-        follow_guide(&mut shell, "nginx.conf");
+        shell.succeed("nginx -T > before");
+        // One command edits the configuration, and the other one tests and loads it.
+        assert_eq!(follow_guide(&mut shell, "/etc/nginx/nginx.conf"), 2);
+        shell.succeed("nginx -T > after");
+        let heading = "# configuration file /etc/nginx/conf.d/watchfire.conf:\n";
+        assert_eq!(
+            diff_gained_lines(&mut shell, "before", "after"),
+            heading.to_owned() + &read_blocks("nginx").concat()
+        );
         shell.succeed("kill ${origins[2]}");
         wait_for_traffic(&mut shell, &["web1", "web3"]);
+    });
+}
+
+#[test]
+fn varnish_gains_the_lines_of_the_page() {
+    const FILE: &str = "/etc/varnish/default.vcl";
+    in_sandbox(|| {
+        let home = tempfile::tempdir().unwrap();
+        let mut shell = start_origins(home.path());
+        fs::write(FILE, VARNISH).unwrap();
+        shell.succeed(&format!("cp {FILE} before"));
+        let mut gained = Vec::new();
+        for step in plan_remaining_steps(&mut shell, "varnish", FILE) {
+            // The other commands install the VMOD and load the file, which the comparison harness tests.
+            let commands = step["commands"].as_array().unwrap().iter();
+            let mut commands = commands.filter_map(Value::as_str);
+            if let Some(edit) = commands.find(|it| it.ends_with(&format!("> {FILE}"))) {
+                shell.succeed(edit);
+                gained.push(diff_gained_lines(&mut shell, "before", FILE));
+            }
+        }
+        assert_eq!(gained.len(), 2);
+        assert_eq!(gained, read_blocks("vcl"));
+    });
+}
+
+#[test]
+fn envoy_gains_the_lines_of_the_page() {
+    const FILE: &str = "/etc/envoy/envoy.yaml";
+    in_sandbox(|| {
+        let home = tempfile::tempdir().unwrap();
+        let mut shell = start_origins(home.path());
+        fs::write(FILE, ENVOY).unwrap();
+        let steps = plan_remaining_steps(&mut shell, "envoy", FILE);
+        let edits = steps.iter().flat_map(|it| it["edits"].as_array().unwrap());
+        let lines = Vec::from_iter(edits.map(|edit| edit["lines"].as_str().unwrap()));
+        assert_eq!(lines.len(), 3);
+        assert_eq!(lines, read_blocks("yaml"));
     });
 }
