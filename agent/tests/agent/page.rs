@@ -2,8 +2,6 @@
 //! contain markup must stay text, and the page must send requests only to its own agent.
 
 use std::fmt::Write as _;
-use std::fs;
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -39,15 +37,6 @@ pub(crate) fn open(pop: &Pop) {
 /// Returns the URL of the status page, including its key.
 fn url(agent: &crate::support::Agent) -> String {
     agent.cli_ok(&["page"]).trim().to_owned()
-}
-
-/// Saves a screenshot if the environment requests screenshots.
-fn keep(browser: &Browser, name: &str) {
-    let picture = browser.screenshot();
-    assert!(picture.len() < 200 << 10, "{name}: {} bytes", picture.len());
-    if let Ok(folder) = std::env::var("WATCHFIRE_PICTURES") {
-        fs::write(Path::new(&folder).join(name), picture).unwrap();
-    }
 }
 
 /// Asserts that the page sent requests only to its agent, put the key in no request URL, and logged
@@ -149,7 +138,6 @@ fn pools_outages_and_explanations_are_shown_and_have_links() {
         let shown = browser.run(&format!("return {read_duration}"));
         browser.wait(&format!("{read_duration} !== {shown}"), TIMEOUT);
     }
-    keep(&browser, "page-5.webp");
     browser.resize(390, 700);
     assert_failure_is_on_the_first_screen(&browser);
     browser.resize(1280, 800);
@@ -434,7 +422,6 @@ fn twenty_thousand_origins_are_shown_searched_and_served_quickly() {
          return drawn",
     );
     assert!(inked.as_u64().unwrap() > 2 * u64::from(MANY), "{inked}");
-    keep(&browser, "page-20000.webp");
     farm.clear_fault(0..3).unwrap();
     browser.wait(
         "document.getElementById('show-down').textContent === '✕ 0 down'",

@@ -164,13 +164,6 @@ impl Browser {
         self.devtools("Emulation.setDeviceMetricsOverride", &metrics);
     }
 
-    /// Returns a screenshot in WebP format.
-    pub(crate) fn screenshot(&self) -> Vec<u8> {
-        let params = json!({ "format": "webp", "quality": 70 });
-        let picture = self.devtools("Page.captureScreenshot", &params);
-        decode_base64(picture["data"].as_str().unwrap())
-    }
-
     /// Returns the console messages since the previous call.
     pub(crate) fn take_console_messages(&self) -> Vec<String> {
         let entries = self.post("/se/log", &json!({ "type": "browser" }));
@@ -211,22 +204,4 @@ impl Drop for Browser {
         super::signal(&self.driver, nix::sys::signal::Signal::SIGTERM);
         let _ = self.driver.wait();
     }
-}
-
-fn decode_base64(text: &str) -> Vec<u8> {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let digits = text.bytes().filter_map(|byte| {
-        let at = DIGITS.iter().position(|digit| *digit == byte)?;
-        u32::try_from(at).ok()
-    });
-    let digits: Vec<u32> = digits.collect();
-    digits
-        .chunks(4)
-        .flat_map(|four| {
-            let bits = four.iter().fold(0, |bits, digit| bits << 6 | digit);
-            let bits = bits << (6 * (4 - four.len()));
-            let bytes = bits.to_be_bytes();
-            bytes[1..four.len()].to_vec()
-        })
-        .collect()
 }
