@@ -65,6 +65,21 @@ ORIGINS_FILES = {
     "invalid": "not TOML\n",
 }
 
+TARGET_LISTS = {
+    "complete": '[{"targets": ["192.0.2.1:80"]}]\n',
+    "other-shape": '[{"ServiceAddress": "192.0.2.1"}]\n',
+    "invalid": "[{\n",
+}
+
+# Nothing listens on port 9, and `bench origins` stops at once because its standard input is closed.
+BENCHMARKS = [
+    "bench origins --count 1",
+    "bench origins --listen 127.0.0.1 --count 2",
+    "bench probe http://127.0.0.1:9/",
+    "bench probe http://127.0.0.1:9/ --sweep",
+    "bench probe http://127.0.0.1:9/ --rate 10 --duration 100ms",
+]
+
 # These subcommands get the path of a socket on which no agent listens.
 NEED_AN_AGENT = [
     "config diff",
@@ -77,6 +92,7 @@ NEED_AN_AGENT = [
     "origin drain shop",
     "origin remove shop",
     "origin up shop",
+    "outages",
     "reload",
     "why shop",
 ]
@@ -93,7 +109,10 @@ def collect(program: Program) -> Surface:
             init = f"init --dir {path}.d"
             lines += [f"config convert {proxy} {path}", f"{init} --proxy {proxy} --from {path}"]
         lines.append(f"config convert {proxy} inputs/absent")
+    for kind, text in TARGET_LISTS.items():
+        write(f"inputs/targets-{kind}.json", text)
+        lines.append(f"config convert prometheus inputs/targets-{kind}.json")
     for kind, text in ORIGINS_FILES.items():
         write(f"inputs/{kind}.toml", text)
         lines.append(f"config check inputs/{kind}.toml")
-    return {f"exit {line}": str(program.run(line).returncode) for line in lines}
+    return {f"exit {line}": str(program.run(line).returncode) for line in lines + BENCHMARKS}

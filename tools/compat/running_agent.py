@@ -9,7 +9,7 @@ from pathlib import Path
 import admin_api
 import metrics
 from sandbox import HOME, Handler, Program, wait_until, write
-from surface import Surface, add_fields
+from surface import Surface, add, add_fields
 
 AGENT = """
 node = { name = "edge-1", pop = "ams1", state_dir = "state" }
@@ -55,10 +55,11 @@ origin = [
 
 HAPROXY = "backend shop\n  option httpchk\n  server one 127.0.0.1:80 check\n"
 HAPROXY_WITH_REMARK = HAPROXY + "  option external-check\n"
+TARGETS = '[{"targets": ["127.0.0.1:8080"], "labels": {"name": "shop"}}]\n'
 
 # These subcommands print an answer of the admin API, which the OpenAPI document describes in
 # full. Their nested values depend on timing, so only their top-level fields are recorded.
-API_ANSWERS = ("status", "why", "top", "events", "member list", "check up --everywhere")
+API_ANSWERS = ("status", "why", "top", "events", "outages", "member list", "check up --everywhere")
 
 WITHOUT_AGENT = [
     "check http://127.0.0.1:8080/",
@@ -71,6 +72,8 @@ WITHOUT_AGENT = [
     "config convert haproxy remark.cfg",
     "config convert haproxy missing.cfg",
     "init --dir new --join 127.0.0.1 --interface lo --from haproxy.cfg",
+    "config convert prometheus targets.json",
+    "init --dir listed --join 127.0.0.1 --interface lo --from targets.json",
     "status --socket missing.sock",
     "table get up --table missing",
     "no-such-subcommand",
@@ -98,6 +101,7 @@ WITH_AGENT = [
     "top",
     "page",
     "events --name down",
+    "events --name flapping --kind down",
     "flapping",
     "outages",
     "table get up",
@@ -131,6 +135,8 @@ def add_run(surface: Surface, program: Program, line: str, flags: str, label: st
     for text in result.stdout.splitlines() if "--json" in flags else []:
         depth = 1 if line.startswith(API_ANSWERS) else 16
         add_fields(surface, f"json {label or line} $", json.loads(text), depth)
+    # Whether a span has this field depends on timing. The OpenAPI document describes it.
+    surface.pop(f"json {line} $.first_failure_ms", None)
 
 
 def add_reason_codes(surface: Surface, program: Program) -> None:
@@ -222,6 +228,7 @@ def collect(program: Program) -> Surface:
     write("origins.toml", ORIGINS)
     write("api.token", "0123456789abcdef0123456789abcdef\n")
     write("haproxy.cfg", HAPROXY)
+    write("targets.json", TARGETS)
     write("remark.cfg", HAPROXY_WITH_REMARK)
     program.require(f"key new {HOME / 'pop.key'}")
     for line in WITHOUT_AGENT:
@@ -246,4 +253,10 @@ def collect_reports(program: Program) -> Surface:
     add_fields(surface, "json demo $", program.query("demo --origins 20 --nodes 3 --seconds 18"))
     bench = "bench probe --targets 2 --rate 20 --duration 1"
     add_fields(surface, "json bench probe $", program.query(bench))
+    sweep = "bench probe --sweep --targets 1 --max-rate 1 --duration 1"
+    add_fields(surface, "json bench probe --sweep $", program.query(sweep))
+    # These fields are null if no rate was sustained, which depends on the host's load.
+    for field in ("late_us_p99", "latency_us_p99"):
+        if (entry := f"json bench probe --sweep $.sweeps[].{field}") in surface:
+            add(surface, entry, "integer|null")
     return surface
