@@ -1,4 +1,4 @@
-//! Runs the HAProxy and C examples of `docs/proxies/proxies.md` against a real agent.
+//! Runs the HAProxy and C examples of `docs/proxies/low-level.md` against a real agent.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,7 +22,7 @@ origins = { files = ["origins.toml"] }
 
 /// Returns the page's only example in `language`.
 fn example(language: &str) -> String {
-    let mut blocks = blocks_in("docs/proxies/proxies.md", language);
+    let mut blocks = blocks_in("docs/proxies/low-level.md", language);
     assert_eq!(blocks.len(), 1, "examples in {language}");
     blocks.remove(0).text
 }

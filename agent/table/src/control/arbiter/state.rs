@@ -2,7 +2,7 @@
 //!
 //! A switch between the verdict and the proxy's own check never brings a server back sooner than the
 //! proxy's own thresholds would. `watchfire-sim switches` verifies that in every reachable state, and
-//! `docs/proxies/proxies.md` has the same states as a table.
+//! `docs/design/integrations.md` has the same states as a table.
 
 use super::Ruling;
 use super::server::Server;
