@@ -123,9 +123,9 @@ def name_setup(outcome: Outcome) -> str:
 
 
 def main() -> int:
-    parser = create_parser(__doc__, jobs=3)
+    parser = create_parser(__doc__, jobs=2)
     parser.add_argument("--setups", nargs="+", choices=SETUPS, default=[*SETUPS])
-    parser.add_argument("--servers", type=int, default=8, choices=range(1, 33), metavar="N", help="the size of the POP")
+    parser.add_argument("--servers", type=int, default=4, choices=range(1, 33), metavar="N", help="the size of the POP")
     parser.add_argument("--seed", type=int, default=1, help="the seed for the order and the length of the faults")
     parser.add_argument("--chart", type=Path, default=REPOSITORY / "target/gain.svg")
     args = parser.parse_args()
