@@ -1,24 +1,29 @@
 #!/usr/bin/env python3
 """Runs a released agent, and saves the state directory that it writes with its configuration.
 
+It also saves the messages with which another member requests the history in that directory.
 agent/tests/agent/released_state.rs starts the current build on the result. The agent's clock is
 set to the past with libfaketime, so the state is old, and never in the future, on any host.
 """
 
 import argparse
+import contextlib
 import os
 import shutil
 import socket
 import subprocess
 import time
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from string import Template
 
 import sandbox
 from running_agent import wait_for_verdict
 from sandbox import HOME, Handler, Program, wait_until, write
 
 RECORDED_AT = datetime(2025, 1, 1, tzinfo=UTC)
+ETH_P_IP = 0x0800
 
 # Nothing listens at the webhook's port, so every event stays in the spool.
 AGENT = """\
@@ -45,6 +50,24 @@ gossip = { bind = "127.0.0.1:7947", join = ["127.0.0.1:7946"], insecure = true }
 table = { path = "peer.table", capacity = 256 }
 admin = { socket = "peer.sock" }
 origins = { files = [] }
+"""
+
+# In the agent's first run, the peer owns every check, so that the agent can have a local Down.
+FIRST_RUN = Template("""\
+node = { name = "$name", pop = "ams1", state_dir = "$state", capacity = $capacity }
+gossip = { bind = "127.0.0.1:$port", join = ["127.0.0.1:7946"], insecure = true }
+probe = { allow = ["127.0.0.0/8"], join_patience = "100ms", user_agent = "{node}" }
+table = { path = "$table", capacity = 256 }
+admin = { socket = "$name.sock" }
+reports = { socket = "$name.reports" }
+defaults = { interval = "1s", timeout = "1s", rise = 1, fall = 3, avoid = true }
+origins = { files = ["origins.toml"] }
+""")
+
+LOADED = """\
+backend loaded
+    http-request deny if { nbsrv eq 0 }
+    server one 127.0.0.1:8080 check inter 1s
 """
 
 HAPROXY = """\
@@ -80,6 +103,8 @@ origin = [
     { name = "forced", address = "127.0.0.1:8080", path = "/forced" },
     { name = "drained", address = "127.0.0.1:8080", path = "/drained" },
     { name = "expired", address = "127.0.0.1:8080", path = "/expired" },
+    { name = "blocked", address = "127.0.0.1:8080", path = "/blocked" },
+    { name = "closed", address = "127.0.0.1:9" },
 ]
 """
 
@@ -98,10 +123,32 @@ OPERATIONS = [
     "origin down expired --for 1h",
     "origin up elsewhere --for 10y",
     "member evict edge-9 --why broken",
+    "freeze --why incident",
+    "unfreeze",
 ]
 
 
+def run_with_local_down(program: Program) -> None:
+    """Runs the agent for an earlier period, in which an origin rejects only this server."""
+    for file, name, state, capacity, port, table in (
+        ("first.toml", "edge-1", "state", 0, 7946, "table"),
+        ("owner.toml", "edge-2", "peer", 100, 7947, "peer.table"),
+    ):
+        keys = {"name": name, "state": state, "capacity": capacity, "port": port, "table": table}
+        write(file, FIRST_RUN.substitute(keys))
+    blocked = '{ name = "blocked", address = "127.0.0.1:8080", path = "/blocked" }'
+    write("origins.toml", f"origin = [{blocked}]\n")
+    with program.agent("owner.toml"), program.agent("first.toml"):
+        wait_for_verdict(program, "blocked", "up")
+        Handler.rejected_nodes.add("edge-1")
+        program.require("origin report blocked --config first.toml")
+        wait_for_verdict(program, "blocked", "down")
+        Handler.rejected_nodes.clear()
+        wait_for_verdict(program, "blocked", "up")
+
+
 def operate(program: Program) -> None:
+    wait_for_verdict(program, "closed", "down")
     for name in ("shop", "named", "forced", "drained", "expired", "remote", "followed/one"):
         wait_for_verdict(program, name, "up")
     wait_for_verdict(program, "loaded/one", "up")
@@ -135,6 +182,42 @@ def reject_envoy_update(program: Program, link: socket.socket) -> None:
     wait_until("the earlier version", lambda: "127.0.0.5" in retained.read_text())
 
 
+def read_history_frames(capture: socket.socket) -> Iterator[bytes]:
+    """Yields the captured frames of gossip protocol 7. On loopback, each is one TCP segment."""
+    with contextlib.suppress(BlockingIOError):
+        while packet := capture.recv(1 << 16, socket.MSG_DONTWAIT):
+            segment = packet[4 * (packet[0] & 15) :]
+            if packet[9] == socket.IPPROTO_TCP:
+                frame = segment[4 * (segment[12] >> 4) + 4 :]
+                if frame.startswith(b"WF\x07"):
+                    yield frame
+
+
+def record_history_exchange(program: Program) -> str:
+    """Lets a new member request the agent's history. Returns a line for each message."""
+    until = datetime.fromtimestamp(time.time() + int(os.environ["FAKETIME"]), UTC)
+    query = f"outages --since 2024-12-31 --until {until:%FT%T.%fZ} --name * --config peer.toml"
+    shutil.rmtree("peer")
+    with (
+        program.agent("agent.toml"),
+        program.agent("peer.toml"),
+        socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as capture,
+    ):
+        wait_until("the agent's history", lambda: "edge-1" in program.query(query)["servers"])
+        capture.bind(("lo", ETH_P_IP))
+        program.require(query)
+        frames = list(read_history_frames(capture))
+    lines = []
+    for frame in frames:
+        # The body follows a header of 32 bytes. It has a step, a token of 16 bytes and the payload.
+        step, payload = frame[32], frame[49:-16]
+        if step == 1:
+            lines.append(f"hello {frame.hex()}\n")
+        elif name := {3: "request", 4: "response"}.get(step):
+            lines.append(f"{name} {payload.decode()}\n")
+    return "".join(lines)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("watchfire", type=Path, help="the released program")
@@ -143,10 +226,8 @@ def main() -> None:
     program, directory = Program(options.watchfire.resolve()), options.directory.resolve()
     sandbox.enter()
     sandbox.start_servers()
-    for name, text in (("agent.toml", AGENT), ("peer.toml", PEER), ("origins.toml", ORIGINS)):
-        write(name, text)
     write("haproxy.cfg", HAPROXY)
-    write("loaded.cfg", "backend loaded\n    server one 127.0.0.1:8080 check inter 1s\n")
+    write("loaded.cfg", LOADED)
     write("envoy.yaml", ENVOY.replace("HOST", "127.0.0.5"))
     subprocess.run(["/usr/sbin/haproxy", "-D", "-q", "-f", "haproxy.cfg"], check=True)
     os.environ.update(
@@ -154,6 +235,9 @@ def main() -> None:
         FAKETIME=f"{RECORDED_AT.timestamp() - time.time():.0f}",
         FAKETIME_DONT_FAKE_MONOTONIC="1",
     )
+    run_with_local_down(program)
+    for name, text in (("agent.toml", AGENT), ("peer.toml", PEER), ("origins.toml", ORIGINS)):
+        write(name, text)
     # The peer stops last, so that the agent's state lists it as a member.
     with (
         socket.socket(socket.AF_UNIX) as envoy,
@@ -165,6 +249,7 @@ def main() -> None:
         wait_until("the list of peers", (HOME / "state/edge-1.peers").exists)
     shutil.copytree("state", directory / "state", ignore=shutil.ignore_patterns("*.lock"))
     shutil.copy("agent.toml", directory)
+    (directory / "history_exchange.txt").write_text(record_history_exchange(program), "utf-8")
 
 
 if __name__ == "__main__":

@@ -117,6 +117,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     # The status of each path that does not return 200.
     statuses: ClassVar[dict[str, int]] = {}
+    # The names of the agents whose requests get the status 403.
+    rejected_nodes: ClassVar[set[str]] = set()
     events: ClassVar[list[Any]] = []
 
     def do_GET(self) -> None:
@@ -128,7 +130,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.reply(b"")
 
     def reply(self, body: bytes) -> None:
-        self.send_response(self.statuses.get(self.path, 200))
+        user_agent = self.headers.get("User-Agent", "")
+        is_rejected = any(name in user_agent for name in tuple(self.rejected_nodes))
+        self.send_response(403 if is_rejected else self.statuses.get(self.path, 200))
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
