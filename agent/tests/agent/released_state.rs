@@ -4,6 +4,8 @@
 //! `tools/compat/record_state.py`. The files hold absolute paths and fixed ports, so the tests run
 //! in a sandbox. Never regenerate them.
 
+mod history_exchange;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -51,6 +53,14 @@ fn wait_for_verdict(name: &str, verdict: &str) {
             "{name} is not {verdict}: {entry}"
         );
         std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -181,8 +191,12 @@ fn restore_state(release: &str) {
 }
 
 fn start_agent() -> Running {
+    start_agent_with("agent.toml")
+}
+
+fn start_agent_with(config: &str) -> Running {
     let mut command = Command::new(WATCHFIRE);
-    command.args(["run", "--config", &format!("{HOME}/agent.toml")]);
+    command.args(["run", "--config", &format!("{HOME}/{config}")]);
     Running(command.env_clear().spawn().unwrap())
 }
 
@@ -312,6 +326,34 @@ fn the_state_of_0_6_0_is_found() {
     watchfire_testkit::in_sandbox(|| assert_state_is_found("0.6.0", assert_files_since_0_4_0));
 }
 
+/// The tests in `history_exchange` read the new file `edge-1.spans`.
+#[test]
+fn the_state_of_0_7_0_is_found() {
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("0.7.0", assert_files_since_0_4_0));
+}
+
+#[test]
+fn the_name_of_a_peer_and_the_fallback_of_a_pool_in_the_state_of_0_7_0_are_found() {
+    watchfire_testkit::in_sandbox(|| {
+        restore_state("0.7.0");
+        fs::write("origins.toml", "").unwrap();
+        // No proxy has loaded this edit, which lacks the recorded `nbsrv` rule.
+        let backend = "backend loaded\n server one 127.0.0.1:8080 check\n";
+        fs::write("loaded.cfg", backend).unwrap();
+        let _agent = start_agent();
+        let record = read_check_record();
+        assert!(record.ends_with(" 1 0"), "{record}");
+        // The peer is not running, so only the file connects its name with its address.
+        wait_until("the admin API", || {
+            query("member forget edge-2").is_object()
+        });
+        wait_until("the removal of the peer", || {
+            let peers = fs::read_to_string("state/edge-1.peers").unwrap();
+            !peers.contains("127.0.0.1:7947")
+        });
+    });
+}
+
 /// The saved conversion has the host 127.0.0.6, but Envoy rejected it and still runs 127.0.0.5.
 #[test]
 fn the_earlier_version_of_an_envoy_cluster_in_the_state_of_0_5_0_is_found() {
@@ -329,25 +371,34 @@ fn the_earlier_version_of_an_envoy_cluster_in_the_state_of_0_5_0_is_found() {
     });
 }
 
+/// Returns the link's record for `loaded/one`, which ends with the flags `has_fallback` and `is_agreed`.
+fn read_check_record() -> String {
+    let mut link = connect_link();
+    link.write_all(b"hello\thaproxy\tsync-haproxy\trecorded\n\0")
+        .unwrap();
+    let mut lines = BufReader::new(&link).lines().map(Result::unwrap);
+    let record = lines.find(|line| line.starts_with("check\tloaded/one\t"));
+    record.unwrap()
+}
+
 /// Returns whether the agent sends an agreement for the check of `loaded/one`, whose pool has this `path`.
 fn is_path_agreed(release: &str, path: &str) -> bool {
     let config = fs::read_to_string(Path::new(FIXTURE).join(release).join("agent.toml")).unwrap();
     let pool = format!(r#"["loaded.cfg"], pool = [{{ match = "*", path = "{path}" }}]"#);
     fs::write("agent.toml", config.replace(r#"["loaded.cfg"]"#, &pool)).unwrap();
     let _agent = start_agent();
-    let mut link = connect_link();
-    link.write_all(b"hello\thaproxy\tsync-haproxy\trecorded\n\0")
-        .unwrap();
-    let mut lines = BufReader::new(&link).lines().map(Result::unwrap);
-    let record = lines.find(|line| line.starts_with("check\tloaded/one\t"));
-    record.unwrap().ends_with(" 1")
+    read_check_record().ends_with(" 1")
 }
 
 /// Release 0.5.0 applied a pool's own path without storing an agreement. Later, such a path may be a typo.
 #[test]
 fn only_a_path_that_0_5_0_has_applied_needs_no_agreement() {
     watchfire_testkit::in_sandbox(|| {
-        for (release, expected) in [("0.5.0", [true, true, false]), ("0.6.0", [false; 3])] {
+        for (release, expected) in [
+            ("0.5.0", [true, true, false]),
+            ("0.6.0", [false; 3]),
+            ("0.7.0", [true, true, false]),
+        ] {
             std::env::set_current_dir("/").unwrap();
             let _ = fs::remove_dir_all(HOME);
             restore_state(release);
@@ -357,6 +408,11 @@ fn only_a_path_that_0_5_0_has_applied_needs_no_agreement() {
             let saved = "state/edge-1.follow-f13533d033fecd06.json";
             let json = fs::read_to_string(saved).unwrap();
             fs::write(saved, json.replace(r#""kind":"tcp""#, r#""kind":"http""#)).unwrap();
+            // Release 0.7.0 stores this hash for `/primary` when it starts on the state of 0.5.0.
+            let load = "state/edge-1.follow-f13533d033fecd06.load";
+            let json = fs::read_to_string(load).unwrap();
+            let hashes = r#""agreed_paths":[17485632616944219048]"#;
+            fs::write(load, json.replace(r#""agreed_paths":[]"#, hashes)).unwrap();
             let agreed =
                 ["/primary", "/primary", "/primray"].map(|path| is_path_agreed(release, path));
             assert_eq!(agreed, expected, "{release}");
