@@ -108,7 +108,7 @@ roll_back() {
   first=${hosts[0]} holds "a server switches to socket activation" \
     there sh -ec 'systemctl disable --now watchfire-serve; systemctl enable --now watchfire-serve.socket'
 
-  refuses "a rollback with the newer configuration" old followed '\(avoid\|follow\|health_path\|move_clients\)'
+  refuses "a rollback with the newer configuration" old followed '\(avoid\|follow\|health_path\|move_clients\|announcer\)'
   holds "the playbook rolls back to $(version_of old)" play old config -e "$services" "${@:2}"
   holds "every service runs that version" on_each runs old
   holds "nginx reloads" on_each there systemctl reload nginx
