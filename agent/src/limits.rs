@@ -448,6 +448,14 @@ pub(crate) const NOTICES_PER_SOURCE: usize = 20;
 /// keeps the previous list.
 pub(crate) const ENVOY_RESPONSE_BYTES: usize = 128 << 20;
 
+/// Timeout of a request for HTTP service discovery, including redirects and the response body. After
+/// a timeout, the agent keeps the previous list.
+pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Maximum size of a response of HTTP service discovery, in bytes. The origins file for a larger
+/// response would exceed its own limit, so the agent keeps the previous list.
+pub(crate) const DISCOVERY_RESPONSE_BYTES: u64 = 32 << 20;
+
 /// Timeout for reading the hosts of Envoy. At the timeout, the agent keeps the previous list.
 pub(crate) const ENVOY_TIMEOUT: Duration = Duration::from_secs(10);
 

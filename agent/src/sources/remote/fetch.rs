@@ -9,15 +9,9 @@ use watchfire_config::{HttpUrl, Remote, read_headers_file, to_sensitive_headers}
 use super::groups;
 use super::response::CORRECT_RESPONSE;
 use crate::http_client::{HttpError, HttpRequest, retry_after};
+use crate::limits::{DISCOVERY_RESPONSE_BYTES, DISCOVERY_TIMEOUT};
 use crate::sources::notices::Notices;
 use crate::sources::poller::{FetchError, Fetcher};
-
-/// The time limit for a request, including redirects and the response body.
-const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The maximum size of a response body, in bytes. A larger response is rejected, because the
-/// origins file generated from it would be too large to read.
-const BODY_BYTES: u64 = 32 << 20;
 
 /// A client that fetches origins from the control plane. It remembers the last response to detect
 /// changes, and honours `Retry-After`.
@@ -109,7 +103,7 @@ impl RemoteFetcher {
             headers: HeaderMap::from_iter(tag),
             body: None,
             roots: roots.certificates().collect(),
-            timeout: TIMEOUT,
+            timeout: DISCOVERY_TIMEOUT,
         };
         request.send().map_err(|error| {
             let hint = match &error {
@@ -131,7 +125,10 @@ pub(super) fn fetch_once(remote: &Remote) -> Result<Vec<u8>, FetchError> {
 }
 
 fn read_body(response: &mut Response<ureq::Body>) -> Result<Vec<u8>, FetchError> {
-    let body = response.body_mut().with_config().limit(BODY_BYTES);
+    let body = response
+        .body_mut()
+        .with_config()
+        .limit(DISCOVERY_RESPONSE_BYTES);
     body.read_to_vec().map_err(|error| {
         let what = format!("failed to read the response: {error}");
         FetchError::new(what, hint_for_transport_error(&error))
