@@ -12,7 +12,6 @@ from typing import NamedTuple
 from proxies.fixtures.sandbox import REPOSITORY
 from proxies.harness.campaign import (
     Campaign,
-    Outcome,
     create_parser,
     print_table,
     report,
@@ -45,9 +44,9 @@ class Setup(NamedTuple):
 SETUPS = {
     "haproxy": Setup("haproxy", "HAProxy", "default settings", {}),
     "haproxy-retries": Setup("haproxy", "HAProxy", "with retry-on", {"lines": [*duel.REDISPATCH, duel.RETRY_ON]}),
-    "varnish": Setup("varnish", "Varnish", "without retries", {}),
     "envoy": Setup("envoy", "Envoy", "with outlier detection", {}),
     "nginx": Setup("nginx", "nginx", "with retries", {}),
+    "varnish": Setup("varnish", "Varnish", "without retries", {}),
 }
 POOLS, ORIGINS, RATE, BACKGROUND = 3, 3, 100, 0.01
 PANELS = {"probes": "Probes per second and origin", "failed": "Failed client requests"}
@@ -118,10 +117,6 @@ def print_tables(results: dict[str, Figures]) -> None:
         print_table(title, dict(sorted(tables[title].items())))
 
 
-def name_setup(outcome: Outcome) -> str:
-    return outcome.scenario.name.partition("-")[2]
-
-
 def main() -> int:
     parser = create_parser(__doc__, jobs=2)
     parser.add_argument("--setups", nargs="+", choices=SETUPS, default=[*SETUPS])
@@ -130,8 +125,11 @@ def main() -> int:
     parser.add_argument("--chart", type=Path, default=REPOSITORY / "target/gain.svg")
     args = parser.parse_args()
     campaign = Campaign(args)
-    outcomes = campaign.run([create(name, args.servers, args.seed) for name in args.setups])
-    results = {name_setup(outcome): outcome.values for outcome in outcomes}
+    outcomes = []
+    # Varnish's threads need the whole machine.
+    for is_varnish in (False, True):
+        outcomes += campaign.run([create(name, args.servers, args.seed) for name in args.setups if (name == "varnish") == is_varnish])
+    results = {outcome.scenario.name.partition("-")[2]: outcome.values for outcome in outcomes}
     if args.json:
         print(json.dumps(results))
     else:
