@@ -1,5 +1,6 @@
 """Decides whether the machine was too busy for a play to say anything about Watchfire."""
 
+import collections
 import contextlib
 import dataclasses
 import threading
@@ -8,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from proxies.harness.judge import Record
-from proxies.harness.scenario import Scenario
+from proxies.harness.scenario import Event, Scenario
 
 # A machine is overloaded if it delays a thread of normal priority by LATE_S in this share of the samples. An
 # agent considers itself overloaded from that delay on.
@@ -64,6 +65,22 @@ def start_sampling() -> Samples:
     threading.Thread(target=sample_delays, args=[samples.delays_s], daemon=True).start()
     threading.Thread(target=sample_waits, args=[samples.waits], daemon=True).start()
     return samples
+
+
+def omit_injected_timeouts(records: Sequence[Record], scenario: Scenario, starts: Sequence[tuple[Event, float]]) -> list[Record]:
+    """Returns `records` without those of a pool while one of its origins hangs or drops packets.
+
+    Such a fault causes timeouts by itself, and at its end, all of Varnish's blocked threads wait for a core at once.
+    An overload would also show in the other pools, so a scenario with only one pool keeps all records.
+    """
+    pools = scenario.site.pools if len(scenario.site.pools) > 1 else []
+    periods = collections.defaultdict(list)
+    for event, at in starts:
+        if event.kind == "pause" or event.args.get("how") == "drop":
+            for pool in pools:
+                if {*pool.hosts} & {*event.args.get("hosts", [])}:
+                    periods[pool.name].append((at, at + event.args.get("seconds", 0)))
+    return [record for record in records if not any(began <= record.at < ended for began, ended in periods.get(record.subject, []))]
 
 
 def find_evidence(records: Sequence[Record], samples: Samples, stall_s: float) -> str:

@@ -85,7 +85,8 @@ def measure(bed: Testbed, logs: Path) -> Result:
     for proxy in bed.proxies:
         assert proxy.driver.process.poll() is None, f"a proxy has exited:\n{proxy.driver.log()[-1000:]}"
     records = bed.read_records()
-    if void := overload.find_evidence([record for record in records if record.at > began], samples, scenario.stall_s):
+    unexplained = overload.omit_injected_timeouts([record for record in records if record.at > began], scenario, starts)
+    if void := overload.find_evidence(unexplained, samples, scenario.stall_s):
         return Result(void=void)
     by_subject: dict[str, list[Record]] = collections.defaultdict(list)
     for record in records:

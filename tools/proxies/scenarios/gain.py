@@ -44,9 +44,9 @@ class Setup(NamedTuple):
 SETUPS = {
     "haproxy": Setup("haproxy", "HAProxy", "default settings", {}),
     "haproxy-retries": Setup("haproxy", "HAProxy", "with retry-on", {"lines": [*duel.REDISPATCH, duel.RETRY_ON]}),
+    "varnish": Setup("varnish", "Varnish", "without retries", {}),
     "envoy": Setup("envoy", "Envoy", "with outlier detection", {}),
     "nginx": Setup("nginx", "nginx", "with retries", {}),
-    "varnish": Setup("varnish", "Varnish", "without retries", {}),
 }
 POOLS, ORIGINS, RATE, BACKGROUND = 3, 3, 100, 0.01
 PANELS = {"probes": "Probes per second and origin", "failed": "Failed client requests"}
@@ -125,10 +125,7 @@ def main() -> int:
     parser.add_argument("--chart", type=Path, default=REPOSITORY / "target/gain.svg")
     args = parser.parse_args()
     campaign = Campaign(args)
-    outcomes = []
-    # Varnish's threads need the whole machine.
-    for is_varnish in (False, True):
-        outcomes += campaign.run([create(name, args.servers, args.seed) for name in args.setups if (name == "varnish") == is_varnish])
+    outcomes = campaign.run([create(name, args.servers, args.seed) for name in args.setups])
     results = {outcome.scenario.name.partition("-")[2]: outcome.values for outcome in outcomes}
     if args.json:
         print(json.dumps(results))

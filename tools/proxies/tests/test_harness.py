@@ -1,16 +1,27 @@
 """The parts of the harness that need no proxy: the judge, the file format and the shortening."""
 
+import collections
 import itertools
 import re
 import unittest
 from pathlib import Path
+from xml.etree import ElementTree
 
 from proxies.fixtures.zone import HeldAnswer
 from proxies.harness import overload, runner
 from proxies.harness.campaign import shorten
 from proxies.harness.judge import Reading, Record, judge, read
 from proxies.harness.scenario import ALONE, OURS, PROXIES, Measure, Scenario
-from proxies.scenarios import deployments, failover, gate, mixed, operations, pools
+from proxies.scenarios import (
+    deployments,
+    failover,
+    gain,
+    gate,
+    mixed,
+    operations,
+    origin_faults,
+    pools,
+)
 from proxies.scenarios.operation_steps import generate_with_dns
 
 
@@ -47,6 +58,22 @@ class Harness(unittest.TestCase):
         self.assertFalse(is_void(wait_s=2))
         self.assertFalse(is_void(timeouts=500))
 
+    def test_the_timeouts_of_an_injected_fault_are_no_evidence_of_an_overload(self):
+        scenario = gain.create("varnish", 4, 1)
+        hang = next(event for event in scenario.events if event.kind == "pause")
+        during, later, elsewhere = (Record("failed", at, ALONE, pool, "single:0") for at, pool in ((101, "p0"), (130, "p0"), (101, "p1")))
+        records = [during, later, elsewhere]
+        self.assertEqual(overload.omit_injected_timeouts(records, scenario, [(hang, 100)]), [later, elsewhere])
+        del scenario.site.pools[1:]
+        self.assertEqual(overload.omit_injected_timeouts(records, scenario, [(hang, 100)]), records)
+
+    def test_the_chart_has_every_fault_in_every_pool_and_the_measured_figures(self):
+        measured = collections.Counter(entry.name for event in gain.create("haproxy", 4, 1).events for entry in event.measures)
+        self.assertEqual({measured[f"failed {kind}"] for kind in (*origin_faults.COMMON, "brown-out", "error-500", "forbidden")}, {3})
+        chart = gain.draw_chart({"nginx": {"probes": {OURS: 1, ALONE: 0}, "failed": {OURS: 300, ALONE: 1200}}}, 4)
+        labels = [element.text for element in ElementTree.fromstring(chart) if element.text]
+        self.assertLessEqual({"0.00", "1.00", "1,200", "300 (\N{MINUS SIGN}75 %)"}, {*labels})
+
     def test_a_brief_dns_answer_reaches_both_sides_or_neither(self):
         # Each side asks every 500 ms, and the second answer lasts for 30 ms.
         outcomes = set()
@@ -62,6 +89,7 @@ class Harness(unittest.TestCase):
 
     def test_every_preset_is_valid_and_survives_its_file(self):
         scenarios = failover.select([fault.name for fault in failover.FAULTS]) + [mixed.create(seed, [*PROXIES]) for seed in range(30)]
+        scenarios += [gain.create(name, 4, 1) for name in gain.SETUPS]
         for seed, proxy in enumerate(PROXIES):
             scenarios += [*pools.create(proxy, [1], 20, 1, 1), deployments.create(proxy, seed, 5)]
             scenarios.append(operations.create("x", proxy, generate_with_dns(seed, 40)))
