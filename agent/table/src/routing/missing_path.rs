@@ -24,6 +24,7 @@ const SEARCHED_SLOTS: usize = 16;
 
 /// The result of a server's probes, as far as it concerns the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum PathResult {
     Passes,
     Missing,
