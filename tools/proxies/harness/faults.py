@@ -73,8 +73,9 @@ def block_non_owner(bed: Testbed, how: str, pool: str, seconds: float) -> Steps:
     entries = json.loads(first.command("table dump --json"))["origins"]
     foreign = {entry["name"] for entry in entries if entry["owner"] != "edge-1"}
     found = bed.find_pool(pool)
-    host = next(host for index, host in enumerate(found.hosts) if first.proxy.name_origin(found, index) in foreign)
-    yield from block(bed, how, [host], seconds, server=0)
+    hosts = [host for index, host in enumerate(found.hosts) if first.proxy.name_origin(found, index) in foreign]
+    assert hosts, f"the first server owns every check of {pool}; add an origin or a server"
+    yield from block(bed, how, hosts[:1], seconds, server=0)
 
 
 def lose_routes(bed: Testbed, hosts: Hosts, seconds: float = math.inf, server: int = 0) -> Steps:

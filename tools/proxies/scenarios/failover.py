@@ -1,6 +1,6 @@
 """Counts the client requests that fail during faults of agents and networks.
 
-Three agents have hand-written checks, and one of their servers runs the proxy.
+One of three servers runs the proxy. By default, the agents have hand-written checks without early avoidance.
 docs/benchmarks.md describes the method.
 """
 
@@ -44,14 +44,19 @@ PHASES = ("healthy", "detection", "settled", "recovery")
 TITLES = dict(zip(PROXIES, ("HAProxy", "nginx", "Envoy", "Varnish"), strict=True))
 
 
-def configure(fault: Fault, proxy: str, avoids: bool) -> Site:
+def configure(fault: Fault, proxy: str, is_quick_start: bool) -> Site:
     check = Check(interval_s=1)
     pool = Pool("shop", [*map(Member, HOSTS[: fault.origins])], check, rate=RATE)
     pool.options = {"location": "proxy_connect_timeout 1s; proxy_read_timeout 1s;", "route": {"retry_policy": {"retry_on": "connect-failure"}}}
-    site = Site(proxy, [pool], servers=3, proxied=1, source="hand-written", avoids=avoids, options={"uses_cds": True})
+    site = Site(proxy, [pool], servers=3, proxied=1, source="hand-written", avoids=is_quick_start, options={"uses_cds": True})
     # The quick start has early avoidance in place of a fast interval.
-    site.defaults = {"degraded_status": "202"} | ({} if avoids and fault.defaults == FAST else fault.defaults)
+    site.defaults = {"degraded_status": "202"} | ({} if is_quick_start and fault.defaults == FAST else fault.defaults)
     site.unused_hosts = [f"10.20.{n + 101}.1" for n in range(fault.unused_origins)]
+    if is_quick_start and not fault.needs_own_checks:
+        site.source = "followed"
+        # With three agents, the first owns all of Envoy's checks, but these faults need one that it does not own.
+        site.servers += any(kind == "block_non_owner" for kind, _ in fault.begin)
+        site.pools += [Pool("unused", [*map(Member, site.unused_hosts)], check, rate=0)] * bool(site.unused_hosts)
     outliers = {"cluster": {"outlier_detection": {"max_ejection_percent": 50}}}
     match fault.setup:
         case "spare":
@@ -105,18 +110,18 @@ def list_measures(fault: Fault, proxy: str) -> list[Measure]:
     return measures
 
 
-def create(fault: Fault, proxy: str, avoids: bool) -> Scenario:
+def create(fault: Fault, proxy: str, is_quick_start: bool) -> Scenario:
     begins = HEALTHY_S + (LEAD_IN_S if fault.lead_in else 0)
     lasts = fault.detection_s + SETTLED_S
     stages = {-1: fault.prepare, 0: fault.lead_in, begins: fault.begin, begins + fault.detection_s: fault.settle, begins + lasts: fault.end}
     events = [Event(begins, "observe", measures=list_measures(fault, proxy))]
     for at_s, actions in stages.items():
         events += [Event(at_s, kind, {key: lasts if value == LASTS else value for key, value in args.items()}) for kind, args in actions]
-    return Scenario(f"{fault.name}-{proxy}", configure(fault, proxy, avoids), Traffic(timeout_s=5, warm_up_s=WARM_UP_S), events, stall_s=1)
+    return Scenario(f"{fault.name}-{proxy}", configure(fault, proxy, is_quick_start), Traffic(timeout_s=5, warm_up_s=WARM_UP_S), events, stall_s=1)
 
 
-def select(names: Sequence[str], proxies: Sequence[str] = PROXIES, avoids: bool = False) -> list[Scenario]:
-    return [create(fault, proxy, avoids) for fault in FAULTS if fault.name in names for proxy in fault.proxies if proxy in proxies]
+def select(names: Sequence[str], proxies: Sequence[str] = PROXIES, is_quick_start: bool = False) -> list[Scenario]:
+    return [create(fault, proxy, is_quick_start) for fault in FAULTS if fault.name in names for proxy in fault.proxies if proxy in proxies]
 
 
 def summarize(fault: Fault, outcome: Outcome) -> Json:
@@ -138,7 +143,7 @@ def main() -> int:
     parser = create_parser(__doc__, jobs=6)
     parser.add_argument("faults", nargs="*", metavar="FAULT", help=f"any of {', '.join(by_name)}")
     parser.add_argument("--short", action="store_true", help="run the selection for CI")
-    parser.add_argument("--avoid", action="store_true", help="enable early avoidance, as the quick start does")
+    parser.add_argument("--quick-start", action="store_true", help="follow the proxy's checks, with early avoidance")
     parser.add_argument("--charted", action="store_true", help="play the faults of the manual's chart")
     parser.add_argument("--proxies", nargs="+", choices=PROXIES, default=PROXIES)
     parser.add_argument("--chart", type=Path, default=REPOSITORY / "target/failover.svg")
@@ -147,7 +152,7 @@ def main() -> int:
         parser.error(f"unknown fault {min(unknown)}; --help lists the faults")
     campaign = Campaign(args)
     names = args.faults or (SHORT if args.short else [*(failover_chart.CHARTED if args.charted else by_name)])
-    outcomes = campaign.run(select(names, args.proxies, args.avoid))
+    outcomes = campaign.run(select(names, args.proxies, args.quick_start))
     cells = [summarize(by_name[outcome.scenario.name.rpartition("-")[0]], outcome) for outcome in outcomes]
     args.chart.write_text(failover_chart.chart(cells))
     print(json.dumps(cells) if args.json else failover_chart.table(cells))

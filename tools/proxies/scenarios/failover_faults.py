@@ -54,6 +54,11 @@ class Fault:
     # The proxies with which Watchfire must fail fewer requests than the control.
     must_improve: Sequence[str] = ()
 
+    @property
+    def needs_own_checks(self) -> bool:
+        """Whether the fault depends on checks that the proxy's configuration does not define."""
+        return self.name in ("address", "restart", "new-addresses", "degraded") or self.setup == "hardened"
+
 
 def lasting(kind: str, **args: Any) -> Action:
     return kind, args | {"seconds": LASTS}

@@ -46,7 +46,7 @@ SETUPS = {
     "haproxy-retries": Setup("haproxy", "HAProxy", "with retry-on", {"lines": [*duel.REDISPATCH, duel.RETRY_ON]}),
     "varnish": Setup("varnish", "Varnish", "without retries", {}),
     "envoy": Setup("envoy", "Envoy", "with outlier detection", {}),
-    "nginx": Setup("nginx", "nginx", "with retries", {}),
+    "nginx": Setup("nginx", "nginx", "retries 503, but not 500", {}),
 }
 POOLS, ORIGINS, RATE, BACKGROUND = 3, 3, 100, 0.01
 PANELS = {"probes": "Probes per second and origin", "failed": "Failed client requests"}
