@@ -2,8 +2,9 @@
 //!
 //! The README's commands start with `cargo`, and a release build is too slow for a test. They
 //! therefore run as printed through a `cargo` shim, which accepts only the expected arguments. For
-//! `cargo run`, the shim starts the binary that was built for this test. The test command is replaced
-//! by a script that only records the call, because `.ci/run` reads that command from the README and runs it.
+//! `cargo run`, the shim starts the binary that was built for this test. The two scripts are
+//! replaced by ones that only record the call: `.ci/run` runs the test command, and the chart's
+//! command is a benchmark.
 
 mod guide;
 mod markdown;
@@ -18,13 +19,14 @@ use std::fs;
 use regex::Regex;
 use watchfire_testkit::in_sandbox;
 
-use markdown::blocks;
+use markdown::{blocks, blocks_in, in_repository};
 use shell::Shell;
 
 const CARGO_SHIM: &str = r#"#!/bin/sh
 echo "$*" >> "$HOME/cargo.log"
 case "$*" in
   "run -- "*) shift 2; exec watchfire "$@" ;;
+  "run --release -- bench "*) shift 3; exec watchfire "$@" --max-rate 100 --duration 1 ;;
   *) echo "unexpected arguments for cargo: $*" >&2; exit 2 ;;
 esac
 "#;
@@ -45,14 +47,34 @@ fn assert_verdicts(shell: &mut Shell, sample: &str) {
     }
 }
 
+/// Asserts that `output` ends with the lines of `sample`, apart from their numbers.
+fn assert_ends_like(output: &str, sample: &str) {
+    let number = Regex::new(r"\d[\d.,]*").unwrap();
+    let mask = |text: &str| number.replace_all(text.trim_end(), "N").into_owned();
+    assert!(mask(output).ends_with(&mask(sample)), "{output}");
+}
+
+/// Asserts that every statement of `code` is in the synopsis of the C header.
+fn assert_in_header(code: &str) {
+    let header = fs::read_to_string(in_repository("agent/table/include/watchfire.h")).unwrap();
+    for (statement, _comment) in code.lines().filter_map(|line| line.split_once(';')) {
+        assert!(header.contains(&format!(" {statement};")), "{statement}");
+    }
+}
+
 #[test]
 fn every_command_of_the_readme_runs_as_printed() {
     in_sandbox(|| {
         let home = tempfile::tempdir().unwrap();
         fs::write(home.path().join("cargo"), CARGO_SHIM).unwrap();
         let mut shell = Shell::start("bash", home.path());
-        shell.succeed("mkdir tools; echo 'echo tools/test >> cargo.log' > tools/test");
-        shell.succeed("chmod +x cargo tools/test; PATH=$HOME:$PATH; mount -t tmpfs none /run");
+        for script in ["tools/test", "tools/proxies/gain"] {
+            assert!(in_repository(script).is_file(), "{script}");
+            shell.succeed(&format!(
+                "echo 'echo {script} >> cargo.log' | install -D /dev/stdin {script}"
+            ));
+        }
+        shell.succeed("chmod +x cargo; PATH=$HOME:$PATH; mount -t tmpfs none /run");
 
         let mut output = String::new();
         for block in blocks("README.md") {
@@ -62,7 +84,12 @@ fn every_command_of_the_readme_runs_as_printed() {
                     assert_verdicts(&mut shell, &block.text);
                 }
                 "sh" => output += &shell.succeed(&block.text),
-                "text" => {}
+                "text" => assert_ends_like(&output, &block.text),
+                "console" => {
+                    let tested = blocks_in("docs/start/quickstart.md", "sh");
+                    assert_eq!(block.text, tested[0].text);
+                }
+                "c" => assert_in_header(&block.text),
                 _ => panic!("{}: no test runs this block", block.location),
             }
         }
@@ -70,6 +97,8 @@ fn every_command_of_the_readme_runs_as_printed() {
             shell.succeed("cat cargo.log"),
             "run -- demo\n\
              tools/test\n\
+             run --release -- bench probe --sweep\n\
+             tools/proxies/gain\n\
              run -- run http://127.0.0.1:8000/\n\
              run -- status\n\
              run -- why http://127.0.0.1:8000/\n\
