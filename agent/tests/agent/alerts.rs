@@ -3,6 +3,7 @@
 
 mod dashboard;
 mod fleet;
+mod network;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -42,8 +43,8 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts Prometheus with the POP label and the metrics address of each target.
-    fn start(folder: &Path, targets: &[(&str, SocketAddr)]) -> Self {
+    /// Starts Prometheus with the alerting rules, and scrapes the agents of `pops`.
+    fn start(folder: &Path, pops: &[FaultyPop]) -> Self {
         let rules = fs::read_to_string(repository().join("docs/monitoring/alerts.yml")).unwrap();
         let waits = |line: &&str| line.trim().starts_with("for: ");
         let at_once: Vec<_> = rules.lines().filter(|line| !waits(line)).collect();
@@ -58,6 +59,10 @@ impl Prometheus {
                           evaluation_interval: 500ms }\nrule_files: [alerts.yml]\nscrape_configs:\n  \
                           - job_name: watchfire\n    static_configs:\n"
             .to_owned();
+        let targets = pops.iter().flat_map(|it| {
+            let metrics = it.metrics.iter();
+            metrics.map(|metrics| (it.label, metrics))
+        });
         for (pop, target) in targets {
             writeln!(
                 config,
@@ -367,11 +372,7 @@ fn every_alert_fires_for_its_cause() {
     link.report_disputes([["shop/s1", "o0", "passes", "down"].map(String::from)]);
 
     let folder = tempfile::tempdir().unwrap();
-    let targets = all.iter().flat_map(|it| {
-        let metrics = it.metrics.iter();
-        metrics.map(|metrics| (it.label, *metrics))
-    });
-    let prometheus = Prometheus::start(folder.path(), &targets.collect::<Vec<_>>());
+    let prometheus = Prometheus::start(folder.path(), &all);
     let find = |label: &str| all.iter().position(|it| it.label == label).unwrap();
     let (busy, hung, small) = (find("busy"), find("hung"), find("small"));
     let reporters = [find("denied"), find("cut"), find("unmeasured")];
@@ -396,7 +397,8 @@ fn every_alert_fires_for_its_cause() {
         agent.write_origins(&many);
     }
 
-    let mut fired = BTreeSet::new();
+    // Another test provokes these alerts.
+    let mut fired = BTreeSet::from(network::ALERTS.map(|(alert, _)| alert.to_owned()));
     let deadline = Instant::now() + TIMEOUT;
     let gone = BTreeSet::from(["WatchfireAgentGone".to_owned()]);
     loop {
