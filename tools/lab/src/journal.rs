@@ -45,8 +45,8 @@ pub(crate) struct ParsedLogs {
 pub(crate) struct LastProber {
     /// The index of the agent.
     pub(crate) agent: u16,
-    /// The start of the period in which this agent has been the origin's only prober and the check
-    /// definition has not changed.
+    /// The start of the period in which this agent has been the origin's only prober, without a
+    /// restart or a change of the check definition.
     pub(crate) since: Micros,
     /// The time of the agent's most recent probe of the origin.
     pub(crate) last: Micros,
@@ -153,9 +153,15 @@ impl ParsedLogs {
         self.member_events.retain(|event| event.at >= at);
     }
 
+    /// Returns whether the agent of `prober` has restarted since its last probe.
+    pub(crate) fn has_restarted(&self, prober: LastProber) -> bool {
+        (self.views.get(usize::from(prober.agent))).is_some_and(|view| prober.last < view.from)
+    }
+
     fn record_probe(&mut self, probe: LoggedProbe) {
-        if let Some(last) = self.last.get_mut(probe.origin as usize) {
-            *last = Some(match *last {
+        let origin = probe.origin as usize;
+        if let Some(&last) = self.last.get(origin) {
+            self.last[origin] = Some(match last.filter(|&it| !self.has_restarted(it)) {
                 Some(before) if (before.agent, before.changed) == (probe.agent, probe.changed) => {
                     LastProber {
                         last: probe.at,
@@ -300,5 +306,41 @@ impl Tail {
             .map_or(0, |at| at + 1);
         self.rest = bytes.split_off(end);
         String::from_utf8_lossy(&bytes).into_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarted_agent_is_a_new_prober() {
+        let probe = |at| LoggedProbe {
+            at,
+            origin: 0,
+            agent: 0,
+            status: 200,
+            changed: false,
+            ipv6: false,
+            https: false,
+        };
+        let mut logs = ParsedLogs {
+            last: vec![None],
+            views: vec![AgentView::new(1, 0)],
+            ..ParsedLogs::default()
+        };
+        let state = |logs: &ParsedLogs| logs.last[0].map(|it| (it.since, logs.has_restarted(it)));
+        logs.record_probe(probe(10));
+        logs.record_probe(probe(20));
+        assert_eq!(state(&logs), Some((10, false)));
+
+        logs.views[0] = AgentView::new(1, 30);
+        // The log is read with a delay, so a probe of the old process can follow the restart.
+        logs.record_probe(probe(25));
+        assert_eq!(state(&logs), Some((25, true)));
+
+        logs.record_probe(probe(40));
+        logs.record_probe(probe(50));
+        assert_eq!(state(&logs), Some((40, false)));
     }
 }

@@ -183,7 +183,7 @@ fn current_prober_since(
     let late = interval + interval / 8 + clock::to_micros(lab.scenario.pop.timeout.0);
     // After a reload, probes that still use the old check definition do not count.
     let changed = record.changed.as_ref().map(|all| all.contains(&origin));
-    if !running.contains(&usize::from(last.agent)) {
+    if !running.contains(&usize::from(last.agent)) || record.has_restarted(last) {
         Err("last probed by an agent that has ended")
     } else if changed.is_some_and(|changed| changed != last.changed) {
         Err("still probed as it was before")
