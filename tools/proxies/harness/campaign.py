@@ -88,8 +88,8 @@ class Campaign:
                 break
         return Outcome(scenario, result, file)
 
-    def run(self, scenarios: Sequence[Scenario]) -> list[Outcome]:
-        """Plays `scenarios`, and returns those that have readings."""
+    def run(self, scenarios: Sequence[Scenario], most_jobs: int = sys.maxsize) -> list[Outcome]:
+        """Plays `scenarios`, at most `most_jobs` at a time, and returns those that have readings."""
 
         def play_and_report(number: int, scenario: Scenario) -> Outcome | None:
             if time.monotonic() > self.deadline:
@@ -105,7 +105,7 @@ class Campaign:
         # A sandbox has no network from which to fetch the crates.
         for commit in {scenario.site.upgrades_from for scenario in scenarios} - {""}:
             builds.of_commit(commit)
-        with ThreadPoolExecutor(self.args.jobs) as pool:
+        with ThreadPoolExecutor(min(self.args.jobs, most_jobs)) as pool:
             outcomes = [outcome for outcome in pool.map(play_and_report, range(len(scenarios)), scenarios) if outcome]
         self.outcomes += outcomes
         return [outcome for outcome in outcomes if outcome.result.readings]

@@ -23,6 +23,8 @@ KINDS = ("blue-green", "rolling", "maintenance", "announced")
 # A deployment may fail this many seconds of its traffic.
 ALLOWANCE_S = 0.1
 RATE = 30
+# The number of these scenarios that two cores can play at a time.
+JOBS = 2
 # The settings with which each proxy tries another server after a refused connection.
 RETRIES: dict[str, Json] = {
     "haproxy": {"lines": ["option redispatch 1"]},
@@ -96,7 +98,7 @@ def create(proxy: str, seed: int, count: int) -> Scenario:
 
 
 def main() -> int:
-    parser = create_parser(__doc__, jobs=2)
+    parser = create_parser(__doc__, jobs=JOBS)
     parser.add_argument("--proxies", nargs="+", choices=PROXIES, default=PROXIES)
     parser.add_argument("--first-seed", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=8, help="the scenarios per proxy; every fourth has blue-green switches")

@@ -50,12 +50,10 @@ def main() -> int:
     args = parser.parse_args()
     scenarios = [create_gain(0), create_gain(0.04), create_late_agent()]
     scenarios.append(deployments.create("haproxy", 4, 3))
-    # Envoy's deployments overload two cores if other scenarios run beside them.
-    separate: list[Scenario] = []
+    # The larger deployments overload two cores if other scenarios run beside them.
+    heavy: list[Scenario] = []
     if args.full:
-        for proxy in PROXIES:
-            group = separate if proxy == "envoy" else scenarios
-            group += [deployments.create(proxy, seed, 4) for seed in (DEPLOYMENT_SEEDS[proxy], 8)]
+        heavy += [deployments.create(proxy, seed, 4) for proxy in PROXIES for seed in (DEPLOYMENT_SEEDS[proxy], 8)]
         scenarios += create_backgrounds() + failover.select(SHORT)
         for proxy in PROXIES:
             # The sums of so few faults would mean nothing.
@@ -68,7 +66,7 @@ def main() -> int:
     else:
         scenarios += failover.select(["agent-killed-recovers"], ["haproxy", "nginx", "varnish"]) + failover.select(["fallback"], ["envoy"])
     campaign = Campaign(args)
-    for group in (scenarios, separate):
-        campaign.run([scenario for scenario in group if args.only in scenario.name])
+    for group, jobs in ((scenarios, args.jobs), (heavy, deployments.JOBS)):
+        campaign.run([scenario for scenario in group if args.only in scenario.name], jobs)
     campaign.print_outcomes()
     return campaign.finish()
