@@ -52,21 +52,13 @@ impl Process {
             .find_map(|line| line.strip_prefix("Uid:"))?
             .split_whitespace();
         let cgroups = read("cgroup").unwrap_or_default();
-        let find = |hierarchy| {
-            cgroups
-                .lines()
-                .find_map(|line| line.split_once(':')?.1.strip_prefix(hierarchy))
-        };
         Some(Self {
             pid,
             parent: fields.nth(1)?.parse().ok()?,
             started: fields.nth(17)?.parse().ok()?,
             uid: uids.next()?.parse().ok()?,
             effective_uid: uids.next()?.parse().ok()?,
-            cgroup: find("name=systemd:")
-                .or_else(|| find(":"))
-                .unwrap_or_default()
-                .to_owned(),
+            cgroup: find_systemd_cgroup(&cgroups).to_owned(),
             status,
         })
     }
@@ -250,6 +242,18 @@ fn parse_mounts(mountinfo: &str) -> Vec<Mount> {
     mountinfo.lines().filter_map(parse).collect()
 }
 
+/// Returns the control group that systemd manages, from the text of `/proc/PID/cgroup`.
+///
+/// In a container that uses cgroup v2 on a host with v1, the v1 hierarchy is listed, but unused.
+fn find_systemd_cgroup(cgroups: &str) -> &str {
+    let find = |hierarchy| {
+        let mut lines = cgroups.lines();
+        lines.find_map(|line| line.split_once(':')?.1.strip_prefix(hierarchy))
+    };
+    let (v1, v2) = (find("name=systemd:"), find(":"));
+    v1.filter(|&it| it != "/").or(v2).or(v1).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -263,6 +267,19 @@ mod tests {
         };
         let line = r"90 71 8:1 /srv/my\040proxy /etc/a\134040 ro - ext4 /dev/sda1 rw";
         assert_eq!(parse_mounts(line), [expected]);
+    }
+
+    #[test]
+    fn the_cgroup_comes_from_the_hierarchy_in_use() {
+        for (text, cgroup) in [
+            ("0::/a.service\n", "/a.service"),
+            ("1:name=systemd:/a.service\n0::/\n", "/a.service"),
+            ("9:name=systemd:/\n1:cpu:/\n0::/a.service\n", "/a.service"),
+            ("1:name=systemd:/\n", "/"),
+            ("", ""),
+        ] {
+            assert_eq!(find_systemd_cgroup(text), cgroup, "{text}");
+        }
     }
 
     #[test]
