@@ -49,9 +49,9 @@ def main() -> int:
     parser.set_defaults(no_shorten=True)
     args = parser.parse_args()
     scenarios = [create_gain(0), create_gain(0.04), create_late_agent()]
-    scenarios.append(deployments.create("haproxy", 4, 3))
-    # The larger deployments overload two cores if other scenarios run beside them.
+    # Deployments overload two cores if the scenarios of the full gate run beside them.
     heavy: list[Scenario] = []
+    (heavy if args.full else scenarios).append(deployments.create("haproxy", 4, 3))
     if args.full:
         heavy += [deployments.create(proxy, seed, 4) for proxy in PROXIES for seed in (DEPLOYMENT_SEEDS[proxy], 8)]
         scenarios += create_backgrounds() + failover.select(SHORT)
