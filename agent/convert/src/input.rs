@@ -229,16 +229,21 @@ fn decode(bytes: &[u8]) -> String {
     }
 }
 
-/// Returns `text` with LF line ends and a final line end.
-///
-/// A CR without an LF ends a line only if most lines end that way, so that a stray CR does not
-/// shift line numbers or end a comment. A byte order mark is removed from the start of any line,
-/// because concatenated files contain several.
-pub(super) fn normalize(text: &str) -> String {
+/// Returns whether a CR without an LF ends a line of `text`. It does only if most lines end that
+/// way, so that a stray CR does not shift line numbers or end a comment.
+pub(super) fn has_cr_line_ends(text: &str) -> bool {
     let line_feeds = text.matches('\n').count();
     let runs = text.split('\n').map(|line| line.trim_end_matches('\r'));
     let lone_returns: usize = runs.map(|line| line.matches('\r').count()).sum();
-    let ends: &[char] = match lone_returns > 0 && lone_returns >= line_feeds {
+    lone_returns > 0 && lone_returns >= line_feeds
+}
+
+/// Returns `text` with LF line ends and a final line end.
+///
+/// A byte order mark is removed from the start of any line, because concatenated files contain
+/// several.
+pub(super) fn normalize(text: &str) -> String {
+    let ends: &[char] = match has_cr_line_ends(text) {
         true => &['\r'],
         false => &[],
     };
