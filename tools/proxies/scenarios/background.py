@@ -17,6 +17,8 @@ from proxies.scenarios.mixed import LOCAL_DELAY_S, PROBES_PER_INTERVAL
 
 # The period over which `watchfire status` measures the probes.
 WATCH_S = 60
+# The number of these scenarios that two cores can play at a time.
+JOBS = 2
 
 
 def create_pools(count: int, interval_s: float = 2) -> list[Pool]:
@@ -87,7 +89,7 @@ def create_all() -> list[Scenario]:
 
 
 def main() -> int:
-    parser = create_parser(__doc__, jobs=2)
+    parser = create_parser(__doc__, jobs=JOBS)
     parser.add_argument("--only", default="", metavar="TEXT", help="play only the scenarios whose name contains this")
     args = parser.parse_args()
     campaign = Campaign(args)

@@ -12,6 +12,7 @@ from proxies.harness.scenario import (
     members_of,
 )
 from proxies.scenarios import deployments, failover, operations, origin_faults, pools
+from proxies.scenarios.background import JOBS as BACKGROUND_JOBS
 from proxies.scenarios.background import create_all as create_backgrounds
 from proxies.scenarios.failover_faults import SHORT
 from proxies.scenarios.operation_steps import generate, generate_with_dns
@@ -49,12 +50,13 @@ def main() -> int:
     parser.set_defaults(no_shorten=True)
     args = parser.parse_args()
     scenarios = [create_gain(0), create_gain(0.04), create_late_agent()]
-    # Deployments overload two cores if the scenarios of the full gate run beside them.
-    heavy: list[Scenario] = []
-    (heavy if args.full else scenarios).append(deployments.create("haproxy", 4, 3))
+    scenarios.append(deployments.create("haproxy", 4, 3))
+    # The heavier scenarios overload two cores if others run beside them, so they keep the limits of their presets.
+    groups = [(scenarios, args.jobs)]
     if args.full:
-        heavy += [deployments.create(proxy, seed, 4) for proxy in PROXIES for seed in (DEPLOYMENT_SEEDS[proxy], 8)]
-        scenarios += create_backgrounds() + failover.select(SHORT)
+        larger = [deployments.create(proxy, seed, 4) for proxy in PROXIES for seed in (DEPLOYMENT_SEEDS[proxy], 8)]
+        groups += [(create_backgrounds(), BACKGROUND_JOBS), (larger, deployments.JOBS)]
+        scenarios += failover.select(SHORT)
         for proxy in PROXIES:
             # The sums of so few faults would mean nothing.
             scenarios += pools.create(proxy, [1, 2], count=5, harmless=1, faults=0)
@@ -66,7 +68,7 @@ def main() -> int:
     else:
         scenarios += failover.select(["agent-killed-recovers"], ["haproxy", "nginx", "varnish"]) + failover.select(["fallback"], ["envoy"])
     campaign = Campaign(args)
-    for group, jobs in ((scenarios, args.jobs), (heavy, deployments.JOBS)):
+    for group, jobs in groups:
         campaign.run([scenario for scenario in group if args.only in scenario.name], jobs)
     campaign.print_outcomes()
     return campaign.finish()
