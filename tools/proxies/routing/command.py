@@ -60,7 +60,8 @@ def read_results(rows: Sequence[Row], outcome: Outcome, columns: dict[str, str])
 
 
 def main() -> int:
-    parser = create_parser(__doc__, jobs=3)
+    # Three of the large plays overload two cores.
+    parser = create_parser(__doc__, jobs=2)
     parser.add_argument("--gate", action="store_true", help="play the named rows of CI, and judge only their bounds")
     parser.add_argument("--named", action="store_true", help="play only the named rows")
     parser.add_argument("--only", default="", metavar="TEXT", help="play only the plays whose name contains this, such as nginx-reload")
