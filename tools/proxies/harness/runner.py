@@ -72,6 +72,7 @@ def measure(bed: Testbed, logs: Path) -> Result:
         if event.at_s < 0:
             next(EVENTS[event.kind](bed, **event.args) or iter([0]))
     bed.start()
+    time.sleep(scenario.delay_after(time.time()))
     bed.start_clients()
     time.sleep(scenario.warm_up_s)
     samples = overload.start_sampling()

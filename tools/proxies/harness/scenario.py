@@ -170,6 +170,8 @@ class Scenario:
     events: list[Event]
     # The longest stall of the machine that leaves the result valid.
     stall_s: float = 0.3
+    # If this is set, the events begin at a multiple of it on the wall clock, which fixes the phases of the agents' probes.
+    alignment_s: float = 0
 
     def __post_init__(self) -> None:
         site = self.site
@@ -181,6 +183,10 @@ class Scenario:
         if self.traffic.warm_up_s is not None:
             return self.traffic.warm_up_s
         return BACKOFFS_SETTLE_S if self.traffic.background else 10
+
+    def delay_after(self, wall_s: float) -> float:
+        """Returns the time from `wall_s` until a warm-up can begin that ends with the required alignment."""
+        return -(wall_s + self.warm_up_s) % self.alignment_s if self.alignment_s else 0
 
     @property
     def length_s(self) -> float:

@@ -32,6 +32,8 @@ RATE = 8
 FAULT_S, FAULT_GAP_S, ACTION_S = 55, 0.25, 80
 # The last period of a play is longer than nginx's `fail_timeout`.
 SETTLED_S, END_S = 98, 110
+# This is a multiple of every row's interval, so a fault has the same distance from the agents' probes in every play.
+ALIGNMENT_S = 10
 
 # The settings with which each proxy ends a try after 500 ms.
 TIMEOUTS: dict[str, Json] = {
@@ -187,4 +189,4 @@ def create_scenario(play: Play, rows: Sequence[Row], with_examples: bool = False
     events = [dataclasses.replace(event) for row in rows for event in row.events + row.list_observations()]
     if play.action != "nothing":
         events.append(Event(ACTION_S, play.action))
-    return Scenario(play.name, site, Traffic(timeout_s=3, warm_up_s=0), events)
+    return Scenario(play.name, site, Traffic(timeout_s=3, warm_up_s=0), events, alignment_s=ALIGNMENT_S)

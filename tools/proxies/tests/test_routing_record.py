@@ -23,6 +23,14 @@ class RoutingRecord(unittest.TestCase):
             hosts = [host for row in rows for host in row.letters]
             self.assertEqual(len(hosts), len(set(hosts)), play.name)
 
+    def test_a_play_begins_at_the_same_phase_of_every_check(self):
+        for play, rows in arrange(command.list_definitions()).items():
+            scenario = create_scenario(play, rows)
+            for wall_s in (1000, 1000.25, 1007.5):
+                delay_s = scenario.delay_after(wall_s)
+                self.assertTrue(0 <= delay_s < 10, delay_s)
+                self.assertEqual({(wall_s + delay_s) % pool.check.interval_s for pool in scenario.site.pools}, {0}, play.name)
+
     def test_the_file_has_exactly_the_rows_and_their_reasons(self):
         record, rows = Record(), command.list_rows()
         self.assertEqual(record.list_problems(rows), [])
