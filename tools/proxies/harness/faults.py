@@ -97,17 +97,28 @@ def lose_packets(bed: Testbed, percent: int, hosts: Hosts = (), seconds: float =
         network.replace_rules(enter, "")
 
 
+def _restart(bed: Testbed, hosts: Hosts, how: str, notice_s: float, seconds: float, **changes: Any) -> Steps:
+    """Applies `changes` for `seconds`, and blocks `hosts` after `notice_s`.
+
+    The changes end before the block does. Otherwise a probe between the two would reach a process that has exited.
+    """
+    changed = behave(bed, hosts, **changes)
+    next(changed)
+    if notice_s:
+        yield notice_s
+    for _ in block(bed, how, hosts):
+        yield seconds - notice_s
+        next(changed, None)
+
+
 def drain(bed: Testbed, hosts: Hosts, notice_s: float, seconds: float) -> Steps:
     """Fails the health path for `notice_s`, and refuses connections for the rest of `seconds`."""
-    for _ in behave(bed, hosts, probe_status=503):
-        yield notice_s
-        yield from block(bed, "refuse", hosts, seconds - notice_s)
+    yield from _restart(bed, hosts, "refuse", notice_s, seconds, probe_status=503)
 
 
 def crash(bed: Testbed, hosts: Hosts, seconds: float) -> Steps:
     """Refuses connections, and closes the running requests without a response."""
-    for _ in behave(bed, hosts, closes_requests=True):
-        yield from block(bed, "stop", hosts, seconds)
+    yield from _restart(bed, hosts, "stop", 0, seconds, closes_requests=True)
 
 
 def add_clients(bed: Testbed, pool: str, rate: float, seconds: float) -> Steps:

@@ -5,10 +5,11 @@ import itertools
 import re
 import unittest
 from pathlib import Path
+from unittest import mock
 from xml.etree import ElementTree
 
 from proxies.fixtures.zone import HeldAnswer
-from proxies.harness import overload, runner
+from proxies.harness import faults, overload, runner
 from proxies.harness.campaign import shorten
 from proxies.harness.judge import Reading, Record, judge, read
 from proxies.harness.scenario import ALONE, OURS, PROXIES, Measure, Scenario
@@ -106,6 +107,22 @@ class Harness(unittest.TestCase):
         shortest = shorten(scenario, "missing answers", fails)
         self.assertEqual([pool.name for pool in shortest.site.pools], ["p2", "p4", "p5"])
         self.assertEqual((len(shortest.events), shortest.events[0].at_s, shortest.traffic.background), (3, 0, 0))
+
+    def test_a_restarted_origin_answers_normally_from_its_first_connection(self):
+        def record_behaviour(_, changes):
+            steps.append("fails" if any(changes.values()) else "works")
+            return dict.fromkeys(changes)
+
+        steps = []
+        bed = mock.Mock(filters=[], set_behaviour=record_behaviour)
+        for fault, expected in (
+            (faults.crash(bed, ["10.20.0.1"], 5), ["fails", "refuses", 5, "works", "listens"]),
+            (faults.drain(bed, ["10.20.0.1"], 2, 5), ["fails", 2, "refuses", 3, "works", "listens"]),
+        ):
+            steps.clear()
+            with mock.patch.object(faults.network, "set_filter", lambda rules: steps.append("refuses" if rules else "listens")):
+                steps.extend(fault)
+            self.assertEqual(steps, expected)
 
     def test_no_test_imports_another(self):
         for file in Path(__file__).parent.glob("*.py"):
