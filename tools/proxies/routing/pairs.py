@@ -32,6 +32,9 @@ FAULTS: dict[str, tuple[str, Json]] = {
 ONCE = 1 << 32
 # With one connection and this latency, a server can take half of its pool's requests, but not all.
 FULL_LATENCY_S = 0.17
+# A restart leaves a backlog at Envoy's full server, so it happens this much earlier. If the backlog
+# lasts until the fault, retries keep that server saturated, with or without Watchfire.
+ENVOY_BACKLOG_S = 10
 STEADY_ERRORS = 0.04
 
 
@@ -97,7 +100,7 @@ def make_full(row: Row, index: int) -> None:
         member.options = {"haproxy": "maxconn 1", "nginx": "max_conns=1", "varnish": ".max_connections = 1;"}[row.proxy]
 
 
-def add_past(row: Row, past: str) -> None:
+def add_past(row: Row, past: str, backlog_s: float = 0) -> None:
     hosts = row.pool.hosts[:1]
     if past == "steady":
         for member in row.pool.members:
@@ -105,7 +108,7 @@ def add_past(row: Row, past: str) -> None:
     elif past == "episode":
         row.at(row.fault_s - 52, "behave", hosts=hosts, seconds=21, client_status=500, failing_period=2)
     elif past == "restarted":
-        row.at(row.fault_s - 16, "block", how="stop", hosts=hosts, seconds=8)
+        row.at(row.fault_s - 16 - backlog_s, "block", how="stop", hosts=hosts, seconds=8)
 
 
 def arrange(situation: Situation, row: Row) -> None:
@@ -119,7 +122,7 @@ def arrange(situation: Situation, row: Row) -> None:
     pool.is_hand_written = situation.check == "hand-written"
     if situation.check == "adjusted":
         pool.keys = {"path": "/ready"}
-    add_past(row, situation.past)
+    add_past(row, situation.past, ENVOY_BACKLOG_S if row.proxy == "envoy" and situation.rest == "full" else 0)
     affected = pool.hosts[: primaries if situation.rest == "all failing" else 1]
     if situation.server == "drained":
         row.unwanted = affected
