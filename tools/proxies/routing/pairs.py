@@ -32,6 +32,9 @@ FAULTS: dict[str, tuple[str, Json]] = {
 ONCE = 1 << 32
 # With one connection and this latency, a server can take half of its pool's requests, but not all.
 FULL_LATENCY_S = 0.17
+# When one server fails every second request, Envoy's retries give the other up to three quarters of the requests.
+# That is its capacity at the usual latency. At this latency, it can take three quarters, but still not all.
+RETRIED_LATENCY_S = 0.14
 # A restart leaves a backlog at Envoy's full server, so it happens this much earlier. If the backlog
 # lasts until the fault, retries keep that server saturated, with or without Watchfire.
 ENVOY_BACKLOG_S = 10
@@ -90,10 +93,10 @@ def cover(proxy: str) -> list[Situation]:
     return selected
 
 
-def make_full(row: Row, index: int) -> None:
+def make_full(row: Row, index: int, latency_s: float = FULL_LATENCY_S) -> None:
     """Limits a server to one request at a time."""
     member = row.pool.members[index]
-    member.behaviour["client_latency_s"] = FULL_LATENCY_S
+    member.behaviour["client_latency_s"] = latency_s
     if row.proxy == "envoy":
         row.add_options({"cluster": {"circuit_breakers": {"per_host_thresholds": [{"max_connections": 1}]}}})
     else:
@@ -131,7 +134,7 @@ def arrange(situation: Situation, row: Row) -> None:
         kind, args = FAULTS[situation.server]
         row.fail(affected, kind, **args)
     if situation.rest == "full":
-        make_full(row, 1)
+        make_full(row, 1, RETRIED_LATENCY_S if row.proxy == "envoy" and situation.server == "every second" else FULL_LATENCY_S)
     elif situation.rest == "one error":
         row.at(row.fault_s + 14, "behave", hosts=pool.hosts[1:2], client_status=503, failing_period=ONCE)
 
