@@ -58,14 +58,16 @@ def create_blocked_server() -> Scenario:
 
 
 def create_noisy_neighbours() -> Scenario:
-    """Lets three origins fail, beside 200 backends whose errors compete for the attention of the sync process."""
-    site = Site("haproxy", create_pools(203), 3, proxied=2)
-    for pool in site.pools[3:]:
+    """Lets origins fail, beside 200 backends whose errors compete for the attention of the sync process."""
+    # The cost of one fault depends on the phases of the checks and of that process's polls, so few faults would measure chance.
+    faults = 16
+    site = Site("haproxy", create_pools(faults + 200), 3, proxied=2)
+    for pool in site.pools[faults:]:
         pool.rate = 2
         pool.check.interval_s = 10
         for member in pool.members:
             member.behaviour = {"background": 0.3}
-    events = [origin_faults.create(2.5 * number, "error", [site.pools[number]], 0, 10) for number in range(3)]
+    events = [origin_faults.create(2.5 * number, "error", [site.pools[number]], 0, 10) for number in range(faults)]
     for number, event in enumerate(events):
         event.measures = [Measure("failed requests", 0, 10, subjects=[f"p{number}"], factor=0.4)]
     return Scenario("background-neighbours", site, Traffic(16, 0.04, warm_up_s=60), events, stall_s=1)
