@@ -10,8 +10,6 @@ from shell import WORK, BuildError, progress, run
 
 # The glibc of RHEL 9, which is the oldest supported distribution.
 GLIBC = (2, 34)
-# The newest version for which conda-forge has the standard library for aarch64.
-CROSS_RUST = "1.94.0"
 SELECTION = ("-pwatchfire", "-pwatchfire-table-c")
 
 
@@ -53,26 +51,26 @@ def newest_glibc(program: Path) -> tuple[int, int]:
 
 def prepare_cross_compiler(build: Build) -> dict[str, str]:
     """Installs Rust and OpenSSL for aarch64, and returns the variables that select them."""
+    install_standard_library(build.target)
     openssl = fetch_openssl()
-    env = {
+    return {
         "CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER": "aarch64-linux-gnu-gcc",
         "CC_aarch64_unknown_linux_gnu": "aarch64-linux-gnu-gcc",
         "AARCH64_UNKNOWN_LINUX_GNU_OPENSSL_LIB_DIR": str(openssl / "usr/lib/aarch64-linux-gnu"),
         "AARCH64_UNKNOWN_LINUX_GNU_OPENSSL_INCLUDE_DIR": str(openssl / "usr/include"),
     }
-    if Path(run("rustc", "--print=target-libdir", "--target", build.target).strip()).is_dir():
-        return env
-    toolchain = WORK / "rust"
-    if not (toolchain / "lib/rustlib" / build.target).is_dir():
-        if not shutil.which("micromamba"):
-            raise BuildError(
-                f"Rust has no standard library for {build.target}; "
-                f"run `rustup target add {build.target}`, or install micromamba"
-            )
-        progress(f"installing Rust {CROSS_RUST} from conda-forge")
-        packages = (f"rust={CROSS_RUST}", f"rust-std-{build.target}={CROSS_RUST}")
-        run("micromamba", "create", "-y", "-q", "-p", toolchain, "-c", "conda-forge", *packages)
-    return env | {"RUSTC": str(toolchain / "bin/rustc")}
+
+
+def install_standard_library(target: str) -> None:
+    """Adds the standard library for `target` to the active toolchain, unless it has one."""
+    if Path(run("rustc", "--print=target-libdir", "--target", target).strip()).is_dir():
+        return
+    if not shutil.which("rustup"):
+        raise BuildError(
+            f"Rust has no standard library for {target}; install it, or use a toolchain from rustup"
+        )
+    progress(f"installing Rust's standard library for {target}")
+    run("rustup", "target", "add", target)
 
 
 def fetch_openssl() -> Path:
