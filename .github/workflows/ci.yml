@@ -24,7 +24,7 @@ jobs:
     env:
       EXTENT: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 'full' || '' }}
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces and use io_uring.
       options: --privileged --shm-size 4g
     steps:

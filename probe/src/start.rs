@@ -45,8 +45,8 @@ pub(crate) struct StartedThreads {
 fn random_seed() -> [u8; 32] {
     let random = RandomState::new();
     let mut seed = [0; 32];
-    for (index, part) in seed.chunks_exact_mut(8).enumerate() {
-        part.copy_from_slice(&random.hash_one(index).to_ne_bytes());
+    for (index, part) in seed.as_chunks_mut().0.iter_mut().enumerate() {
+        *part = random.hash_one(index).to_ne_bytes();
     }
     seed
 }

@@ -18,7 +18,7 @@
 //! The header is 32 bytes long, so the body is aligned whenever the frame is; see [`FrameBuf`].
 //! This module allocates only when a buffer has to grow.
 
-use chacha20poly1305::AeadInPlace;
+use chacha20poly1305::AeadInOut;
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -203,7 +203,7 @@ impl<'a> Unsealed<'a> {
         let tag: [u8; TAG_BYTES] = match by {
             Seal::Keyed(_, key) => key
                 .cipher()
-                .encrypt_in_place_detached(nonce.into(), header, body)
+                .encrypt_inout_detached(nonce.into(), header, body.into())
                 .expect("a body is far below the cipher's 256 GiB")
                 .into(),
             Seal::Checksum => xxh3_128(bytes).to_le_bytes(),
@@ -221,7 +221,9 @@ impl<'a> Unsealed<'a> {
 /// Fails if the header is invalid, or if the authentication tag or checksum does not match.
 pub fn open<'a>(frame: &'a mut [u8], by: Seal<'_>) -> Result<&'a mut [u8], FrameError> {
     peek(frame)?;
-    let (rest, tag) = frame.split_at_mut(frame.len() - TAG_BYTES);
+    let (rest, tag) = frame
+        .split_last_chunk_mut::<TAG_BYTES>()
+        .expect("`peek` has verified the length");
     match by {
         Seal::Keyed(_, key) => {
             let (header, body) = rest.split_at_mut(HEADER_BYTES);
@@ -229,7 +231,7 @@ pub fn open<'a>(frame: &'a mut [u8], by: Seal<'_>) -> Result<&'a mut [u8], Frame
                 .try_into()
                 .expect("the header ends with the nonce");
             key.cipher()
-                .decrypt_in_place_detached((&nonce).into(), header, body, (&*tag).into())
+                .decrypt_inout_detached((&nonce).into(), header, body.into(), (&*tag).into())
                 .map_err(|_| FrameError::Forged)?;
             Ok(body)
         }

@@ -353,10 +353,10 @@ mod tests {
         let error = KeyRing::parse(&format!("1 {bad}")).unwrap_err();
         assert!(!error.to_string().contains(&bad[8..]));
         assert!(!format!("{:?}", KeyRing::parse(&format!("1 {KEY_HEX}"))).contains("0102"));
-        assert!(matches!(
+        std::assert_matches!(
             KeyRing::parse(&"#".repeat(KEY_FILE_BYTES + 1)),
             Err(KeyFileError::TooLarge { .. })
-        ));
+        );
     }
 
     #[test]

@@ -108,7 +108,9 @@ impl NatsIdentity {
         let key = read_secret_file(&self.key_file).map_err(|error| error.what)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
         let key = key.map_err(|_| format!("{key_file} contains no unencrypted PEM private key"))?;
-        CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
+        let provider = rustls::crypto::ring::default_provider();
+        CertifiedKey::from_der(chain, key, &provider)
             .map_err(|error| format!("{key_file} cannot be used with {cert_file}: {error}"))
     }
 }

@@ -219,7 +219,7 @@ fn read(path: &Path, budget_bytes: u64) -> Result<String, ConfigError> {
 /// Decodes UTF-8, or UTF-16 with a byte order mark. Invalid bytes become U+FFFD.
 fn decode(bytes: &[u8]) -> String {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+        let units = bytes.as_chunks().0.iter().map(|&pair| unit(pair));
         String::from_utf16_lossy(&units.collect::<Vec<_>>())
     };
     match bytes {

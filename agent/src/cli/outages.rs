@@ -98,8 +98,8 @@ fn format_coverage(report: &OutageReport) -> String {
         ),
         _ => "There is no record of this period.\n".to_owned(),
     };
-    let gaps = report.recorded.windows(2).map(|pair| {
-        let (start_ms, end_ms) = (pair[0].end_ms, pair[1].start_ms);
+    let gaps = report.recorded.array_windows().map(|[before, after]| {
+        let (start_ms, end_ms) = (before.end_ms, after.start_ms);
         let duration = format_duration(end_ms - start_ms);
         format!("{duration} from {}", format_time(start_ms))
     });

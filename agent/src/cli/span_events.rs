@@ -47,11 +47,11 @@ pub(super) enum Subject {
 pub(super) fn list_events(history: ServerHistory) -> impl Iterator<Item = SpanEvent> {
     let recorded = history
         .periods
-        .windows(2)
-        .filter(|it| !it[0].verdicts_only && !it[1].verdicts_only);
-    let gaps = Vec::from_iter(recorded.map(|pair| {
+        .array_windows()
+        .filter(|[before, after]| !before.verdicts_only && !after.verdicts_only);
+    let gaps = Vec::from_iter(recorded.map(|[before, after]| {
         let (began_ms, ended_ms, interrupted) =
-            (pair[0].ended_ms, pair[1].began_ms, pair[0].interrupted);
+            (before.ended_ms, after.began_ms, before.interrupted);
         (
             began_ms,
             Some(ended_ms),

@@ -133,7 +133,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pop.key");
         create_key_file(&file, 1).unwrap();
-        assert!(matches!(load_key_file(Some(&file)), Ok(Sealing::Sealed(_))));
+        std::assert_matches!(load_key_file(Some(&file)), Ok(Sealing::Sealed(_)));
         assert!(create_key_file(&file, 2).is_err());
         let mode = |mode| std::fs::Permissions::from_mode(mode);
         std::fs::set_permissions(&file, mode(0o644)).unwrap();

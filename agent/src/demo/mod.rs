@@ -301,7 +301,7 @@ impl Scenario {
         for agent in self.pop.agents() {
             all.push(tables::read_verdicts(&agent.table, &self.names).map_err(DemoError::Agent)?);
         }
-        Ok(all.windows(2).all(|pair| pair[0] == pair[1]))
+        Ok(all.array_windows().all(|[a, b]| a == b))
     }
 
     fn take_farm_log(&self) -> FarmLog {

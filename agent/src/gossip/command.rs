@@ -195,6 +195,6 @@ mod tests {
         let mut context = Context::from_waker(std::task::Waker::noop());
         assert!(request.as_mut().poll(&mut context).is_pending());
         drop(receiver);
-        assert!(matches!(request.poll(&mut context), Poll::Ready(None)));
+        std::assert_matches!(request.poll(&mut context), Poll::Ready(None));
     }
 }

@@ -263,7 +263,7 @@ fn record_transition(
     driver: &mut GossipDriver,
     at_ms: u64,
     check: CheckId,
-    origins: SmallVec<[Arc<str>; 1]>,
+    origins: SmallVec<Arc<str>, 1>,
     from: Option<Verdict>,
     what: Published,
 ) {

@@ -206,10 +206,7 @@ mod tests {
         let mut observer = Observer::new(ME, timings.clone());
         let mut see = |wall_ms, what| observer.on_published(Time::ZERO, wall_ms, CHECK, what);
         let first = see(1_000_000, published_verdict(Verdict::Up, OTHER, 500));
-        assert!(matches!(
-            first,
-            Some(TableChange::Transition { from: None, .. })
-        ));
+        std::assert_matches!(first, Some(TableChange::Transition { from: None, .. }));
         assert_eq!(
             see(1_000_000, published_verdict(Verdict::Up, ME, 500)),
             None

@@ -92,7 +92,7 @@ impl RecorderMessage {
 pub(crate) struct Transition {
     pub(crate) at_ms: u64,
     pub(crate) check: CheckId,
-    pub(crate) origins: SmallVec<[Arc<str>; 1]>,
+    pub(crate) origins: SmallVec<Arc<str>, 1>,
     /// The previous verdict, or `None` if this is the first verdict since the agent started or the
     /// check was defined. For `None` or Unknown, the recorder uses the last verdict in the journal.
     pub(crate) from: Option<Verdict>,

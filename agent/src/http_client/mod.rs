@@ -167,6 +167,7 @@ impl HttpRequest<'_> {
     fn tls_config(&self) -> TlsConfig {
         let roots = self.roots.iter();
         let roots = roots.map(|der| Certificate::from_der(der).to_owned());
+        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
         let provider = rustls::crypto::ring::default_provider();
         TlsConfig::builder()
             .root_certs(RootCerts::Specific(Arc::new(roots.collect())))

@@ -104,10 +104,13 @@ impl<'a> Summarizer<'a> {
             };
             times.unused.sort_unstable();
             let mut count = 0_usize;
-            let empty = times.unused.windows(2).filter_map(|pair| {
-                count = count.saturating_add_signed(pair[0].1);
-                (count >= size).then_some((pair[0].0, pair[1].0))
-            });
+            let empty = times
+                .unused
+                .array_windows()
+                .filter_map(|&[(start, change), (end, _)]| {
+                    count = count.saturating_add_signed(change);
+                    (count >= size).then_some((start, end))
+                });
             let degraded = Intervals::from_iter(times.degraded);
             let downtime = Intervals::from_iter(empty).intersect(&degraded);
             pools.push(self.describe(name, size, times.outages, (&downtime, &degraded)));

@@ -92,7 +92,7 @@ fn convert(program: &str, file: &Path, env: &[(String, String)]) -> (String, Str
         .envs(env.iter().cloned())
         .output()
         .unwrap();
-    assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+    std::assert_matches!(output.status.code(), Some(0 | 1), "{output:?}");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr))
 }

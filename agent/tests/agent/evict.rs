@@ -65,10 +65,10 @@ fn a_member_is_evicted_knows_it_and_is_taken_back() {
         (0..2).all(|at| pop.agents[at].count(Down) == its.len())
     });
     dead.lock().unwrap().clear();
-    for at in 0..2 {
-        let list = pop.agents[at].cli_ok(&["member", "list"]);
+    for agent in &pop.agents[..2] {
+        let list = agent.cli_ok(&["member", "list"]);
         assert!(list.contains("evicted") && list.contains(why), "{list}");
-        let status = pop.agents[at].cli_ok(&["status"]);
+        let status = agent.cli_ok(&["status"]);
         assert!(status.contains("member node-2 was evicted by"), "{status}");
     }
     pop.agents[0].wait("it says so", TIMEOUT, || {

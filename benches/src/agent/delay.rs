@@ -203,8 +203,8 @@ fn mark_released(packet: &mut [u8]) {
     packet[CHECKSUM].fill(0);
     // The pseudo-header consists of the protocol, the segment's length and both addresses.
     let mut sum = u32::from(packet[9]) + (packet.len() - IP_HEADER_BYTES) as u32;
-    for pair in packet[SOURCE_OFFSET..].chunks_exact(2) {
-        sum += u32::from(u16::from_be_bytes([pair[0], pair[1]]));
+    for &pair in packet[SOURCE_OFFSET..].as_chunks().0 {
+        sum += u32::from(u16::from_be_bytes(pair));
     }
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);

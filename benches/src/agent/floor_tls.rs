@@ -66,6 +66,7 @@ impl Https {
 }
 
 fn build_provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
     let mut provider = ring::default_provider();
     (provider.cipher_suites).retain(|it| it.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider.kx_groups = vec![ring::kx_group::X25519];

@@ -58,7 +58,7 @@ impl RateLimiter {
         };
         // Relaxed ordering suffices, because the atomic publishes no other data.
         self.refilled_at_us
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, spend)
             .is_ok()
     }
 
@@ -207,7 +207,7 @@ impl Cap {
             Priority::Excess => &[],
         };
         for timestamp in timestamps {
-            let _ = timestamp.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend);
+            let _ = timestamp.try_update(Ordering::Relaxed, Ordering::Relaxed, spend);
         }
     }
 }

@@ -45,8 +45,8 @@ impl SocketOption {
         let length = name.len().min(INTERFACE_BYTES);
         bytes[..length].copy_from_slice(&name.as_bytes()[..length]);
         let mut value = [0; 4];
-        for (word, four) in value.iter_mut().zip(bytes.chunks_exact(4)) {
-            *word = u32::from_ne_bytes([four[0], four[1], four[2], four[3]]);
+        for (word, four) in value.iter_mut().zip(bytes.as_chunks().0) {
+            *word = u32::from_ne_bytes(*four);
         }
         Self {
             level: libc::SOL_SOCKET,

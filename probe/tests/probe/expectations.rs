@@ -182,15 +182,13 @@ fn an_origin_that_says_so_is_down_at_once() {
         );
         let is_measured = |kind: &ReportKind| matches!(kind, ReportKind::Measured { .. });
         let first = bench.reports_through(id, is_measured).pop();
-        assert!(
-            matches!(
-                first.map(|report| report.kind),
-                Some(ReportKind::Measured {
-                    verdict: Verdict::Down,
-                    reason: Reason::DownAtOnce,
-                    ..
-                })
-            ),
+        std::assert_matches!(
+            first.map(|report| report.kind),
+            Some(ReportKind::Measured {
+                verdict: Verdict::Down,
+                reason: Reason::DownAtOnce,
+                ..
+            }),
             "{backend}: {first:?}"
         );
     }

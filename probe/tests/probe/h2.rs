@@ -151,8 +151,7 @@ fn nginx_in_tls() {
         return;
     };
     let trusting = |ca: &str| vec![("ca_file", file(dir, ca))];
-    for place in 0..2 {
-        let addr = nginx.addrs[place];
+    for (place, &addr) in (0..).zip(&nginx.addrs[..2]) {
         let found = ask(&check_of("h2-tls", addr, trusting("one-ca.pem")));
         assert_eq!(found, (Outcome::Pass, Some(200)), "{place}");
         let found = ask(&check_of("h2-tls", addr, trusting("two-ca.pem"))).0;
@@ -162,8 +161,7 @@ fn nginx_in_tls() {
         assert_eq!(found, (Outcome::Pass, Some(200)), "{place}");
     }
     let alpn = |names: &[&str]| KeyValue::List(names.iter().map(|name| text(name)).collect());
-    for place in 2..4 {
-        let addr = nginx.addrs[place];
+    for (place, &addr) in (2..).zip(&nginx.addrs[2..4]) {
         for offers in [vec![], vec![("alpn", alpn(&["h2", "http/1.1"]))]] {
             let found = ask(&check_of("h2-tls", addr, offers)).0;
             assert_eq!(found, Outcome::Fail(Reason::TlsAlpn), "{place}");

@@ -43,10 +43,7 @@ fn judge(what: &str, addr: SocketAddr, tls: bool) {
             }
         }
         let (outcome, _) = bench.ask(&spec(addr, tls, false, None));
-        assert!(
-            matches!(outcome, Outcome::Fail(_)),
-            "{backend}: {what}: {outcome:?}"
-        );
+        std::assert_matches!(outcome, Outcome::Fail(_), "{backend}: {what}: {outcome:?}");
         bench.settle();
     }
 }

@@ -117,10 +117,7 @@ fn postgresql() {
     }
     for backend in backends() {
         let (outcome, _) = Bench::new(options(backend)).ask(&login);
-        assert!(
-            matches!(outcome, Outcome::Fail(_)),
-            "{backend}: {outcome:?}"
-        );
+        std::assert_matches!(outcome, Outcome::Fail(_), "{backend}: {outcome:?}");
     }
     drop(taken);
 }
@@ -178,10 +175,7 @@ fn a_recipe_fails_where_another_server_answers() {
             (spec.interval, spec.timeout) =
                 (Duration::from_millis(500), Duration::from_millis(500));
             let (outcome, _) = bench.ask(&spec);
-            assert!(
-                matches!(outcome, Outcome::Fail(_)),
-                "{backend}: {name}: {outcome:?}"
-            );
+            std::assert_matches!(outcome, Outcome::Fail(_), "{backend}: {name}: {outcome:?}");
         }
     }
 }

@@ -30,6 +30,7 @@ enum Manner {
 }
 
 fn server_config(certified: &CertifiedKey<rcgen::KeyPair>) -> Arc<ServerConfig> {
+    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
     let config = ServerConfig::builder_with_provider(provider)

@@ -35,7 +35,9 @@ impl FarmTls {
         (params.distinguished_name).push(DnType::CommonName, Self::SERVER_NAME);
         let key = KeyPair::generate()?;
         let chain = vec![params.signed_by(&key, &ca)?.der().clone()];
-        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
+        let provider = Arc::new(ring::default_provider());
+        let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;

@@ -123,6 +123,8 @@ impl Api {
 
     /// Returns the breaking changes relative to `promised`, which lists one released item per line.
     fn breaks(&self, promised: &str) -> Vec<Break> {
+        let moves = MOVED_IN_STD.map(|(former, current)| (former.into(), current.into()));
+        let promised = apply_renames(promised, &Renames::from(moves));
         let offered: HashSet<&str> = self.items.iter().map(|item| &*item.line).collect();
         let by_path: HashMap<_, _> = offered
             .iter()
@@ -224,6 +226,14 @@ impl fmt::Display for Break {
         }
     }
 }
+
+/// The former and current definitions of items that the standard library has moved. Their public
+/// paths are unchanged, but a signature shows the definition.
+const MOVED_IN_STD: [(&str, &str); 3] = [
+    ("std::io::error::Error", "core::io::error::Error"),
+    ("std::io::error::Result", "core::io::error::Result"),
+    ("std::io::Write", "core::io::write::Write"),
+];
 
 /// Substrings that exclude an item's signature from the compatibility check.
 const UNPROMISED: [&str; 5] = [
@@ -457,6 +467,15 @@ mod tests {
             ours.foreign_definitions
                 .insert(public.into(), definition.into());
             assert_eq!(ours.breaks(released).len(), breaks, "{public}");
+        }
+    }
+
+    #[test]
+    fn a_move_in_the_standard_library_hides_no_change() {
+        let released = "pub fn ours::a::fail(std::io::error::Error)";
+        for (error, breaks) in [("std::io::Error", 0), ("std::fmt::Error", 1)] {
+            let ours = api([&*format!("pub fn fail(_: {error}) {{}}")].into_iter());
+            assert_eq!(ours.breaks(released).len(), breaks, "{error}");
         }
     }
 

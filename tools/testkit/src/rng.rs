@@ -94,8 +94,8 @@ impl SeededRng {
     /// Returns 32 random bytes, for use as the seed of another generator.
     pub fn seed_bytes(&mut self) -> [u8; 32] {
         let mut out = [0; 32];
-        for chunk in out.chunks_exact_mut(8) {
-            chunk.copy_from_slice(&self.bits().to_le_bytes());
+        for chunk in out.as_chunks_mut().0 {
+            *chunk = self.bits().to_le_bytes();
         }
         out
     }

@@ -117,9 +117,9 @@ impl Scope {
             }
         }
         keys.sort_unstable();
-        for pair in keys.windows(2) {
-            if pair[0] != pair[1] && pair[0] >> 32 == pair[1] >> 32 {
-                scope.add_keys(&[(pair[0] >> 32) as u32]);
+        for &[key, next] in keys.array_windows() {
+            if key != next && key >> 32 == next >> 32 {
+                scope.add_keys(&[(key >> 32) as u32]);
             }
         }
         scope

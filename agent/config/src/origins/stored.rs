@@ -355,7 +355,7 @@ impl Segment {
         let lines_before = source.line(range) - 1;
         origins.iter_mut().for_each(|it| it.line -= lines_before);
         let specs = origins.iter().flat_map(FileOrigin::specs);
-        let is_mixed = origins.windows(2).any(|it| it[0].tenant != it[1].tenant);
+        let is_mixed = origins.array_windows().any(|[a, b]| a.tenant != b.tenant);
         let tenants = origins.iter().map(|it| &it.tenant);
         let tenants = tenants.take(if is_mixed { origins.len() } else { 1 });
         Arc::new(Self {
@@ -431,7 +431,7 @@ pub(super) fn parse_segments(
 
     let mut segments = vec![Segment::new(source, 0..ends[0], references, packer)];
     let mut expanded_bytes = segments[0].size.expanded_bytes;
-    for range in ends.windows(2).map(|it| it[0]..it[1]) {
+    for range in ends.array_windows().map(|&[start, end]| start..end) {
         let segment = match known.remove(&xxh3_128(text[range.clone()].as_bytes())) {
             Some(segment) => Arc::clone(segment),
             None => Segment::new(source, range.clone(), head.parse_blocks(range)?, packer),
@@ -448,7 +448,7 @@ pub(super) fn parse_segments(
         .flat_map(|it| it.names.iter().copied())
         .collect();
     names.sort_unstable();
-    if names.windows(2).any(|it| it[0] == it[1]) {
+    if names.array_windows().any(|[a, b]| a == b) {
         return None;
     }
     if let Some(previous) = previous.filter(|it| known.len() + 1 < it.segments.len()) {

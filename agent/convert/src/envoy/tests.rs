@@ -493,3 +493,16 @@ proptest! {
         }
     }
 }
+
+/// The YAML specification forbids these forms, but releases accept them.
+#[test]
+fn lenient_yaml_converts() {
+    let keys = |extra| convert(&cluster(HTTP, extra)).origins.remove(0).keys;
+    for extra in [
+        "# \u{1b}[0m",
+        "alt_stat_name: \"a\u{7f}b\"",
+        "metadata:\n      list:\n      - \"two\n      lines\"",
+    ] {
+        assert_eq!(keys(extra), keys(""), "{extra}");
+    }
+}

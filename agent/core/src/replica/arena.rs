@@ -76,8 +76,7 @@ impl Arena {
 
     /// Loads the slots of the checks `ids` into the CPU cache. See [`prefetch`].
     pub(super) fn prefetch_slots(&self, ids: impl Iterator<Item = CheckId>) {
-        let mut all: SmallVec<[u32; BATCH]> =
-            ids.filter_map(|id| self.checks.index_of(id)).collect();
+        let mut all: SmallVec<u32, BATCH> = ids.filter_map(|id| self.checks.index_of(id)).collect();
         for at in &mut all {
             *at = self.checks[*at].chain;
         }

@@ -145,8 +145,8 @@ impl Cell {
                 0,
             ]),
         ];
-        for (to, word) in bytes[16..].chunks_exact_mut(8).zip(words) {
-            to.copy_from_slice(&word.to_le_bytes());
+        for (to, word) in bytes[16..].as_chunks_mut().0.iter_mut().zip(words) {
+            *to = word.to_le_bytes();
         }
         xxh3_64(&bytes)
     }
@@ -228,8 +228,8 @@ impl Log {
             self.trim,
             self.slots_digest,
         ];
-        for (to, word) in fixed.chunks_exact_mut(8).zip(words) {
-            to.copy_from_slice(&word.to_le_bytes());
+        for (to, word) in fixed.as_chunks_mut().0.iter_mut().zip(words) {
+            *to = word.to_le_bytes();
         }
         self.digest = xxh3_64(&fixed);
     }

@@ -256,7 +256,7 @@ impl Fetcher {
                 seq,
                 relays,
                 repair,
-                sources: SmallVec::from_elem(source, 1),
+                sources: SmallVec::from([source]),
                 failures: 0,
                 pull_id: None,
             };

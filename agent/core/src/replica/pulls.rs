@@ -24,7 +24,7 @@ pub(super) struct MissingUpdate {
     /// from a peer's.
     pub(super) repair: bool,
     /// The peers that have announced the update, most recently added last.
-    pub(super) sources: SmallVec<[NodeId; limits::SOURCES]>,
+    pub(super) sources: SmallVec<NodeId, { limits::SOURCES }>,
     pub(super) failures: u8,
     /// The ID of the pull that currently requests the update.
     pub(super) pull_id: Option<u64>,

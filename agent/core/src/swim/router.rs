@@ -178,7 +178,7 @@ impl Router {
         delivery: Delivery,
         out: &mut Vec<Output>,
     ) {
-        let mut disputed: SmallVec<[NodeId; DISPUTED]> = SmallVec::new();
+        let mut disputed: SmallVec<NodeId, DISPUTED> = SmallVec::new();
         for rumor in rumors.iter().take(RUMORS_PER_PACKET) {
             let (about, incarnation) = (Actor::from(&rumor.about), rumor.incarnation.to_native());
             let is_banned = self.banned_nodes.contains(&about.node);

@@ -49,7 +49,7 @@ pub(super) struct QuestionState {
     /// query must confirm.
     pub(super) is_pending: bool,
     /// The names whose lookup depends on this question.
-    pub(super) users: SmallVec<[HostName; 1]>,
+    pub(super) users: SmallVec<HostName, 1>,
     failures: u8,
     tenant: Arc<str>,
     /// The queue index and due time of the next query, or `None` while a query is in flight.
@@ -103,7 +103,7 @@ impl Questions {
             is_nxdomain: false,
             failure: None,
             is_pending: true,
-            users: SmallVec::from_buf([user.clone()]),
+            users: SmallVec::from([user.clone()]),
             failures: 0,
             tenant: Arc::clone(tenant),
             queued: None,

@@ -140,7 +140,7 @@ impl<H: Storage> Publisher<H> {
             Output::Publish { check, .. } => self.catalogue.single_check_origins_of(*check).first(),
             _ => None,
         });
-        let names: SmallVec<[_; BATCH]> = names.collect();
+        let names: SmallVec<_, BATCH> = names.collect();
         prefetch(&names, |name| name.bytes().next());
         prefetch(&names, |name| {
             self.writer.table.get(name.as_bytes()).is_some()
@@ -172,7 +172,7 @@ impl<H: Storage> Publisher<H> {
         let is_degraded = entry.flags.contains(Flags::DEGRADED);
         let lacks_path = is_degraded && has_guessed_path(record);
         let is_combined = !record.multi_check_origins().is_empty();
-        for name in SmallVec::<[_; 2]>::from(record.single_check_origins()) {
+        for name in SmallVec::<_, 2>::from(record.single_check_origins()) {
             if undecided && self.writer.has_measured_verdict(&name) {
                 self.write_marks(&name);
                 continue;
@@ -193,7 +193,7 @@ impl<H: Storage> Publisher<H> {
         }
     }
 
-    fn list_single_check_origins(&self, id: CheckId) -> SmallVec<[Arc<str>; 2]> {
+    fn list_single_check_origins(&self, id: CheckId) -> SmallVec<Arc<str>, 2> {
         self.catalogue.single_check_origins_of(id).into()
     }
 

@@ -30,6 +30,7 @@ pub(crate) fn create_acceptor(files: Option<&(PathBuf, PathBuf)>) -> io::Result<
             (vec![own.cert.into()], key)
         }
     };
+    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -178,10 +178,7 @@ fn non_members_cannot_use_the_streams_reserved_for_members() {
     client.write_all(&FRAME_LENGTH.to_le_bytes()).unwrap();
     client.write_all(&FRAME).unwrap();
     let arrived = fixture.wait_for_events();
-    assert!(
-        matches!(arrived.last(), Some(StreamEvent::Frame(..))),
-        "{arrived:?}"
-    );
+    std::assert_matches!(arrived.last(), Some(StreamEvent::Frame(..)), "{arrived:?}");
     drop(unknown);
 }
 

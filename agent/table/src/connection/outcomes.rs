@@ -257,7 +257,7 @@ impl Detector {
         let claim = |muted| {
             (!is_muted(muted, severity, now_ms)).then_some(pack_muted(now_ms + gap_ms, severity))
         };
-        self.muted.fetch_update(Relaxed, Relaxed, claim).is_ok()
+        self.muted.try_update(Relaxed, Relaxed, claim).is_ok()
     }
 }
 
@@ -345,7 +345,7 @@ impl AtomicF32 {
     /// Applies `change`, and returns the new value.
     fn update(&self, change: impl Fn(f32) -> f32) -> f32 {
         let apply = |bits| Some(change(f32::from_bits(bits)).to_bits());
-        let (Ok(before) | Err(before)) = self.0.fetch_update(Relaxed, Relaxed, apply);
+        let (Ok(before) | Err(before)) = self.0.try_update(Relaxed, Relaxed, apply);
         change(f32::from_bits(before))
     }
 }

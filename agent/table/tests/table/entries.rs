@@ -101,7 +101,7 @@ fn names_of_any_bytes_are_distinguished(storage: &impl Backend) {
         );
     }
     for absent in [&b""[..], b"aab", &[b'a'; 70], &[0; 300]] {
-        assert!(matches!(get(absent, 1), Lookup::NotInTable { .. }));
+        std::assert_matches!(get(absent, 1), Lookup::NotInTable { .. });
     }
     assert_eq!(writer.len(), names.len());
     assert_eq!(

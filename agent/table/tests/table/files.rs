@@ -136,7 +136,7 @@ fn a_running_writer_restores_a_removed_or_replaced_file() {
             assert_eq!(found, [Some(numbered_entry(n)); 2], "round {round}");
         }
         let second = Writer::open(&path, &writer_options(64), now_ns).expect_err("one at a time");
-        assert!(matches!(second, TableError::SecondWriter { .. }));
+        std::assert_matches!(second, TableError::SecondWriter { .. });
     }
 }
 
@@ -180,8 +180,9 @@ fn a_writer_that_lost_its_lock_leaves_the_new_table_alone() {
     assert_eq!(first.take_notice(), Some(Notice::NotRestored { error }));
     let open_error =
         (0..1_000_u64).find_map(|n| first.set(&n.to_le_bytes(), &numbered_entry(n)).err());
-    assert!(
-        matches!(open_error, Some(TableError::SecondWriter { .. })),
+    std::assert_matches!(
+        open_error,
+        Some(TableError::SecondWriter { .. }),
         "the first writer must not replace the second writer's file: {open_error:?}"
     );
     second.heartbeat(1 + PATH_LOOK_NS);
@@ -297,10 +298,7 @@ fn an_empty_file_is_replaced() {
 /// Returns the writer's description of the damage.
 fn assert_rejected_and_replaced(path: &Path) -> String {
     let open_error = Reader::open(path).expect_err("the reader refuses");
-    assert!(
-        matches!(open_error, TableError::Corrupt { .. }),
-        "{open_error}"
-    );
+    std::assert_matches!(open_error, TableError::Corrupt { .. }, "{open_error}");
     assert_writer_replaces(path)
 }
 
@@ -409,7 +407,7 @@ fn a_damaged_table_stays_where_it_is_until_there_is_room_for_another() {
     let long = folder.path().join("t".repeat(240));
     fs::rename(&path, &long).expect("writable");
     let open_error = Writer::open(&long, &writer_options(64), 1).expect_err("the name is too long");
-    assert!(matches!(open_error, TableError::Os { .. }), "{open_error}");
+    std::assert_matches!(open_error, TableError::Os { .. }, "{open_error}");
     assert_eq!(fs::read(&long).expect("readable"), &good[..4_096]);
     fs::rename(&long, &path).expect("writable");
     fs::remove_file(long.with_extension("lock")).expect("writable");
@@ -480,15 +478,13 @@ fn a_full_filesystem_is_refused_and_nothing_is_lost() {
     let path = Path::new(&directory).join("table");
     let open_error =
         Writer::open(&path, &writer_options(10_000), 1).expect_err("it takes megabytes");
-    assert!(
-        matches!(
-            open_error,
-            TableError::FilesystemFull {
-                needed_bytes: 2_000_000..,
-                free_bytes: ..=262_144,
-                ..
-            }
-        ),
+    std::assert_matches!(
+        open_error,
+        TableError::FilesystemFull {
+            needed_bytes: 2_000_000..,
+            free_bytes: ..=262_144,
+            ..
+        },
         "{open_error}"
     );
     let left: Vec<_> = fs::read_dir(&directory)
@@ -506,8 +502,9 @@ fn a_full_filesystem_is_refused_and_nothing_is_lost() {
             Err(open_error) => break open_error,
         }
     };
-    assert!(
-        matches!(open_error, TableError::FilesystemFull { .. }),
+    std::assert_matches!(
+        open_error,
+        TableError::FilesystemFull { .. },
         "{open_error}"
     );
     assert!(names >= 300);
@@ -536,8 +533,9 @@ fn a_read_only_filesystem_and_a_forbidden_folder_are_named() {
     };
     let path = Path::new(&directory).join("table");
     let open_error = Writer::open(&path, &writer_options(64), 1).expect_err("read-only");
-    assert!(
-        matches!(open_error, TableError::ReadOnlyFilesystem { .. }),
+    std::assert_matches!(
+        open_error,
+        TableError::ReadOnlyFilesystem { .. },
         "{open_error}"
     );
 }

@@ -84,10 +84,10 @@ fn inconsistent_sizes_are_rejected_despite_a_valid_checksum() {
             bytes[at..at + 8].copy_from_slice(&wild.to_le_bytes());
             let checksum = watchfire_table::layout::hash_name(0, &bytes[..56]);
             bytes[56..64].copy_from_slice(&checksum.to_le_bytes());
-            assert!(matches!(
+            std::assert_matches!(
                 run_all_read_operations(&bytes),
                 Err(LayoutError::Corrupt(_))
-            ));
+            );
         }
     }
 }

@@ -79,10 +79,10 @@ fn record_table(file: &Path) {
     }
     drop(writer);
     let bytes = fs::read(path).expect("it was written");
-    let words = bytes.chunks_exact(8);
+    let (words, _) = bytes.as_chunks();
     let mut text = format!("{}\n", words.len());
-    for (offset, word) in words.enumerate() {
-        let word = u64::from_le_bytes(word.try_into().expect("eight bytes"));
+    for (offset, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
         if word != 0 {
             text.push_str(&format!("{offset} {word:x}\n"));
         }

@@ -130,7 +130,7 @@ impl Session {
         let (process, pipe) = self.spawn(line);
         let text = read_to_end(pipe);
         let status = wait_for_exit(process);
-        assert!(matches!(status.code(), Some(0 | 1)), "{status}: {text}");
+        std::assert_matches!(status.code(), Some(0 | 1), "{status}: {text}");
         self.record(line, &text, None);
     }
 

@@ -152,14 +152,14 @@ mod tests {
         assert_eq!((of, what), (3, MemberEvent::Died));
         assert_eq!(at % SECOND, 599_485);
         let refuted = "2026-11-26T01:09:01.5Z  INFO refuted a suspicion member=\"n12\"";
-        assert!(matches!(
+        std::assert_matches!(
             parse_agent_line(refuted),
             Some(LogLine::Member {
                 of: 12,
                 what: MemberEvent::Refuted,
                 ..
             })
-        ));
+        );
         assert_eq!(
             parse_agent_line("2026-11-26T01:09:01.5Z  INFO left the POP"),
             None

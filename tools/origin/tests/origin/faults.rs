@@ -169,7 +169,7 @@ fn shared_sockets_say_that_they_cannot_refuse() {
     };
     let farm = Farm::start(options).unwrap();
     let error = farm.set_fault(0..1, OriginFault::Refuse).unwrap_err();
-    assert!(matches!(error, FarmError::CannotRefuse), "{error}");
+    std::assert_matches!(error, FarmError::CannotRefuse, "{error}");
     assert!(ask(farm.address(0), true).text().ends_with("ok\n"));
 }
 
@@ -230,10 +230,7 @@ fn resets_come_at_their_phase() {
         for farm in farms(OriginFault::Reset(phase)) {
             let seen = ask(farm.address(3), false);
             let end = seen.end.unwrap_err();
-            assert!(
-                matches!(end, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe),
-                "{end:?}"
-            );
+            std::assert_matches!(end, ErrorKind::ConnectionReset | ErrorKind::BrokenPipe);
             check_cut(phase, least, &seen);
             assert_eq!(farm.counts().resets, 1);
         }

@@ -71,10 +71,7 @@ fn compare_with_haproxy(rise: u8, fall: u8) {
         let probe = receive_probe(&origin);
         assert!(Instant::now() >= earliest, "{model:?}");
         assert_eq!(read(state) == 2, model.is_up(), "{model:?}");
-        assert!(
-            matches!(model, Checker::Counter { health, .. } if health == read(counter)),
-            "{model:?}"
-        );
+        std::assert_matches!(model, Checker::Counter { health, .. } if health == read(counter));
         match rng.below(8) {
             0 => {
                 let is_up = rng.chance(0.5);

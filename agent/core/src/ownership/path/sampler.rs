@@ -62,8 +62,7 @@ pub(super) struct Sampler {
 
 impl Sampler {
     pub(super) fn next_timeout(&self) -> Time {
-        let starts_at =
-            Some(self.allowed_at).filter(|_| self.demand.is_some() && !self.is_running());
+        let starts_at = (self.demand.is_some() && !self.is_running()).then_some(self.allowed_at);
         let silence = self.silence.as_ref();
         let times = [
             self.test.as_ref().map(Test::next_timeout),

@@ -95,7 +95,7 @@ impl Test {
 
     pub(super) fn next_timeout(&self) -> Time {
         let deadlines = self.progress.iter().filter_map(|probe| probe.deadline);
-        let grows_at = Some(self.grows_at).filter(|_| self.finding.is_none());
+        let grows_at = self.finding.is_none().then_some(self.grows_at);
         deadlines.chain(grows_at).min().unwrap_or(Time::NEVER)
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct SlotView {
 }
 
 /// The members that have declined a check. There are usually few.
-pub(crate) type Declined = SmallVec<[NodeId; 4]>;
+pub(crate) type Declined = SmallVec<NodeId, 4>;
 
 impl SlotView {
     pub(crate) fn new(check: &Check, ctx: &Ctx<'_>, roster: &Roster) -> Self {

@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(answered, [0, 100, 300, 499, 600], "an answer may be lost");
         let now = Time::from_millis(6_000);
         let taken = responder.on_vote_request(now, actor(2), vote_request(8), true, LINGER);
-        assert!(matches!(taken, Intake::Probe(_)));
+        std::assert_matches!(taken, Intake::Probe(_));
     }
 
     #[test]

@@ -113,10 +113,10 @@ pub(crate) type Peers<'a> = &'a dyn Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) 
 struct Round {
     subject: Subject,
     /// The requested peers, each with its vote if it has replied.
-    peers: SmallVec<[(NodeId, Option<Vote>); limits::PEERS_ASKED]>,
+    peers: SmallVec<(NodeId, Option<Vote>), { limits::PEERS_ASKED }>,
     /// The request number sent to each of `peers`. A peer ignores numbers up to the highest one
     /// that it has seen expire, so a peer that is added late in a long round needs a new number.
-    asks: SmallVec<[u64; limits::PEERS_ASKED]>,
+    asks: SmallVec<u64, { limits::PEERS_ASKED }>,
     asked_at: Time,
     ends: Time,
     due: Time,

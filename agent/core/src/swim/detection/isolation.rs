@@ -33,7 +33,7 @@ pub(crate) struct IsolationDetector {
     /// Whether an origin has answered a probe since the last packet from a member.
     reaches_origins: bool,
     /// The senders of the most recent packets, with the latest first.
-    recent: SmallVec<[Actor; CONNECTIVITY_TEST_TARGETS]>,
+    recent: SmallVec<Actor, CONNECTIVITY_TEST_TARGETS>,
     next_test: Time,
     seq: u32,
 }

@@ -49,10 +49,10 @@ struct Round {
     deadline: Time,
     next_try: Time,
     /// All members that were asked to ping the target on this node's behalf in this round.
-    relays_asked: SmallVec<[NodeId; 8]>,
+    relays_asked: SmallVec<NodeId, 8>,
     /// The number of relays in the first batch of indirect pings. Only their nacks are expected.
     expected_nacks: usize,
-    nacked: SmallVec<[NodeId; 8]>,
+    nacked: SmallVec<NodeId, 8>,
     had_grace_period: bool,
 }
 
@@ -61,7 +61,7 @@ struct Round {
 struct Pings {
     target: Actor,
     first_seq: u32,
-    sent: SmallVec<[Time; TRIES as usize]>,
+    sent: SmallVec<Time, { TRIES as usize }>,
 }
 
 impl Rounds {

@@ -16,7 +16,7 @@ pub(crate) struct Suspicion {
     min_timeout: Duration,
     max_timeout: Duration,
     wanted_confirmations: usize,
-    accusers: SmallVec<[NodeId; 4]>,
+    accusers: SmallVec<NodeId, 4>,
     deadline: Time,
     had_grace_period: bool,
     is_local: bool,

@@ -129,8 +129,8 @@ fn a_restart_below_its_floor_takes_a_greater_epoch() {
 fn a_node_raises_its_epoch_above_a_departed_instance() {
     let mut world = World::new_converged(10, 4);
     world.crash_node(4);
-    for index in 5..10 {
-        world.nodes[index].group = 1;
+    for node in &mut world.nodes[5..10] {
+        node.group = 1;
     }
     world.run_for(Duration::from_secs(10));
     // One half sees node 4 join and leave. The other half then sees it with a lower epoch.
@@ -311,8 +311,8 @@ fn a_name_moves_when_its_old_holder_is_silent() {
 #[test]
 fn name_conflict_after_a_partition_stops_the_lower_epoch() {
     let mut world = World::new_converged(10, 6);
-    for index in 5..10 {
-        world.nodes[index].group = 1;
+    for node in &mut world.nodes[5..10] {
+        node.group = 1;
     }
     world.run_for(Duration::from_secs(10));
     // The half that contains n7 keeps it. The other half lists it as dead and admits a new n7.

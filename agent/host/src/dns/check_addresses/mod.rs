@@ -38,7 +38,7 @@ const CHANGE_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// to those checks.
 #[derive(Debug, Default)]
 pub struct CheckAddresses {
-    checks: BTreeMap<HostName, SmallVec<[CheckId; 1]>>,
+    checks: BTreeMap<HostName, SmallVec<CheckId, 1>>,
     known: BTreeMap<HostName, Resolution>,
     /// The names that are not resolved because they exceed [`NAMES`].
     left_out: BTreeSet<HostName>,
@@ -90,7 +90,7 @@ impl CheckAddresses {
         origins: &mut Origins,
         policy: ProbePolicy<'_>,
     ) -> NameTenants {
-        let mut checks: BTreeMap<_, SmallVec<_>> = BTreeMap::new();
+        let mut checks: BTreeMap<_, SmallVec<_, _>> = BTreeMap::new();
         for (id, spec) in &origins.checks {
             if let Some(name) = &spec.name {
                 checks.entry(name.clone()).or_default().push(*id);
@@ -164,7 +164,7 @@ impl CheckAddresses {
     /// that are already resolved take priority over new ones.
     fn allocate_name_quota(
         &self,
-        checks: &BTreeMap<HostName, SmallVec<[CheckId; 1]>>,
+        checks: &BTreeMap<HostName, SmallVec<CheckId, 1>>,
         origins: &Origins,
     ) -> (NameTenants, BTreeSet<HostName>) {
         let no_tenant: Arc<str> = "".into();

@@ -60,7 +60,7 @@ struct Template {
     spec: Arc<CheckSpec>,
     tenant: Option<Arc<str>>,
     addresses: Arc<[SocketAddr]>,
-    origins: SmallVec<[Arc<str>; 1]>,
+    origins: SmallVec<Arc<str>, 1>,
 }
 
 #[derive(Debug)]

@@ -360,7 +360,7 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     fixture.publish_check("a", 0, Down, 9);
     fixture.publish_check("a", 1, Down, 8);
     fixture.assert_current("a", TableVerdict::Down);
-    let transitions: Vec<_> = fixture.publisher.transitions.drain(..).collect();
+    let transitions = std::mem::take(&mut fixture.publisher.transitions);
     assert_eq!((transitions.len(), transitions[0].from), (1, Up));
     assert_eq!(
         (transitions[0].what.verdict, transitions[0].what.since_ms),
@@ -542,10 +542,7 @@ fn a_failed_table_write_is_counted_and_reported() {
     fixture.configure_tcp_origins(&[(long.as_str(), 80)]);
     assert_eq!(fixture.publisher.writer.failed, 1);
     let problem = fixture.publisher.writer.problems.drain(..).next();
-    assert!(
-        matches!(problem, Some(TableProblem::Write { .. })),
-        "{problem:?}"
-    );
+    std::assert_matches!(problem, Some(TableProblem::Write { .. }));
 }
 
 #[test]

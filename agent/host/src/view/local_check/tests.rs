@@ -171,10 +171,10 @@ fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
     subject.report(at(0), CONNECTION);
     for start_ms in [0, 3_000, 6_500] {
         assert_eq!(subject.check().wakes_at(), at(start_ms));
-        assert!(matches!(
+        std::assert_matches!(
             subject.poll(at(start_ms)),
             Some(Step::First(_) | Step::Probe)
-        ));
+        );
         subject.check().start_probe(at(start_ms));
         let tests = matches!(subject.poll(at(start_ms + 1_750)), Some(Step::TestPath(_)));
         let timeout = Outcome::Fail(Reason::ConnectTimeout);

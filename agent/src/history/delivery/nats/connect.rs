@@ -137,6 +137,7 @@ fn build_tls_config(config: &NatsConfig) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     let trusted = trusted(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
     roots.add_parsable_certificates(trusted);
+    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

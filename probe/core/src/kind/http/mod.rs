@@ -274,7 +274,7 @@ mod tests {
                 ..Spec::get(&target, "/")
             };
             let wanted = spec.transport(false);
-            assert!(matches!(wanted, Transport::Stream { keep, .. } if keep == kept));
+            std::assert_matches!(wanted, Transport::Stream { keep, .. } if keep == kept);
         }
     }
 

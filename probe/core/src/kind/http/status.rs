@@ -244,15 +244,16 @@ mod tests {
             "099".parse::<StatusSet>(),
             Err(StatusSetError::OutOfRange(99))
         );
-        assert!(matches!(
+        std::assert_matches!(
             "204,!2xx".parse::<StatusSet>(),
             Err(StatusSetError::Nothing(_))
-        ));
+        );
         for text in [
             "0xx", "20x", "!", "xx", "+20", "200-", ",", "200,,204", "2000",
         ] {
-            assert!(
-                matches!(text.parse::<StatusSet>(), Err(StatusSetError::Malformed(_))),
+            std::assert_matches!(
+                text.parse::<StatusSet>(),
+                Err(StatusSetError::Malformed(_)),
                 "{text}"
             );
         }

@@ -36,6 +36,7 @@ use crate::shelf::ThreadCell;
 ///
 /// Fails if the provider does not support TLS 1.2 and 1.3.
 pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
+    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
     let mut provider = rustls::crypto::ring::default_provider();
     // Prefer AES-128-GCM, as browsers do. Its handshake uses SHA-256, which most CPUs accelerate,
     // instead of SHA-384. The sort is stable, and no suite is removed.

@@ -61,6 +61,7 @@ fn build_server_config(
     key: CertifiedKey,
     version: &'static SupportedProtocolVersion,
 ) -> Arc<ServerConfig> {
+    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider);
     let builder = builder.with_protocol_versions(&[version]).unwrap();

@@ -84,7 +84,7 @@ fn decode_validity(der: &[u8]) -> der::Result<Validity> {
     let signed: AnyRef<'_> = SliceReader::new(certificate.value())?.decode()?;
     let mut fields = SliceReader::new(signed.value())?;
     // The optional version precedes the serial number, the signature algorithm and the issuer.
-    let has_version = fields.peek_tag()?.is_context_specific();
+    let has_version = Tag::peek(&fields)?.is_context_specific();
     for _ in 0..3 + usize::from(has_version) {
         fields.decode::<AnyRef<'_>>()?;
     }

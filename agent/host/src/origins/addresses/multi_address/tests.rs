@@ -258,7 +258,7 @@ fn an_address_that_cannot_be_measured_is_neutral() {
     let forwarded = fixture.deliver_report(B, 1, lacks(1));
     assert_eq!(verdict_and_reason(forwarded), UP);
     let forwarded = fixture.deliver_report(A, 1, lacks(NEUTRAL_AFTER)).unwrap();
-    assert!(matches!(forwarded.kind, ReportKind::Unmeasured { .. }));
+    std::assert_matches!(forwarded.kind, ReportKind::Unmeasured { .. });
     assert_eq!(fixture.report_verdict(A, Verdict::Down), DOWN);
 }
 

@@ -141,10 +141,10 @@ fn a_head_request_and_some_statuses_have_no_body() {
     assert_eq!(parse_in_chunks(text, &[], true), done_progress(true));
     let mut response = Response::new(false, 0, u64::MAX);
     let text = b"HTTP/1.1 204 No Content\r\nContent-Length: 9\r\n\r\n";
-    assert!(matches!(
+    std::assert_matches!(
         response.feed_bytes(text, &mut AcceptIf(|_| true)),
         Progress::Done { status: 204, .. }
-    ));
+    );
 }
 
 #[test]
