@@ -20,9 +20,9 @@ fn main() -> io::Result<()> {
     // Unlike `rustc-link-arg-cdylib`, this also reaches the example that the tests link.
     println!("cargo::rustc-link-arg=-Wl,-soname,{SONAME}");
 
-    // OUT_DIR is PROFILE/build/PACKAGE-HASH/out.
+    // OUT_DIR is PROFILE/build/PACKAGE/HASH/out.
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
-    let Some(profile) = out_dir.ancestors().nth(3) else {
+    let Some(profile) = out_dir.ancestors().nth(4) else {
         return Ok(());
     };
     for directory in [profile.to_owned(), profile.join("examples")] {

@@ -13,9 +13,9 @@ pub(crate) fn build_library_dir() -> &'static Path {
         if let Some(directory) = std::env::var_os("WATCHFIRE_LIBRARY_DIR") {
             return directory.into();
         }
-        // The test executable is in TARGET/PROFILE/deps/.
+        // The test executable is in TARGET/PROFILE/build/PACKAGE/HASH/out/.
         let me = std::env::current_exe().expect("this program");
-        let profile = me.ancestors().nth(2).expect("Cargo's folders");
+        let profile = me.ancestors().nth(5).expect("Cargo's folders");
         let target = profile.parent().expect("Cargo's folders");
         let mut cargo = Command::new(env!("CARGO"));
         // A test run of the whole workspace has already built the library. For a partial run,
