@@ -31,6 +31,7 @@ pub(super) fn select_proxy(url: &HttpUrl, env: impl Fn(&str) -> Option<String>) 
     let is_http =
         |proxy: &Proxy| matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https);
     let proxy = Proxy::new(value.trim()).ok().filter(is_http);
+    let proxy = proxy.as_ref().and_then(force_tunnel);
     if proxy.is_none() {
         static WARNED: Once = Once::new();
         // The value may contain a password.
@@ -43,6 +44,20 @@ pub(super) fn select_proxy(url: &HttpUrl, env: impl Fn(&str) -> Option<String>) 
         });
     }
     proxy
+}
+
+/// Returns a copy of `proxy` that uses CONNECT for plain HTTP too, which ureq would forward.
+fn force_tunnel(proxy: &Proxy) -> Option<Proxy> {
+    let mut builder = Proxy::builder(proxy.protocol())
+        .host(proxy.host())
+        .port(proxy.port());
+    if let Some(username) = proxy.username() {
+        builder = builder.username(username);
+    }
+    if let Some(password) = proxy.password() {
+        builder = builder.password(password);
+    }
+    builder.force_tunnel(true).build().ok()
 }
 
 /// Returns whether `url` is on this host or matches an entry of the `no_proxy` list.
@@ -104,6 +119,32 @@ mod tests {
             ("http://a.test", &[("all_proxy", "socks5://socks")], None),
         ] {
             assert_eq!(proxy_host(url, variables).as_deref(), expected, "{url}");
+        }
+    }
+
+    #[test]
+    fn every_form_of_a_proxy_url_gives_a_tunnel_to_the_same_proxy() {
+        let url = HttpUrl::parse("http://a.test").unwrap();
+        let describe = |it: &Proxy| {
+            let credentials = (it.username(), it.password());
+            format!(
+                "{} {credentials:?} {} {}",
+                it.protocol(),
+                it.host(),
+                it.port()
+            )
+        };
+        for value in [
+            "proxy",
+            "https://proxy",
+            "u@[::1]:3128",
+            "u%40:p%2F@proxy:1",
+            ":p@proxy",
+        ] {
+            let env = |name: &str| (name == "http_proxy").then(|| value.to_owned());
+            let proxy = select_proxy(&url, env).unwrap();
+            assert!(proxy.force_tunnel(), "{value}");
+            assert_eq!(describe(&proxy), describe(&Proxy::new(value).unwrap()));
         }
     }
 
