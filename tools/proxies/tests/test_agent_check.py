@@ -38,6 +38,12 @@ def expect(proxy: Haproxy, /, **expected: tuple[bool, int]) -> None:
     wait_until(f"{expected} in HAProxy", lambda: expected.items() <= states(proxy).items())
 
 
+def wait_for_record(pop: Pop, suffix: str, name: str) -> None:
+    """Waits for `name` in a state file, which the agent writes in the background after its reply."""
+    file = pop.home / f"state/edge-0.{suffix}"
+    wait_until(f"{name} in {file}", lambda: file.exists() and name in file.read_text().splitlines())
+
+
 def haproxy(pop: Pop, servers: Mapping[str, str]) -> contextlib.AbstractContextManager[Haproxy]:
     """Runs HAProxy with sticky sessions. Each server has the name of its origin."""
     lines = (f' server {it} {to} cookie {it} agent-send "{it}\\n"\n' for it, to in servers.items())
@@ -111,6 +117,8 @@ class AgentCheck(unittest.TestCase):
             expect(proxy, ended_down=(True, 1), ended_drain=(True, 1), removed=(True, 1))
 
             # Only the state directory remains.
+            wait_for_record(pop, "downs", "crashed")
+            wait_for_record(pop, "drains", "drained")
             pop.kill()
             pop.table_path.unlink()
             pop.write_origins(origins_file(unknown))
@@ -123,6 +131,7 @@ class AgentCheck(unittest.TestCase):
         servers = {"kept": DENIED, "removed": REFUSED}
         with Pop.run(origins_file(servers), agents=1, config=LISTENER) as pop, haproxy(pop, servers) as proxy:
             expect(proxy, removed=(False, 1))
+            wait_for_record(pop, "downs", "removed")
             pop.kill()
             (pop.home / "state/edge-0.downs").unlink()
             pop.write_origins(origins_file({"kept": DENIED}))
