@@ -13,11 +13,11 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme};
 
+use super::rustls_backend::ring_provider;
 use super::trust::WallClock;
 
 static CONFIG: LazyLock<Option<Arc<ClientConfig>>> = LazyLock::new(|| {
-    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(ring_provider());
     // Without verification and resumption, nothing depends on the time.
     let mut config = ClientConfig::builder_with_details(provider, Arc::new(WallClock::new(0)))
         .with_safe_default_protocol_versions()
@@ -65,8 +65,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = ring_provider().signature_verification_algorithms;
         let mut schemes = algorithms.supported_schemes();
         schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
         schemes

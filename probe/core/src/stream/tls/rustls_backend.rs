@@ -30,14 +30,23 @@ use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
 use crate::shelf::ThreadCell;
 
+/// Returns ring's provider with X25519 as its first group, which gets the key share. The default is
+/// P-384, which costs the agent and the origin several times as much.
+pub(super) fn ring_provider() -> CryptoProvider {
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.kx_groups = vec![X25519, SECP256R1, SECP384R1];
+    provider
+}
+
 /// Returns the crypto provider for all rustls handshakes.
 ///
 /// # Errors
 ///
 /// Fails if the provider does not support TLS 1.2 and 1.3.
 pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
-    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = ring_provider();
     // Prefer AES-128-GCM, as browsers do. Its handshake uses SHA-256, which most CPUs accelerate,
     // instead of SHA-384. The sort is stable, and no suite is removed.
     provider.cipher_suites.sort_by_key(|suite| {

@@ -344,3 +344,11 @@ fn a_prepared_check_finds_its_trusted_certificates_parsed() {
         assert!(!is_accepted(&mut client, &third, &trusted.server_config()));
     }
 }
+
+#[test]
+fn probes_offer_the_cheapest_key_exchange_first() {
+    use rustls::NamedGroup::{X25519, secp256r1, secp384r1};
+    let provider = rustls_backend::crypto_provider().unwrap();
+    let groups = Vec::from_iter(provider.kx_groups.iter().map(|group| group.name()));
+    assert_eq!(groups, [X25519, secp256r1, secp384r1]);
+}
