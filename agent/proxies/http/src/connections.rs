@@ -21,7 +21,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tokio_rustls::TlsAcceptor;
 
 use crate::limits::{
     SERVE_ACCEPT_RETRY, SERVE_BACKLOG, SERVE_DRAIN_TIMEOUT, SERVE_HEAD_BYTES, SERVE_IDLE_TIMEOUT,
@@ -29,7 +28,7 @@ use crate::limits::{
     SERVE_OVERLOAD_TIMEOUT, SERVE_REQUEST_TIMEOUT, SERVE_RESERVED_FILES,
 };
 use crate::responder::Responder;
-use crate::tls::HANDSHAKE_RECORD;
+use crate::tls::{Acceptor, HANDSHAKE_RECORD};
 
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let bind = || {
@@ -103,7 +102,7 @@ impl Slots {
 /// Accepts connections on `listener` forever, and serves each in a task on the current thread.
 pub(crate) async fn accept(
     listener: TcpListener,
-    tls: &TlsAcceptor,
+    tls: &Acceptor,
     responder: &Rc<RefCell<Responder>>,
     slots: &Rc<Slots>,
 ) {
@@ -151,7 +150,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn serve(self, stream: TcpStream, tls: TlsAcceptor, overloaded: watch::Receiver<bool>) {
+    async fn serve(self, stream: TcpStream, tls: Acceptor, overloaded: watch::Receiver<bool>) {
         // The error is ignored, because responses are only slower without `TCP_NODELAY`.
         let _ = stream.set_nodelay(true);
         let connection = async {

@@ -94,7 +94,7 @@ pub fn run_with(options: Options) -> io::Result<()> {
 ///
 /// Fails like [`run_with`].
 pub fn run_on(inherited: Option<TcpListener>, options: Options) -> io::Result<()> {
-    let tls = tls::create_acceptor(options.tls_files.as_ref())?;
+    let tls = tls::Acceptor::new(options.tls_files.as_ref())?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     LocalSet::new().block_on(&runtime.enable_all().build()?, async {
         let mut terminate = signal(SignalKind::terminate())?;
