@@ -440,15 +440,15 @@ pub(crate) fn write_certificates(folder: &Path, count: u32) -> Result<()> {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params
     };
-    let root = CertifiedIssuer::self_signed(authority("Root"), KeyPair::generate()?)?;
-    let issuer =
-        CertifiedIssuer::signed_by(authority("Intermediate"), KeyPair::generate()?, &root)?;
+    let generate_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+    let root = CertifiedIssuer::self_signed(authority("Root"), generate_key()?)?;
+    let issuer = CertifiedIssuer::signed_by(authority("Intermediate"), generate_key()?, &root)?;
     fs::write(folder.join("root.pem"), root.pem())?;
     for site in 0..count {
         let name = format!("*.site{site}.test");
         let mut params = CertificateParams::new([name.clone()])?;
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let chain = params.signed_by(&key, &issuer)?.pem() + &issuer.pem();
         fs::write(folder.join(format!("{site}.pem")), chain)?;
         fs::write(folder.join(format!("{site}.key")), key.serialize_pem())?;
