@@ -20,7 +20,7 @@ CRATES = [
     "convert",
     "watchfire",
     "origin floor sweep testkit",
-    "sim lab fuzz semver benches",
+    "sim lab fuzz benches",
 ]
 
 # `demo` and `bench` use the farm and the sweep, and only the feature of that name has them.
