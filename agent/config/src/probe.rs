@@ -283,7 +283,7 @@ fn parse_backend(source: &Source, raw: &RawProbe) -> Result<probe::Backend, Conf
 }
 
 /// The version of the `watchfire` program, which differs from that of this library.
-const PROGRAM_VERSION: &str = "0.7.0";
+const PROGRAM_VERSION: &str = "0.8.0";
 
 /// The default User-Agent template. It omits the node name, because origins may belong to third
 /// parties.
