@@ -66,13 +66,18 @@ impl Labels {
         tenants.index = None;
     }
 
-    /// Returns the tenant of `origin`, or `None` if no active file defines the origin.
+    /// Returns the tenant of `origin`, or `None` if no active file defines the origin, or if it is a
+    /// group whose origins have different tenants.
     pub(crate) fn tenant(&self, origin: &str) -> Option<String> {
         let Tenants { files, index } = &mut *self.lock();
         let index = index.get_or_insert_with(|| {
-            let all = files.all().iter().flat_map(|it| it.tenants_by_name_hash());
-            let mut index = Vec::from_iter(all.map(|(hash, it)| (hash, Arc::clone(it))));
-            // The sort is stable, so the first file that defines a name decides.
+            // This is the precedence of a name: an origin, then a proxy's server, then a group.
+            let mut files = Vec::from_iter(files.all());
+            files.sort_by_key(|file| file.lists_pools());
+            let origins = files.iter().flat_map(|file| file.tenants_of_origins());
+            let all = origins.chain(files.iter().flat_map(|file| file.tenants_of_groups()));
+            let mut index = Vec::from_iter(all.map(|(hash, tenant)| (hash, Arc::clone(tenant))));
+            // The sort is stable, so the first definition of a name decides.
             index.sort_by_key(|it| it.0);
             index.shrink_to_fit();
             index

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use watchfire_core::ownership::BrakeConfig;
 use watchfire_host::Refusal;
+use watchfire_host::dns::LocalNames;
 use watchfire_probe::{self as probe, CheckSpec, HostCapabilities};
 use watchfire_probe_core::policy::Policy;
 
@@ -302,6 +303,11 @@ impl AgentConfig {
         move |spec| refusal_reason(&self.policy, &ability, spec)
     }
 
+    /// Returns whether the configuration shows that other users than the operator may own origins files.
+    pub fn expects_tenants(&self) -> bool {
+        !self.quotas.is_empty() || self.resolver.cache.local_names != LocalNames::Operator
+    }
+
     /// Loads `agent.toml` from `path`. Does not load the origins files or the gossip key file.
     ///
     /// # Errors
@@ -382,7 +388,9 @@ impl AgentConfig {
         let table = errors.record(parse_table_config(source, base, raw.table, is_explicit));
         let brake = errors.record(parse_brake_config(source, &raw.brake));
         let resolver = errors.record(parse_resolver_config(source, base, &raw.resolver));
-        let quotas = errors.record(parse_quotas(source, &raw.tenants));
+        let quotas = errors
+            .record(parse_quotas(source, &raw.tenants))
+            .unwrap_or_default();
         let mut listen = |raw: Option<&_>| errors.record(parse_socket_address(source, raw?));
         let metrics_listen = listen(raw.metrics.as_ref().map(|raw| &raw.listen));
         let agent_check_listen = listen(raw.agent_check.as_ref().map(|raw| &raw.listen));
@@ -434,13 +442,13 @@ impl AgentConfig {
             events: events.unwrap_or_default(),
             agent_check_listen,
             removals_max_percent: removals_max_percent.unwrap_or_default(),
-            quotas: quotas.unwrap_or_default(),
             origins: origins.file_patterns(base, is_explicit),
             remote,
             proxy_sources: proxy_sources.unwrap_or_default(),
             followed: followed.unwrap_or_default(),
             watch_origins: origins.watch.unwrap_or(true),
-            defaults: raw.defaults.with_agent_file(source.path()),
+            defaults: raw.defaults.in_agent_file(source.path(), &quotas),
+            quotas,
             is_host_name: raw.node.name.is_none(),
             host_errors,
             name,

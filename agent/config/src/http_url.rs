@@ -7,8 +7,10 @@ use base64::prelude::BASE64_STANDARD;
 use http::{HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 
-/// An `http` or `https` URL. `Display` omits the credentials. `Debug` also omits the path
-/// and the query, because many webhook services put a secret there.
+use crate::Redacted;
+
+/// An `http` or `https` URL. `Display` omits the credentials and the values of the query. `Debug`
+/// also omits the path, because many webhook services put a secret there.
 #[derive(Clone, PartialEq)]
 pub struct HttpUrl {
     /// The URL as written, without its userinfo.
@@ -134,7 +136,7 @@ fn encode_basic(userinfo: &str) -> HeaderValue {
 
 impl fmt::Display for HttpUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        Redacted(&self.text).fmt(f)
     }
 }
 
@@ -164,8 +166,8 @@ mod tests {
             let url = parse_url(&format!("https://{userinfo}@[::1]:8443/a@b?c='d'"));
             let expected = format!("Basic {}", BASE64_STANDARD.encode(pair));
             assert_eq!(url.authorization().unwrap(), &expected);
-            assert_eq!(url.to_string(), "https://[::1]:8443/a@b?c='d'");
-            assert_eq!(url.uri().to_string(), url.to_string());
+            assert_eq!(url.to_string(), "https://[::1]:8443/a@b?c=***'");
+            assert_eq!(url.uri().to_string(), "https://[::1]:8443/a@b?c='d'");
             assert_eq!(format!("{url:?}"), "https://[::1]:8443");
             assert_eq!((url.host(), url.port()), ("::1", 8443));
         }

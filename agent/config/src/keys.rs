@@ -8,8 +8,10 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -24,9 +26,13 @@ use super::known_keys::{
     kinds_accepting_key, unknown_key_error,
 };
 use super::named_files::{HEADERS_FILE, read_referenced_value};
+use super::quota::{Quotas, TimeoutLimits};
 use super::source::{ConfigError, Source};
 use super::toml_value::{to_key_value, total_string_bytes};
 use super::url_key::{self, URL};
+
+/// The default timeout, which allows for a TLS handshake with another continent and one lost SYN.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A `[defaults]` table, which provides values for the keys that an origin does not set. It cannot
 /// set an origin's name or address.
@@ -38,6 +44,9 @@ pub struct OriginDefaults {
     /// resolved from its directory.
     #[serde(skip)]
     by: Option<PathBuf>,
+    /// The quotas of `agent.toml`, which limit the default timeout.
+    #[serde(skip)]
+    timeout_limits: TimeoutLimits,
 }
 
 impl OriginDefaults {
@@ -45,6 +54,7 @@ impl OriginDefaults {
     const NONE: Self = Self {
         keys: KeyTable::new(),
         by: None,
+        timeout_limits: TimeoutLimits::NONE,
     };
 
     /// Returns whether the defaults have a value for `key`.
@@ -71,14 +81,23 @@ impl OriginDefaults {
         }
         Self {
             keys,
-            by: self.by.clone(),
+            ..self.clone()
         }
     }
 
-    /// Marks the defaults as defined in the agent configuration at `file`.
-    pub(super) fn with_agent_file(self, file: &Path) -> Self {
-        let by = Some(file.to_owned());
-        Self { by, ..self }
+    /// Marks the defaults as defined in the agent configuration at `file`, which has `quotas`.
+    pub(super) fn in_agent_file(self, file: &Path, quotas: &Quotas) -> Self {
+        Self {
+            by: Some(file.to_owned()),
+            timeout_limits: quotas.timeout_limits(),
+            ..self
+        }
+    }
+
+    /// Returns the timeout of a check of `tenant` for which no table sets one.
+    pub(super) fn timeout_for(&self, tenant: &str) -> Duration {
+        let limit = self.timeout_limits.of(tenant);
+        limit.map_or(DEFAULT_TIMEOUT, |limit| limit.min(DEFAULT_TIMEOUT))
     }
 
     /// Rejects any key that no kind of check accepts as a default.
@@ -380,6 +399,11 @@ impl<'a> Layers<'a> {
     /// Returns whether the origins file is owned by root or the agent's user.
     pub(super) fn is_owned_by_operator(&self) -> bool {
         self.source.is_owned_by_operator()
+    }
+
+    /// Returns the owner of the origins file, unless that is root or the agent's user.
+    pub(super) fn tenant_uid(&self) -> Option<NonZeroU32> {
+        self.source.tenant_uid()
     }
 
     /// Returns whether the origin belongs to the operator: its file is owned by root or the agent's

@@ -44,6 +44,7 @@ pub mod pattern;
 mod probe;
 pub mod proxy_source;
 mod quota;
+mod redacted;
 #[cfg(all(test, feature = "nats"))]
 mod reference;
 mod remote;
@@ -68,11 +69,12 @@ pub use named_files::{read_headers_file, to_sensitive_headers};
 #[cfg(feature = "nats")]
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
 pub use origins::{
-    FileIndex, FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins, Scope,
-    StoredOrigins, delayed, expand, generated, is_origins_file, merge, parse,
+    ConfigWarning, FileIndex, FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins,
+    Scope, StoredOrigins, delayed, expand, generated, is_origins_file, merge, parse,
 };
 pub use probe::{USER_AGENT, user_agent};
 pub use quota::{QuotaUsage, Quotas};
+pub use redacted::Redacted;
 pub use remote::*;
 pub use reports::{REPORTS_SOCKET, ReportsConfig};
 pub use resolver::ResolverConfig;

@@ -136,7 +136,8 @@ pub(super) struct RawProbe {
     /// The networks that the agent may probe even though they are denied by default or by
     /// `probe.deny`. By default, the agent denies loopback, link-local, cloud metadata, multicast
     /// and broadcast addresses, its own gossip address and the IP addresses that `gossip.join`
-    /// lists. If an address matches both lists, the longest prefix applies. The agent never probes
+    /// lists. In an origins file that neither root nor the agent's user owns, it also denies private
+    /// addresses. If an address matches both lists, the longest prefix applies. The agent never probes
     /// its own gossip port number on any address.
     ///
     /// - Type: list of IP addresses or CIDR networks

@@ -37,6 +37,18 @@ struct Quota {
     body_bytes: Option<u64>,
 }
 
+/// The `timeout_max` of each `[tenants.NAME]` section, or nothing if no section sets one.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct TimeoutLimits(BTreeMap<String, Option<Duration>>);
+
+impl TimeoutLimits {
+    pub(super) const NONE: Self = Self(BTreeMap::new());
+
+    pub(super) fn of(&self, tenant: &str) -> Option<Duration> {
+        *self.0.get(tenant).or_else(|| self.0.get(DEFAULT))?
+    }
+}
+
 /// The unvalidated `[tenants.NAME]` sections, by tenant name.
 pub(super) type RawQuotas = BTreeMap<Spanned<String>, RawQuota>;
 
@@ -70,8 +82,8 @@ pub(super) struct RawQuota {
     /// - Default: none
     /// - Example: `"100ms"`
     interval_min: Option<Spanned<Span>>,
-    /// The longest `timeout` that the tenant's checks may use. If the key is not set, only the
-    /// general maximum of 30 s applies.
+    /// The longest `timeout` that the tenant's checks may use. It also limits the default timeout. If
+    /// the key is not set, only the general maximum of 30 s applies.
     ///
     /// - Type: duration
     /// - Range: `"1ms"` to `"30s"`
@@ -168,6 +180,18 @@ impl Quotas {
     /// Returns whether no quota is configured.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn timeout_limits(&self) -> TimeoutLimits {
+        // Other changes of the quotas must not cause all files to be parsed again.
+        if self.0.values().all(|quota| quota.timeout.is_none()) {
+            return TimeoutLimits::NONE;
+        }
+        let limits = self
+            .0
+            .iter()
+            .map(|(name, quota)| (name.clone(), quota.timeout));
+        TimeoutLimits(limits.collect())
     }
 
     fn quota_for(&self, tenant: &str) -> Quota {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::fs::Metadata;
 use std::io::Read as _;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use nix::unistd::Uid;
 use serde::de::DeserializeOwned;
 
 use super::limits::FILE_BYTES;
+use super::redacted::Redacted;
 use super::stamp::ReferencedFiles;
 
 /// The reason why a configuration was rejected, with its location and a remedy. A rejected
@@ -31,13 +33,14 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// Creates an error that concerns all of `file` and has no line number.
+    /// Creates an error that concerns all of `file` and has no line number. The values of any query
+    /// that `what` or `hint` quotes are hidden.
     pub fn for_file(file: &Path, what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             file: file.to_owned(),
             line: None,
-            what: what.into(),
-            hint: hint.into(),
+            what: Redacted(&what.into()).to_string(),
+            hint: Redacted(&hint.into()).to_string(),
         }
     }
 
@@ -112,7 +115,7 @@ pub struct Source {
     /// The byte offset of each newline, which lets a binary search find a line number.
     line_ends: OnceCell<Vec<u32>>,
     named: RefCell<ReferencedFiles>,
-    is_operators: OnceCell<bool>,
+    tenant_uid: OnceCell<Option<NonZeroU32>>,
 }
 
 impl Source {
@@ -192,15 +195,15 @@ impl Source {
             text,
             line_ends: OnceCell::new(),
             named: RefCell::default(),
-            is_operators: OnceCell::new(),
+            tenant_uid: OnceCell::new(),
         })
     }
 
     /// Determines the file's owner only if `known` is empty, and stores the result there.
-    pub(super) fn share_ownership(&self, known: &OnceCell<bool>) {
+    pub(super) fn share_ownership(&self, known: &OnceCell<Option<NonZeroU32>>) {
         let _ = self
-            .is_operators
-            .set(*known.get_or_init(|| self.is_owned_by_operator()));
+            .tenant_uid
+            .set(*known.get_or_init(|| self.tenant_uid()));
     }
 
     /// Records that a key refers to the file `path`. Call this before the file is read, so that a
@@ -285,7 +288,15 @@ impl Source {
 
     /// Returns whether the file belongs to root or to the agent's user.
     pub(super) fn is_owned_by_operator(&self) -> bool {
-        *(self.is_operators).get_or_init(|| is_operators_file(&self.path))
+        self.tenant_uid().is_none()
+    }
+
+    /// Returns the owner of the file, unless that is root or the agent's user.
+    pub(super) fn tenant_uid(&self) -> Option<NonZeroU32> {
+        *self.tenant_uid.get_or_init(|| {
+            let owner = effective_file_owner(&self.path);
+            NonZeroU32::new(owner.as_raw()).filter(|_| !is_operator(owner))
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
+use watchfire_config::Redacted;
 
 /// Maximum length of a message, in characters. The middle of a longer message is left out, because
 /// a message can quote input of any length.
@@ -68,8 +69,8 @@ impl Remark {
         Self {
             file: None,
             line,
-            what: shortened(what.into()),
-            help: help.into(),
+            what: shortened(Redacted(&what.into()).to_string()),
+            help: Redacted(&help.into()).to_string(),
             severity: Severity::Warning,
         }
     }

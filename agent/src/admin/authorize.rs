@@ -29,7 +29,7 @@ impl IntoResponse for ApiError {
 const BEARER: &[u8] = b"Bearer ";
 
 /// Forwards `request` to the next handler if `peer` is authorized and the body is within the size
-/// limit. Otherwise responds with an error.
+/// limit, with the peer's [`AccessLevel`] as an extension. Otherwise responds with an error.
 pub(super) async fn authorize_request(
     State(token): State<Option<Arc<AdminToken>>>,
     ConnectInfo(peer): ConnectInfo<Caller>,
@@ -48,15 +48,18 @@ pub(super) async fn authorize_request(
     // whole request has been read may never reach the client. Unauthorized clients get a smaller
     // limit.
     let body_limit = match allowed {
-        Ok(()) => ADMIN_BODY_BYTES,
+        Ok(_) => ADMIN_BODY_BYTES,
         Err(_) => REFUSED_BODY_BYTES,
     };
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let body = to_bytes(body, body_limit).await;
     match (allowed, body) {
         (Err(refusal), _) => refusal.into_response(),
-        (Ok(()), Ok(body)) => next.run(Request::from_parts(head, Body::from(body))).await,
-        (Ok(()), Err(_)) => {
+        (Ok(access), Ok(body)) => {
+            head.extensions.insert(access);
+            next.run(Request::from_parts(head, Body::from(body))).await
+        }
+        (Ok(_), Err(_)) => {
             let message = format!(
                 "failed to read the request body, which is limited to {ADMIN_BODY_BYTES} bytes"
             );
@@ -65,22 +68,22 @@ pub(super) async fn authorize_request(
     }
 }
 
-/// Checks whether `peer` may perform `request`, and returns the error response if it may not.
+/// Returns the access level of `peer`, or the error response if it may not perform `request`.
 ///
 /// Unix socket clients are authorized by their user ID, and TCP clients by `token`.
 fn check_permission(
     token: Option<&AdminToken>,
     peer: Caller,
     request: &Request,
-) -> Result<(), ApiError> {
+) -> Result<AccessLevel, ApiError> {
     if let Some(reason) = browser::cross_site_rejection(request.headers()) {
         return Err(ApiError(StatusCode::FORBIDDEN, reason.into()));
     }
     let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD);
     match (peer, token) {
-        (Caller::User(uid), _) if uid == 0 || uid == geteuid().as_raw() => Ok(()),
+        (Caller::User(uid), _) if uid == 0 || uid == geteuid().as_raw() => Ok(AccessLevel::Change),
         // The socket's file permissions allowed this user to connect, which grants read access.
-        (Caller::User(_), _) if is_read_only => Ok(()),
+        (Caller::User(_), _) if is_read_only => Ok(AccessLevel::Read),
         (Caller::User(_), _) => Err(ApiError(
             StatusCode::FORBIDDEN,
             "permission denied: only root and the agent's user may make changes".into(),
@@ -92,8 +95,8 @@ fn check_permission(
             let presented = presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BEARER));
             let presented = presented.map(|(_, token)| token);
             match presented.and_then(|presented| token.verify_credential(presented)) {
-                Some(AccessLevel::Change) => Ok(()),
-                Some(AccessLevel::Read) if is_read_only => Ok(()),
+                Some(AccessLevel::Change) => Ok(AccessLevel::Change),
+                Some(AccessLevel::Read) if is_read_only => Ok(AccessLevel::Read),
                 Some(AccessLevel::Read) => Err(ApiError(
                     StatusCode::FORBIDDEN,
                     "this key is read-only; to make changes, send the token from admin.token_file"

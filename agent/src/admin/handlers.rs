@@ -3,10 +3,10 @@
 //!
 //! Each route sets `operation_id`, so that `/openapi.json` does not depend on function names.
 
-use axum::Json;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use serde::Serialize;
 use watchfire_api::{
     AddedOrigin, ConfirmationResponse, Diff, HistoryQuery, MemberProbeResult, NewOrigin,
@@ -18,6 +18,7 @@ use watchfire_table::EntryName;
 use super::authorize::ApiError;
 use super::connection_limits::Caller;
 use super::handles::Handles;
+use crate::credentials::admin_token::AccessLevel;
 use crate::explanation::explain_details;
 use crate::gossip::command::Command;
 use crate::gossip::why::{apply_recorded_spans, rewind_explanation};
@@ -145,12 +146,15 @@ pub(super) async fn remove_origin(
 }
 
 /// Explains an origin's current verdict, or its verdict at a past time.
+///
+/// The values of a check's query are hidden from a client that has only read access.
 #[utoipa::path(
     get, path = "/v1/why", params(WhyQuery), operation_id = "why",
     responses((status = 200, body = WhyDetails, description = "The origin's verdict, its owner and its recent history."), (status = 404, description = "No origin with this name is configured on this agent."))
 )]
 pub(super) async fn explain_verdict(
     State(handles): State<Handles>,
+    Extension(access): Extension<AccessLevel>,
     query: QueryResult<WhyQuery>,
 ) -> JsonResult<WhyDetails> {
     let WhyQuery { origin, at_ms } = extract_query(query)?;
@@ -173,7 +177,7 @@ pub(super) async fn explain_verdict(
     handles.wait_for_history().await;
     handles
         .inspector
-        .add_history(&mut explanation, at_ms.unwrap_or(u64::MAX));
+        .add_history(&mut explanation, at_ms.unwrap_or(u64::MAX), access);
     let (mut why, entry_of) = (explanation.why, explanation.entry_of.as_deref());
     if let Some(at_ms) = at_ms {
         rewind_explanation(

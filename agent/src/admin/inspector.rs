@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use tracing_appender::non_blocking::ErrorCounter;
 use watchfire_api::CheckWhy;
-use watchfire_config::{AgentConfig, MetricsOrigins};
+use watchfire_config::{AgentConfig, MetricsOrigins, Redacted};
 use watchfire_core::counters::Counter;
 use watchfire_probe::{CheckSpec, Statistics};
 use watchfire_table::Reader;
 use watchfire_wire::NodeId;
 
+use crate::credentials::admin_token::AccessLevel;
 use crate::dns::{NamesView, address_entry_name_status, name_status, summarize_names};
 use crate::gossip::Timings;
 use crate::gossip::status::Snapshot;
@@ -44,8 +45,14 @@ pub(crate) struct Inspector {
 
 impl Inspector {
     /// Adds the origin's recorded transitions, probes and DNS state to `explanation`. Omits
-    /// transitions and probes after `until_ms`, a Unix time in milliseconds.
-    pub(crate) fn add_history(&self, explanation: &mut Explanation, until_ms: u64) {
+    /// transitions and probes after `until_ms`, a Unix time in milliseconds. The values of a check's
+    /// query are shown only to a caller with the `access` to make changes.
+    pub(crate) fn add_history(
+        &self,
+        explanation: &mut Explanation,
+        until_ms: u64,
+        access: AccessLevel,
+    ) {
         let Explanation {
             why,
             specs,
@@ -59,6 +66,16 @@ impl Inspector {
         for check in why.checks.iter_mut().chain([&mut why.decides]) {
             if let Some(spec) = specs.get(&check.check) {
                 self.add_probe_history(check, spec, until_ms);
+                match access {
+                    AccessLevel::Change => check.definition = spec.to_string(),
+                    // A response can repeat the query, as in a `Link` header.
+                    AccessLevel::Read => {
+                        let responses = check.answers.iter_mut().map(|answer| &mut answer.head);
+                        for head in responses.chain(&mut check.sent) {
+                            *head = Redacted(head).to_string();
+                        }
+                    }
+                }
                 if let Some(template) = template {
                     check.resolved =
                         address_entry_name_status(&self.names.lock_resolutions(), template, spec);

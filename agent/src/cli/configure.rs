@@ -11,9 +11,9 @@ use watchfire_core::swim::SwimConfig;
 use watchfire_host::per_address::ENTRIES;
 
 use super::client::{ClientOptions, DEFAULT_CONFIG_PATH};
-use super::convert;
 use super::output::{Failure, Format, print_json};
 use super::text::{count_with_noun, format_columns};
+use super::{convert, upgrade};
 use crate::credentials::gossip_key;
 use crate::daemon::check_config;
 
@@ -33,7 +33,8 @@ pub(super) enum ConfigCommand {
     /// restrictions in agent.toml then do not apply.
     ///
     /// For a valid configuration, the output shows the total probe rate and the worst-case time to
-    /// detect a failed origin.
+    /// detect a failed origin. Unless the agent already runs this release, it also lists what an
+    /// upgrade from the previous release changes.
     Check(CheckOptions),
     /// Show what a reload would change in the running agent.
     ///
@@ -165,6 +166,7 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
     }
     let [added, by_url, by_proxy] =
         ["added", "remote", "proxy"].map(|source| read.generated.origin_count_for_source(source));
+    let changes = upgrade::list_changes(&config, &read);
     let origins = read.origins;
     let cost = Cost::estimate(&origins.origins, config.gossip.period);
     if options.format.json {
@@ -180,6 +182,7 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
             "sealed": sealed,
             "cost": cost,
             "warnings": origins.warnings,
+            "upgrade": changes,
         }));
     }
     outln!(
@@ -224,6 +227,7 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
     for warning in &origins.warnings {
         outln!("{warning}");
     }
+    upgrade::print(&changes);
     Ok(())
 }
 

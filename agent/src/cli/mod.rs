@@ -42,6 +42,7 @@ mod target_list;
 mod time;
 mod top;
 mod transcript;
+mod upgrade;
 mod why;
 
 use std::process::ExitCode;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use watchfire_api::{CheckWhy, OverrideStatus, ServerHistory, SpanKind, Why, WhyDetails};
+use watchfire_config::Redacted;
 use watchfire_core::overrides::POP;
 use watchfire_host::{CombinedVerdict, OriginChecks, Refusal};
 use watchfire_probe::CheckSpec;
@@ -311,7 +312,7 @@ fn explain_check(
     Some(CheckWhy {
         called: None,
         check: check.to_string(),
-        definition: spec.to_string(),
+        definition: Redacted(&spec.to_string()).to_string(),
         verdict: match winner {
             _ if carried.is_some() => carried?.verdict.as_str().to_owned(),
             _ if is_assumed => initial.as_str().to_owned(),

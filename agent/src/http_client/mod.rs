@@ -37,7 +37,7 @@ pub(crate) struct HttpRequest<'a> {
 }
 
 /// An error that prevented an HTTP request from getting a final response. The error messages never
-/// contain credentials, or the URL's path or query.
+/// contain credentials, the values of a query, or the path of a POST request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpError {
     #[error("the request to {route} failed: {cause}")]
@@ -110,19 +110,19 @@ impl HttpRequest<'_> {
         let location = location.and_then(|value| str::from_utf8(value.as_bytes()).ok());
         let target = location.and_then(|location| url.join(location));
         let target = target.ok_or("the Location header is missing or is not an HTTP URL")?;
-        if self.body.is_some() {
-            let server = target.server();
-            // The success of a GET, such as a login page, would acknowledge a lost body.
-            if !matches!(response.status().as_u16(), 307 | 308) {
-                return Err(format!(
-                    "following the redirect would turn the POST into a GET request to {server}"
-                ));
-            }
-            if url.is_tls() && !target.is_tls() {
-                return Err(format!(
-                    "following the redirect would send the request body unencrypted to {server}"
-                ));
-            }
+        // The path of a webhook is often its secret.
+        let shown = match self.body {
+            Some(_) => target.server(),
+            None => target.to_string(),
+        };
+        if url.is_tls() && !target.is_tls() {
+            return Err(format!("it leads from https to the unencrypted {shown}"));
+        }
+        // The success of a GET, such as a login page, would acknowledge a lost body.
+        if self.body.is_some() && !matches!(response.status().as_u16(), 307 | 308) {
+            return Err(format!(
+                "following the redirect would turn the POST into a GET request to {shown}"
+            ));
         }
         Ok(target)
     }

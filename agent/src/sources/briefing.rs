@@ -2,6 +2,7 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashSet};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,7 +150,7 @@ pub(crate) struct Briefing {
     /// The files whose new checks are not active.
     rejected: Vec<PathBuf>,
     shadowed: Vec<(PathBuf, Arc<str>)>,
-    /// The skipped servers whose names a tenant has defined.
+    /// The names that tenants have defined, and that a skipped server could match.
     taken_names: Vec<Arc<str>>,
 }
 
@@ -178,14 +179,26 @@ impl Briefing {
             .collect();
     }
 
-    /// Finds the skipped servers that a tenant defines in one of `sets`. Returns whether they have changed.
+    /// Finds the tenants' names in `sets` that a skipped server could match. Returns whether they have
+    /// changed.
     pub(super) fn find_taken_names(&mut self, sets: &[&OriginSet]) -> bool {
+        // A proxy also looks up the server POOL/NAME as POOL/NAME/ADDRESS, POOL/ADDRESS and ADDRESS.
+        let mut names = HashSet::new();
+        let mut stems = HashSet::new();
+        for name in self.files.iter().flat_map(|file| &file.skipped) {
+            names.insert(&**name);
+            stems.extend([
+                &**name,
+                name.rsplit_once('/').map_or("", |(pool, _)| pool),
+                "",
+            ]);
+        }
         let is_taken = |name: &&Arc<str>| {
-            sets.iter()
-                .any(|set| set.names_of_tenants.binary_search(name).is_ok())
+            let (stem, last) = name.rsplit_once('/').unwrap_or(("", name));
+            names.contains(&***name) || stems.contains(stem) && last.parse::<SocketAddr>().is_ok()
         };
-        let skipped = self.files.iter().flat_map(|file| &file.skipped);
-        let taken = Vec::from_iter(skipped.filter(is_taken).cloned());
+        let of_tenants = sets.iter().flat_map(|set| &*set.names_of_tenants);
+        let taken = Vec::from_iter(of_tenants.filter(is_taken).cloned());
         std::mem::replace(&mut self.taken_names, taken) != self.taken_names
     }
 

@@ -1,7 +1,10 @@
 //! Collects the problems in a source's response that do not invalidate the whole response.
 
-use crate::limits::NOTICES_PER_SOURCE;
 use std::collections::BTreeSet;
+
+use watchfire_config::Redacted;
+
+use crate::limits::NOTICES_PER_SOURCE;
 
 /// Maximum length of the description of a skipped target or of a warning, in characters. A longer
 /// description is truncated.
@@ -41,7 +44,7 @@ impl Notices {
 /// kept, so that the result does not depend on the order of the response.
 fn insert_notice(lines: &mut BTreeSet<String>, message: &str) {
     let mut line = String::new();
-    for c in message.chars().take(NOTICE_CHARS) {
+    for c in Redacted(message).to_string().chars().take(NOTICE_CHARS) {
         match c {
             ' '..='~' => line.push(c),
             _ => line.extend(c.escape_debug()),

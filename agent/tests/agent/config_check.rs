@@ -342,42 +342,77 @@ fn both_refuse_a_table_that_has_no_room() {
 }
 
 #[test]
-fn check_warns_of_tls_checks_on_the_built_in_timeout() {
+fn the_default_timeout_is_two_seconds_within_the_tenants_limit() {
     let pop = Pop::new(1);
     let agent = &pop.agents[0];
+    let quotas =
+        "[tenants.default]\ntimeout_max = \"800ms\"\n[tenants.slow]\ntimeout_max = \"9s\"\n";
+    agent.edit(
+        "[origins]",
+        &format!("{quotas}[tenants.free]\nchecks_max = 9\n[origins]"),
+    );
+    for (table, keys, timeout_ms) in [
+        ("origin", "tenant = \"free\"\ninterval = \"100ms\"", 2_000),
+        ("origin", "tenant = \"slow\"\nkind = \"https\"", 2_000),
+        ("origin", "", 800),
+        ("origin", "timeout = \"300ms\"", 300),
+        ("reference", "tenant = \"free\"", 800),
+    ] {
+        agent.write_origins(&format!(
+            "[[{table}]]\nname = \"a\"\naddress = \"127.0.0.1:9\"\n{keys}\n"
+        ));
+        let report = check_as_json(agent);
+        assert_eq!(
+            report["cost"]["classes"][0]["timeout_ms"], timeout_ms,
+            "{keys}"
+        );
+        assert_eq!(report["warnings"], serde_json::json!([]));
+    }
+}
+
+fn check_as_json(agent: &Agent) -> serde_json::Value {
+    let output = watchfire(&[
+        "config",
+        "check",
+        "--json",
+        agent.config().to_str().unwrap(),
+    ]);
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+#[test]
+fn check_lists_what_an_upgrade_changes_until_this_release_runs() {
+    let mut pop = Pop::new(1);
+    let agent = &mut pop.agents[0];
     let origin = |name: &str, keys: &str| {
         format!("[[origin]]\nname = \"{name}\"\naddress = \"127.0.0.1:9\"\n{keys}\n")
     };
-    let several = "[[origin.check]]\nkind = \"grpc-tls\"\n[[origin.check]]\nkind = \"tcp\"";
+    let several = "[[origin.check]]\ntimeout = \"1s\"\n[[origin.check]]\nkind = \"tcp\"";
     let origins = [
-        origin("plain", "kind = \"http\""),
-        origin("shop", "kind = \"https\""),
-        origin("explicit", "kind = \"tls\"\ntimeout = \"500ms\""),
+        origin("explicit", "timeout = \"500ms\""),
+        origin("shop", ""),
         origin("several", several),
     ];
     agent.write_origins(&origins.concat());
-    let output = check(agent);
-    assert!(output.status.success(), "{output:?}");
-    let text = String::from_utf8(output.stdout).unwrap();
-    let expected = "origins.toml:6: origin \"shop\" and 1 more in this file have a TLS check";
+    let remote = "[origins.remote]\nurl = \"https://127.0.0.1:9/?token=a\"\n[table]";
+    agent.edit("[table]", remote);
+    let text = String::from_utf8(check(agent).stdout).unwrap();
+    let expected = "origins.toml:6: origin \"shop\" and 1 more in this file have no timeout";
     assert!(text.contains(expected), "{text}");
-    assert!(text.contains("help: set timeout = \"2s\""), "{text}");
-    let warnings = || {
-        let config = agent.config();
-        let output = watchfire(&["config", "check", "--json", config.to_str().unwrap()]);
-        let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-        json["warnings"].as_array().unwrap().clone()
+    let keys = |agent: &Agent| {
+        let changes = check_as_json(agent)["upgrade"].as_array().unwrap().clone();
+        Vec::from_iter(changes.into_iter().map(|change| change["key"].clone()))
     };
-    let [warning] = &warnings()[..] else {
-        panic!("expected one warning: {text}");
-    };
-    assert_eq!(warning["key"], "builtin_tls_timeout");
     assert_eq!(
-        (&warning["line"], &warning["origins"]),
-        (&6.into(), &2.into())
+        keys(agent),
+        ["default_timeout", "redirect_to_http", "query_values"]
     );
     agent.edit("[origins]", "[defaults]\ntimeout = \"2s\"\n[origins]");
-    assert!(warnings().is_empty());
+    assert_eq!(keys(agent), ["redirect_to_http", "query_values"]);
+    agent.start();
+    agent.wait_for_status(std::time::Duration::from_secs(20));
+    assert_eq!(keys(agent), [""; 0]);
 }
 
 #[test]

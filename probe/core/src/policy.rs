@@ -7,6 +7,7 @@
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use core::num::NonZeroU32;
 use core::str::FromStr;
 
 /// An IP network in CIDR form.
@@ -156,6 +157,13 @@ pub enum Denial {
         /// The denied network.
         network: Network,
     },
+    /// The target is a private address, and a tenant's file defines the check.
+    Private {
+        /// The network to allow, which is the /24 or /64 of the target.
+        network: Network,
+        /// The owner of the file.
+        uid: NonZeroU32,
+    },
 }
 
 impl fmt::Display for Denial {
@@ -178,6 +186,12 @@ impl fmt::Display for Denial {
                 f,
                 "{addr} belongs to this POP (it appears in bind, advertise or join); to \
                  probe it, set [probe] allow = [\"{addr}\"]"
+            ),
+            Self::Private { network, uid } => write!(
+                f,
+                "the address is private, and the origin's file is owned by user {uid}, who is \
+                 neither root nor the agent's user; to probe it, run `chown root` on the file, or set \
+                 [probe] allow = [\"{network}\"]"
             ),
             Self::Default { what, network } => write!(
                 f,
@@ -232,6 +246,19 @@ const DEFAULTS: [(&str, Network); 16] = [
     ),
 ];
 
+/// The networks that are also denied by default to the files of tenants: those of RFC 1918, and the
+/// other ranges that sites use internally because the Internet does not route them.
+const PRIVATE: [Network; 8] = [
+    ipv4_network(10, 0, 0, 0, 8),
+    ipv4_network(172, 16, 0, 0, 12),
+    ipv4_network(192, 168, 0, 0, 16),
+    ipv4_network(100, 64, 0, 0, 10),
+    ipv4_network(198, 18, 0, 0, 15),
+    ipv4_network(240, 0, 0, 0, 4),
+    ipv6_network([0xfc00, 0, 0, 0, 0, 0, 0, 0], 7),
+    ipv6_network([0xfec0, 0, 0, 0, 0, 0, 0, 0], 10),
+];
+
 const fn ipv4_network(a: u8, b: u8, c: u8, d: u8, bits: u8) -> Network {
     Network::new(IpAddr::V4(Ipv4Addr::new(a, b, c, d)), bits)
 }
@@ -254,6 +281,20 @@ impl Policy {
     /// Returns the rule that denies `target`.
     #[doc(alias = "verify")]
     pub fn judge(&self, target: SocketAddr) -> Result<(), Denial> {
+        self.verify_for(target, None)
+    }
+
+    /// Verifies `target` like [`judge`](Self::judge), for a check that the user `tenant_uid` defines.
+    /// For a tenant, private addresses are denied by default too.
+    ///
+    /// # Errors
+    ///
+    /// Returns the rule that denies `target`.
+    pub fn verify_for(
+        &self,
+        target: SocketAddr,
+        tenant_uid: Option<NonZeroU32>,
+    ) -> Result<(), Denial> {
         let port = target.port();
         let addr = target.ip().to_canonical();
         if self.bind.is_some_and(|bind| bind.port() == port) {
@@ -270,9 +311,9 @@ impl Policy {
         if self.apply_lists(addr)? {
             return Ok(());
         }
-        self.apply_defaults(addr)?;
+        self.apply_defaults(addr, tenant_uid)?;
         match embedded_ipv4(addr) {
-            Some(inner) if !self.apply_lists(inner)? => self.apply_defaults(inner),
+            Some(inner) if !self.apply_lists(inner)? => self.apply_defaults(inner, tenant_uid),
             Some(_) | None => Ok(()),
         }
     }
@@ -293,7 +334,7 @@ impl Policy {
 
     /// Fails if `addr` is one of the POP's own addresses or is in a network that is denied by
     /// default.
-    fn apply_defaults(&self, addr: IpAddr) -> Result<(), Denial> {
+    fn apply_defaults(&self, addr: IpAddr, tenant_uid: Option<NonZeroU32>) -> Result<(), Denial> {
         let own = self.bind.iter().chain(&self.members).map(SocketAddr::ip);
         if own.into_iter().any(|own| is_same_address(own, addr)) {
             return Err(Denial::Member(addr));
@@ -301,9 +342,14 @@ impl Policy {
         let mut defaults = DEFAULTS
             .iter()
             .filter(|(_, network)| network.contains(addr));
-        match defaults.next() {
-            Some(&(what, network)) => Err(Denial::Default { what, network }),
-            None => Ok(()),
+        match (defaults.next(), tenant_uid) {
+            (Some(&(what, network)), _) => Err(Denial::Default { what, network }),
+            (None, Some(uid)) if PRIVATE.iter().any(|network| network.contains(addr)) => {
+                // Allowing the whole range would also allow the metadata services in it.
+                let network = Network::new(addr, if addr.is_ipv4() { 24 } else { 64 });
+                Err(Denial::Private { network, uid })
+            }
+            (None, _) => Ok(()),
         }
     }
 }
@@ -394,6 +440,38 @@ mod tests {
         ] {
             let decision = describe_decision(&policy, target);
             assert!(decision.contains(expected), "{target}: {decision}");
+        }
+    }
+
+    #[test]
+    fn private_addresses_are_denied_only_to_tenants() {
+        let policy = make_policy(&["10.1.0.0/16"], &[]);
+        for (target, network) in [
+            ("10.2.3.4:80", Some("10.2.3.0/24")),
+            ("172.31.0.1:80", Some("172.31.0.0/24")),
+            ("192.168.1.1:80", Some("192.168.1.0/24")),
+            ("100.64.0.1:80", Some("100.64.0.0/24")),
+            ("[fd12::1]:80", Some("fd12::/64")),
+            ("[::ffff:10.2.3.4]:80", Some("10.2.3.0/24")),
+            ("[64:ff9b::a02:304]:80", Some("10.2.3.0/24")),
+            ("[2002:a02:304::]:80", Some("10.2.3.0/24")),
+            ("10.1.3.4:80", None),
+            ("172.32.0.1:80", None),
+            ("198.51.100.7:80", None),
+            ("[2001:db8::1]:80", None),
+        ] {
+            let target = target.parse().unwrap();
+            let uid = NonZeroU32::new(1_000).unwrap();
+            let expected = network.map(|network| Denial::Private {
+                network: network.parse().unwrap(),
+                uid,
+            });
+            assert_eq!(
+                policy.verify_for(target, Some(uid)).err(),
+                expected,
+                "{target}"
+            );
+            assert_eq!(policy.verify_for(target, None), Ok(()), "{target}");
         }
     }
 

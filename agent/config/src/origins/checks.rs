@@ -2,6 +2,7 @@
 //! `[[origin.check]]` defines one and `combine` specifies how their verdicts are combined.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use toml::Spanned;
 use watchfire_host::per_address::have_same_expansion;
@@ -29,6 +30,7 @@ pub(super) fn parse_checks(
     origin: &Spanned<RawOrigin>,
     inherited: InheritedKeys<'_>,
     mut layers: Layers<'_>,
+    default_timeout: Duration,
 ) -> Result<ParsedChecks, ConfigError> {
     let raw = origin.get_ref();
     if raw.checks.is_empty() {
@@ -39,7 +41,12 @@ pub(super) fn parse_checks(
                 "define each check in an [[origin.check]] table, or remove combine",
             ));
         }
-        let spec = spec::parse_check_spec(&mut layers, &mut ConsumedKeys::default(), true)?;
+        let spec = spec::parse_check_spec(
+            &mut layers,
+            default_timeout,
+            &mut ConsumedKeys::default(),
+            true,
+        )?;
         return Ok(ParsedChecks {
             warnings: flags_of(&spec, &layers),
             checks: spec.id().into(),
@@ -59,7 +66,7 @@ pub(super) fn parse_checks(
     for (place, check) in raw.checks.iter().enumerate() {
         let is_last = place + 1 == raw.checks.len();
         let mut layers = Layers::new(source, origin, Some(check), inherited)?;
-        let spec = spec::parse_check_spec(&mut layers, &mut taken, is_last)?;
+        let spec = spec::parse_check_spec(&mut layers, default_timeout, &mut taken, is_last)?;
         let id = spec.id();
         if ids.contains(&id) {
             return Err(layers.check_error(

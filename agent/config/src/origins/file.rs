@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Spanned;
 use watchfire_host::OriginChecks;
-use watchfire_host::per_address::{SUFFIX_BYTES, is_template, split_entry_name};
+use watchfire_host::per_address::{SUFFIX_BYTES, is_template};
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::CheckPacker;
 use watchfire_probe_core::keys::{self, KeyError};
@@ -73,8 +74,13 @@ pub struct FileOrigin {
 
 impl FileOrigin {
     /// Returns whether the origin's file belongs neither to root nor to the agent's user.
-    pub const fn is_in_tenant_file(&self) -> bool {
-        self.warnings & super::warnings::IS_IN_TENANT_FILE != 0
+    pub fn is_in_tenant_file(&self) -> bool {
+        self.tenant_uid().is_some()
+    }
+
+    /// Returns the owner of the origin's file, unless that is root or the agent's user.
+    pub(super) fn tenant_uid(&self) -> Option<NonZeroU32> {
+        self.specs[0].tenant_uid()
     }
 
     /// Returns the definitions of the origin's checks.
@@ -85,13 +91,6 @@ impl FileOrigin {
     /// Returns whether the origin has `addresses = "each"`.
     pub fn is_per_address(&self) -> bool {
         self.specs.iter().any(|spec| is_template(spec))
-    }
-
-    /// Returns whether `name` is this origin's name, or a name that `addresses = "each"` reserves
-    /// for one of the origin's addresses.
-    pub fn reserves_name(&self, name: &str) -> bool {
-        let is_entry = || split_entry_name(name).is_some_and(|(origin, _)| *origin == *self.name);
-        *self.name == *name || (self.is_per_address() && is_entry())
     }
 
     /// Returns the ids of the origin's checks and the rule that combines them.
@@ -322,8 +321,9 @@ impl<'a> OriginReader<'a> {
         } else {
             Layers::new(source, table, None, inherited)?
         };
-        let tenant = parse_tenant(&mut layers)?;
-        let read = checks::parse_checks(source, table, inherited, layers)?;
+        let tenant = parse_tenant(&mut layers)?.map_or_else(|| Arc::clone(&self.own), Arc::from);
+        let timeout = self.agent.timeout_for(&tenant);
+        let read = checks::parse_checks(source, table, inherited, layers, timeout)?;
         if self.exceeds_size_limit() {
             return Err(source.error(
                 table.span(),
@@ -347,7 +347,7 @@ impl<'a> OriginReader<'a> {
             // A reference address has its own default timeout, and inherits nothing.
             warnings: if is_reference { 0 } else { read.warnings },
             is_reference,
-            tenant: tenant.map_or_else(|| Arc::clone(&self.own), Arc::from),
+            tenant,
         })
     }
 

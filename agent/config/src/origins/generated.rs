@@ -8,6 +8,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Write as _;
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -132,7 +133,7 @@ pub struct GeneratedFile<'a> {
     annotations: Annotations,
     earlier: Validations,
     validations: RefCell<Validations>,
-    is_operators: OnceCell<bool>,
+    tenant_uid: OnceCell<Option<NonZeroU32>>,
 }
 
 impl<'a> GeneratedFile<'a> {
@@ -145,7 +146,7 @@ impl<'a> GeneratedFile<'a> {
             annotations: Annotations::default(),
             earlier: Validations::default(),
             validations: RefCell::default(),
-            is_operators: OnceCell::new(),
+            tenant_uid: OnceCell::new(),
         }
     }
 
@@ -207,7 +208,7 @@ impl<'a> GeneratedFile<'a> {
         const START: &str = "[[origin]]\nname = \"-\"\n";
         let source = Source::from_text(self.path, format!("{START}{text}"));
         let source = source.expect("the text ends with a newline");
-        source.share_ownership(&self.is_operators);
+        source.share_ownership(&self.tenant_uid);
         let result = parse(&source, self.defaults).map_err(|mut errors| {
             let (error, mut text) = (errors.swap_remove(0), START.to_owned());
             let line = error.line.filter(|line| *line > START.lines().count());

@@ -1,7 +1,7 @@
 //! Parses origins files, and merges them into one set of origins and checks.
 //!
 //! A check's ID is derived from its definition, so origins with identical definitions share one
-//! check. An origin name may occur twice only with the same definition.
+//! check. An origin name may occur twice only with the same definition and the same owner.
 
 #[cfg(test)]
 mod accounts;
@@ -13,6 +13,7 @@ mod file;
 pub mod generated;
 mod index;
 mod packed;
+mod reserved;
 mod scope;
 mod spec;
 mod stored;
@@ -33,8 +34,7 @@ pub use index::FileIndex;
 pub use packed::PackedOrigins;
 pub use scope::Scope;
 pub use stored::StoredOrigins;
-use warnings::ConfigWarning;
-use watchfire_host::per_address::split_entry_name;
+pub use warnings::ConfigWarning;
 use watchfire_host::{Origins, Refusal};
 use watchfire_probe::HostCapabilities;
 use watchfire_probe_core::CheckSpec;
@@ -58,6 +58,8 @@ pub struct OriginSet {
     pub denied: Vec<Denied>,
     /// Settings that are valid but likely to give wrong verdicts.
     pub warnings: Vec<ConfigWarning>,
+    /// The origins of each file whose default timeout differs from that of the last release.
+    pub new_timeouts: Vec<ConfigWarning>,
     /// The origin names from proxies or service discovery that were omitted, because other origins
     /// already use them.
     pub shadowed: Vec<ShadowedName>,
@@ -294,11 +296,11 @@ impl OriginSet {
 /// A conflict that prevents origins files from being merged.
 #[derive(Debug)]
 pub struct Conflict {
-    /// The indices of the later and the earlier of the conflicting files. They are equal if only
-    /// one file is involved.
+    /// The indices of the conflicting files, which are equal if only one file is involved. If both
+    /// have the same priority, the first is rejected.
     pub files: [usize; 2],
-    /// The origin name that causes the conflict, or `None` if the limit on origins was exceeded.
-    pub name: Option<Arc<str>>,
+    /// The name of the conflicting origin in each file, or `None` if the limit on origins was exceeded.
+    pub names: Option<[Arc<str>; 2]>,
     /// The error to report for each of the two `files`, at the relevant line.
     pub errors: Box<[ConfigError; 2]>,
 }
@@ -308,8 +310,8 @@ pub struct Conflict {
 ///
 /// # Errors
 ///
-/// Fails if two files define a name differently, a name is reserved for an address entry, or there
-/// are too many origins.
+/// Fails if two files define a name differently, a name is reserved for an address entry or matches
+/// the server of another owner, or there are too many origins.
 pub fn merge(
     files: &[&FileOrigins],
     find_refusal: &dyn Fn(&CheckSpec) -> Option<Refusal>,
@@ -325,40 +327,51 @@ pub fn merge(
                 set.shadowed.push(ShadowedName { file, name });
                 continue;
             }
-            if let Some(&(other, known)) = places.get(&*entry.name) {
-                if known.checks == entry.checks {
+            let definition = Definition {
+                file: index,
+                origin: entry,
+            };
+            if let Some(&known) = places.get(&*entry.name) {
+                if known.origin.tenant_uid() != entry.tenant_uid() {
+                    // An identical copy would prevent the other owner from editing the origin.
+                    let cause = "their files have different owners";
+                    return Err(reserved::build_conflict([definition, known], files, cause));
+                }
+                if known.origin.checks == entry.checks {
                     continue;
                 }
-                let [here, there] = [(&file.path, entry.line), (&files[other].path, known.line)];
+                let [here, there] = [
+                    (&file.path, entry.line),
+                    (&files[known.file].path, known.origin.line),
+                ];
                 return Err(Conflict {
-                    files: [index, other],
+                    files: [index, known.file],
                     errors: Box::new([(here, there), (there, here)].map(|(one, other)| {
                         conflicting_definition_error(one.0, one.1, &entry.name, other.0, other.1)
                     })),
-                    name: Some(Arc::clone(&entry.name)),
+                    names: Some([Arc::clone(&entry.name), Arc::clone(&entry.name)]),
                 });
             }
             if all.len() >= ORIGINS {
                 let error = too_many_origins_error(file, entry);
                 return Err(Conflict {
                     files: [index; 2],
-                    name: None,
+                    names: None,
                     errors: Box::new([error.clone(), error]),
                 });
             }
-            places.insert(&entry.name, (index, entry));
-            all.push(entry);
+            places.insert(&entry.name, definition);
+            all.push(definition);
         }
         set.files.push(file.path.clone());
         set.warnings.extend(warnings::of_file(file));
+        set.new_timeouts
+            .extend(warnings::describe_new_timeouts(file));
     }
-    if all
-        .iter()
-        .any(|entry| entry.is_per_address() || entry.is_in_tenant_file())
-        && let Some(conflict) = find_reserved_name_conflict(&all, &places, files)
-    {
+    if let Some(conflict) = reserved::find_conflict(&all, &places, files) {
         return Err(conflict);
     }
+    let all = Vec::from_iter(all.into_iter().map(|definition| definition.origin));
     set.origins = build_origins(&all);
     let of_tenants = all.iter().filter(|entry| entry.is_in_tenant_file());
     let mut names = Vec::from_iter(of_tenants.map(|entry| Arc::clone(&entry.name)));
@@ -367,8 +380,8 @@ pub fn merge(
     let pools = files.iter().filter_map(|file| file.pools()).flatten();
     set.origins.followed_pools = Arc::new(pools.cloned().collect());
     let places = |name: &Arc<str>| {
-        let (file, entry) = places[&**name];
-        (files[file].path.clone(), entry.line)
+        let Definition { file, origin } = places[&**name];
+        (files[file].path.clone(), origin.line)
     };
     let checks = set.origins.checks.iter();
     let depends_on_host =
@@ -392,51 +405,6 @@ fn too_many_origins_error(file: &FileOrigins, entry: &FileOrigin) -> ConfigError
     .at_line(entry.line)
 }
 
-/// Returns a conflict for the first origin whose name is reserved by another origin with `addresses
-/// = "each"`. Such an origin reserves a name for every possible address, so that a DNS response can
-/// never cause a collision.
-fn find_reserved_name_conflict(
-    all: &[&FileOrigin],
-    places: &NameIndex<'_>,
-    files: &[&FileOrigins],
-) -> Option<Conflict> {
-    all.iter().find_map(|entry| {
-        let (origin, _) = split_entry_name(&entry.name)?;
-        let expanding = *places.get(origin)?;
-        // A proxy prefers ORIGIN/ADDRESS, so that name would replace the operator's origin.
-        let cause = match expanding.1 {
-            parent if parent.is_per_address() => "addresses = \"each\"",
-            parent if entry.is_in_tenant_file() && !parent.is_in_tenant_file() => {
-                "an origin of the operator"
-            }
-            _ => return None,
-        };
-        let mut both = [places[&*entry.name], expanding];
-        both.sort_by_key(|(file, it)| std::cmp::Reverse((*file, it.line)));
-        let error = |here: (usize, &FileOrigin), there: (usize, &FileOrigin)| {
-            ConfigError::for_file(
-                &files[here.0].path,
-                format!(
-                    "origin \"{}\" conflicts with origin \"{}\" in {}:{}, because {cause} \
-                     reserves all names of the form \"{origin}/ADDRESS:PORT\"",
-                    here.1.name,
-                    there.1.name,
-                    files[there.0].path.display(),
-                    there.1.line
-                ),
-                "rename one of the two origins",
-            )
-            .at_line(here.1.line)
-        };
-        let [later, earlier] = both;
-        Some(Conflict {
-            files: [later.0, earlier.0],
-            name: Some(Arc::clone(&entry.name)),
-            errors: Box::new([error(later, earlier), error(earlier, later)]),
-        })
-    })
-}
-
 /// Builds [`Origins`] from `all`, whose names must be distinct. Each map is collected in one step,
 /// which fills its B-tree nodes densely.
 fn build_origins(all: &[&FileOrigin]) -> Origins {
@@ -448,14 +416,18 @@ fn build_origins(all: &[&FileOrigin]) -> Origins {
             checks.map(move |(id, spec)| (*id, spec, entry))
         })
     };
-    // If a tenant has the same check as the operator, it must not change how the name resolves.
+    // If a tenant has the same check as the operator, it must change neither which addresses are
+    // denied nor how the name resolves.
+    let of_tenants = checks().filter(|(.., entry)| entry.is_in_tenant_file());
+    let of_operator = checks().filter(|(.., entry)| !entry.is_in_tenant_file());
     let is_trusted = |spec: &CheckSpec| spec.name.as_ref().is_some_and(|it| it.is_trusted());
     let trusted = checks().filter(|(_, spec, _)| is_trusted(spec));
     let names = all.iter().map(|it| (it.name.clone(), it.checks.clone()));
     let references = checks().filter(|(.., entry)| entry.is_reference);
     Origins {
         names: names.collect(),
-        checks: (checks()
+        checks: (of_tenants
+            .chain(of_operator)
             .chain(trusted)
             .map(|(id, spec, _)| (id, spec.clone())))
         .collect(),
@@ -478,7 +450,7 @@ pub(crate) fn refusal_reason(
         // The policy is applied later, to each address that the name resolves to.
         return None;
     }
-    if let Err(denial) = policy.judge(spec.target) {
+    if let Err(denial) = policy.verify_for(spec.target, spec.tenant_uid()) {
         return Some(Refusal {
             reason: Unmeasured::Denied,
             because: denial.to_string().into(),
@@ -524,5 +496,11 @@ fn record_denied_origins(
     }
 }
 
-/// Maps each origin name to the index of its file and to its definition.
-type NameIndex<'a> = HashMap<&'a str, (usize, &'a FileOrigin)>;
+/// An origin, and the index of its file.
+#[derive(Clone, Copy)]
+struct Definition<'a> {
+    file: usize,
+    origin: &'a FileOrigin,
+}
+
+type NameIndex<'a> = HashMap<&'a str, Definition<'a>>;

@@ -1,18 +1,18 @@
 //! Finds the origins that a change can affect, so that a reload need not examine the others.
 //!
 //! Two origins affect each other only if they share a *key*: their name, a check, a host name or a
-//! group. A scope that contains all keys of each of its origins is *closed*. Merging the origins of a
+//! group. A tenant's origin also has the keys of the names that it could precede in a proxy. A scope that contains all keys of each of its origins is *closed*. Merging the origins of a
 //! closed scope gives the same result for them as merging all origins. Keys are short hashes, because
 //! a collision only makes a scope larger.
 
 use std::collections::HashSet;
 
 use watchfire_host::dns::check_addresses::NAMES;
-use watchfire_host::per_address::split_entry_name;
 use watchfire_wire::CheckId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::file::FileOrigin;
+use super::reserved::{Reach, host_of, split_address};
 use super::stored::StoredOrigins;
 use crate::limits::ORIGINS;
 
@@ -37,6 +37,11 @@ impl KeyList {
             keys.extend(origin.checks.ids().iter().map(check_key));
             let hosts = origin.specs.iter().filter_map(|it| it.name.as_ref());
             keys.extend(hosts.map(|it| name_key(it.as_str())));
+            if origin.is_in_tenant_file() {
+                let reach = Reach::of(origin);
+                keys.extend(reach.pool.map(name_key));
+                keys.extend(reach.targets.iter().map(|target| name_key(target)));
+            }
         }
         Self(keys.into())
     }
@@ -72,10 +77,15 @@ impl KeyList {
     }
 }
 
-/// Returns the key of `name`, which is also that of the names that `addresses = "each"` reserves.
+/// Returns the key of `name`, which is also that of every `name/ADDRESS`. A name that is only an
+/// address has the key of its host.
 fn name_key(mut name: &str) -> u32 {
-    while let Some((parent, _)) = split_entry_name(name) {
-        name = parent;
+    while let Some((stem, address)) = split_address(name) {
+        name = if stem.is_empty() {
+            host_of(address)
+        } else {
+            stem
+        };
     }
     xxh3_64(name.as_bytes()) as u32 & !FIRST
 }

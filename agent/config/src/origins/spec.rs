@@ -4,9 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
 use watchfire_host::per_address::AddressMode;
-use watchfire_probe_core::check::{
-    Addresses, CheckSpec, DEFAULT_INTERVAL, DEFAULT_TIMEOUT, HealthRule, SpecError,
-};
+use watchfire_probe_core::check::{Addresses, CheckSpec, DEFAULT_INTERVAL, HealthRule, SpecError};
 use watchfire_probe_core::keys::{self, KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::usual_port;
 use watchfire_probe_core::limits::{RISE_FALL_MAX, WINDOW_MAX};
@@ -23,6 +21,7 @@ use super::super::source::ConfigError;
 /// have consumed, and `is_last` marks its last check; see [`Layers::reject_unconsumed_keys`].
 pub(super) fn parse_check_spec(
     layers: &mut Layers<'_>,
+    default_timeout: Duration,
     taken: &mut ConsumedKeys,
     is_last: bool,
 ) -> Result<CheckSpec, ConfigError> {
@@ -31,7 +30,7 @@ pub(super) fn parse_check_spec(
         let hint = "set address or url on the origin, or on each of its checks";
         return Err(layers.missing_key_error("address", hint));
     }
-    let read = parse_check_draft(layers);
+    let read = parse_check_draft(layers, default_timeout);
     let spec = read.map_err(|error| layers.error(&error))?;
     let reuses = parse_http2_reuse(layers, &spec).map_err(|error| layers.error(&error))?;
     let connect_timeout =
@@ -51,7 +50,8 @@ pub(super) fn parse_check_spec(
     Ok(spec
         .with_http2_reuse(reuses)
         .with_connect_timeout(connect_timeout)
-        .with_avoidance(avoids == Some(true)))
+        .with_avoidance(avoids == Some(true))
+        .with_tenant_uid(layers.tenant_uid()))
 }
 
 fn parse_connect_timeout(
@@ -115,7 +115,10 @@ fn reject_ineffective_keys(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<
     Ok(())
 }
 
-fn parse_check_draft(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
+fn parse_check_draft(
+    layers: &mut Layers<'_>,
+    default_timeout: Duration,
+) -> Result<CheckDraft, KeyError> {
     let mut kind = keys::text(layers, "kind")?.unwrap_or_else(|| "http".to_owned());
     kind.make_ascii_lowercase();
     let has_ports = usual_port(&kind) != Some(0);
@@ -175,7 +178,7 @@ fn parse_check_draft(layers: &mut Layers<'_>) -> Result<CheckDraft, KeyError> {
         proxy,
         egress,
         interval,
-        timeout: parse_duration_key(layers, "timeout")?.unwrap_or(interval.min(DEFAULT_TIMEOUT)),
+        timeout: parse_duration_key(layers, "timeout")?.unwrap_or(default_timeout),
         fast_interval: parse_duration_key(layers, "fast_interval")?,
         down_interval: parse_duration_key(layers, "down_interval")?,
         rule: parse_health_rule(layers)?,

@@ -6,6 +6,7 @@
 //! not move the other boundaries. A file with any other layout is a single segment.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,6 +42,8 @@ const HEAD_LINES: usize = 10;
 pub struct StoredOrigins {
     path: PathBuf,
     text_hash: u128,
+    /// The owner of the file when it was parsed, unless that was the operator.
+    tenant_uid: Option<NonZeroU32>,
     /// The hash of the file's head and owner, on which all segments depend. It is `None` if the file
     /// is a single segment.
     context: Option<u128>,
@@ -138,6 +141,7 @@ impl StoredOrigins {
             keys: KeyList::concatenate(lists.chain(groups.iter().map(|it| &it.keys))),
             path: source.path().to_owned(),
             text_hash: xxh3_128(source.text().as_bytes()),
+            tenant_uid: source.tenant_uid(),
             context,
             segments: segments.into(),
             groups,
@@ -163,7 +167,9 @@ impl StoredOrigins {
         self.converted_from.as_deref()
     }
 
-    pub(super) const fn lists_pools(&self) -> bool {
+    /// Returns whether the file was generated from a proxy's servers.
+    #[must_use]
+    pub const fn lists_pools(&self) -> bool {
         self.pools.is_some()
     }
 
@@ -180,11 +186,13 @@ impl StoredOrigins {
         self.text_hash == other.text_hash
     }
 
-    /// Returns whether parsing `text` would yield the same origins, because the text is identical and
-    /// refers to no other files.
+    /// Returns whether parsing `source` would yield the same origins, because it has the same text and
+    /// the same owner, and refers to no other files.
     #[must_use]
-    pub fn is_equivalent_to_text(&self, text: &str) -> bool {
-        self.referenced.is_empty() && self.text_hash == xxh3_128(text.as_bytes())
+    pub fn is_equivalent_to(&self, source: &Source) -> bool {
+        self.referenced.is_empty()
+            && self.text_hash == xxh3_128(source.text().as_bytes())
+            && self.tenant_uid == source.tenant_uid()
     }
 
     /// Returns the files that this file refers to, with their stamps from when they were read.
@@ -210,14 +218,41 @@ impl StoredOrigins {
         names.any(|it| it.contains(&hash))
     }
 
-    /// Returns the XXH3 hash of each name that the file defines, with its tenant. A group has the
-    /// tenant of the file's first origin.
-    pub fn tenants_by_name_hash(&self) -> impl Iterator<Item = (u64, &Arc<str>)> {
-        let origins = (self.segments.iter())
-            .flat_map(|it| it.names.iter().copied().zip(it.tenants.iter().cycle()));
-        let first = self.segments.iter().find_map(|it| it.tenants.first());
-        let groups = self.groups.iter().flat_map(|it| &it.names);
-        origins.chain(groups.filter_map(move |it| Some((*it, first?))))
+    /// Returns the XXH3 hash of each origin's name, with its tenant.
+    pub fn tenants_of_origins(&self) -> impl Iterator<Item = (u64, &Arc<str>)> {
+        (self.segments.iter()).flat_map(|segment| {
+            segment
+                .names
+                .iter()
+                .copied()
+                .zip(segment.tenants.iter().cycle())
+        })
+    }
+
+    /// Returns the XXH3 hash of each group's name and of each alias, with the tenant of its origins. A
+    /// group is omitted if its origins have different tenants.
+    #[must_use]
+    pub fn tenants_of_groups(&self) -> Vec<(u64, &Arc<str>)> {
+        let Some(groups) = &self.groups else {
+            return Vec::new();
+        };
+        let origins: HashMap<_, _> = self.tenants_of_origins().collect();
+        let hash = |name: &String| xxh3_64(name.as_bytes());
+        let text = groups.lines.decompress();
+        let tenant_of = |(line, _)| {
+            let (name, members) = parse_group(line);
+            if let (Some(&tenant), [alias]) = (origins.get(&hash(&name)), members.as_slice()) {
+                return Some((hash(alias), tenant));
+            }
+            let mut tenants = members
+                .iter()
+                .filter_map(|member| origins.get(&hash(member)).copied());
+            let first = tenants.next()?;
+            tenants
+                .all(|tenant| tenant == first)
+                .then(|| (hash(&name), first))
+        };
+        groups.items(&text).filter_map(tenant_of).collect()
     }
 
     /// Returns whether merging the origins in `scope` needs this file.
@@ -246,9 +281,7 @@ impl StoredOrigins {
         if let Some(groups) = self.groups.as_ref().filter(|it| scope.touches(&it.keys)) {
             let text = groups.lines.decompress();
             let lines = groups.items(&text).filter(|it| scope.contains_any(it.1));
-            let parse =
-                |(line, _)| serde_json::from_slice::<(_, _)>(line).expect("`parse` wrote it");
-            annotations.groups = lines.map(parse).collect();
+            annotations.groups = lines.map(|(line, _)| parse_group(line)).collect();
         }
         FileOrigins {
             path: self.path.clone(),
@@ -327,6 +360,11 @@ impl Groups {
     fn items<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [u32])> {
         text.split(|it| *it == b'\n').zip(self.keys.items())
     }
+}
+
+/// Returns the name and the members of the group in `line`, which is one of [`Groups::lines`].
+fn parse_group(line: &[u8]) -> (String, Vec<String>) {
+    serde_json::from_slice(line).expect("`from_segments` wrote it")
 }
 
 impl Segment {

@@ -1,28 +1,31 @@
 //! Warnings about origins files that are valid but likely to surprise.
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use serde::Serialize;
-use watchfire_host::dns::LocalNames;
-use watchfire_probe_core::check::{CheckSpec, DEFAULT_TIMEOUT};
+use watchfire_probe_core::check::CheckSpec;
 
-use super::file::FileOrigins;
-use crate::AgentConfig;
+use super::file::{FileOrigin, FileOrigins};
 use crate::keys::Layers;
+use crate::{AgentConfig, Redacted};
 
 /// One warning of `watchfire config check`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ConfigWarning {
     /// The stable name of this kind of warning.
-    key: &'static str,
-    file: String,
+    pub key: &'static str,
+    /// The origins file.
+    pub file: String,
     /// The line of the first origin that the warning applies to.
-    line: usize,
+    pub line: usize,
     /// The number of origins in the file that the warning applies to.
     origins: usize,
-    what: String,
-    help: &'static str,
+    /// The cause of the warning.
+    pub what: String,
+    /// The remedy.
+    pub help: &'static str,
 }
 
 /// The key of the warning for [`HAS_FOREIGN_OWNER`].
@@ -31,8 +34,7 @@ const FOREIGN_OWNER: &str = "owned_by_tenant";
 impl ConfigWarning {
     /// Returns whether the warning matters to `agent`, which may expect the files of tenants.
     pub fn applies_to(&self, agent: &AgentConfig) -> bool {
-        self.key != FOREIGN_OWNER
-            || agent.quotas.is_empty() && agent.resolver.cache.local_names == LocalNames::Operator
+        self.key != FOREIGN_OWNER || !agent.expects_tenants()
     }
 }
 
@@ -46,61 +48,80 @@ impl fmt::Display for ConfigWarning {
 /// The causes of warnings that apply to an origin, as a set of bits.
 pub(super) type WarningFlags = u8;
 
-/// A TLS check relies on the built-in timeout.
-pub(super) const LACKS_TLS_TIMEOUT: WarningFlags = 1;
+/// A check has a default timeout that differs from the one of release 0.7.0.
+const HAS_NEW_TIMEOUT: WarningFlags = 1;
 /// An HTTP/2 or gRPC check ignores an inherited `connection = "reuse"`.
 pub(super) const IGNORES_REUSE: WarningFlags = 2;
 /// A check becomes Down much sooner than it notices a recovery.
 const RECOVERS_SLOWLY: WarningFlags = 4;
 /// A host name is restricted, because another user than the operator owns the file.
 const HAS_FOREIGN_OWNER: WarningFlags = 8;
-/// The origin is in a tenant's file. This flag causes no warning.
-pub(super) const IS_IN_TENANT_FILE: WarningFlags = 16;
+
+/// The longest default timeout of release 0.7.0, which also limited it to the interval.
+const RELEASED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The longest interval of a Down check that causes no warning about a slow recovery.
 const PROMPT_RECOVERY: Duration = Duration::from_secs(5);
 
 /// Returns the causes of warnings for the check `spec`, whose keys are `layers`.
 pub(super) fn flags_of(spec: &CheckSpec, layers: &Layers<'_>) -> WarningFlags {
-    let lacks_timeout = spec.tls.is_some() && layers.first_layer_with(&["timeout"]).is_none();
+    let has_new_timeout = layers.first_layer_with(&["timeout"]).is_none()
+        && spec.timeout != spec.interval.min(RELEASED_TIMEOUT);
     let ignores_reuse = spec.is_http2() && layers.inherits("connection", "reuse");
     let while_down = spec.down_interval.unwrap_or(spec.interval);
     let falls_fast = |fast: Duration| while_down > PROMPT_RECOVERY.max(10 * fast);
-    u8::from(lacks_timeout) * LACKS_TLS_TIMEOUT
+    u8::from(has_new_timeout) * HAS_NEW_TIMEOUT
         + u8::from(ignores_reuse) * IGNORES_REUSE
         + u8::from(spec.fast_interval.is_some_and(falls_fast)) * RECOVERS_SLOWLY
         + u8::from(spec.name.is_some() && !layers.is_owned_by_operator()) * HAS_FOREIGN_OWNER
-        + u8::from(!layers.is_owned_by_operator()) * IS_IN_TENANT_FILE
+}
+
+/// Returns a warning for the origins of `file` that have `flag`, if there are any.
+fn warn_about(
+    file: &FileOrigins,
+    flag: WarningFlags,
+    key: &'static str,
+    what: fmt::Arguments<'_>,
+    help: &'static str,
+) -> Option<ConfigWarning> {
+    let mut affected = file
+        .origins
+        .iter()
+        .filter(|origin| origin.warnings & flag != 0);
+    let first = affected.next()?;
+    let others = affected.count();
+    let name = Redacted(&first.name);
+    Some(ConfigWarning {
+        key,
+        file: file.path.display().to_string(),
+        line: first.line,
+        origins: others + 1,
+        what: match others {
+            0 => format!("origin \"{name}\" has {what}"),
+            _ => format!("origin \"{name}\" and {others} more in this file have {what}"),
+        },
+        help,
+    })
+}
+
+/// Describes the origins of `file` whose timeout changes with an upgrade, if there are any.
+pub(super) fn describe_new_timeouts(file: &FileOrigins) -> Option<ConfigWarning> {
+    warn_about(
+        file,
+        HAS_NEW_TIMEOUT,
+        "default_timeout",
+        format_args!(
+            "no timeout, whose default grows from at most {RELEASED_TIMEOUT:?} to 2s or the tenant's \
+             timeout_max; until all agents are upgraded, such checks are probed twice"
+        ),
+        "set timeout in [defaults] on all servers first, and reload",
+    )
 }
 
 /// Returns one warning for each cause that applies to an origin of `file`.
 pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning> {
-    let warning = |flag, key, what: fmt::Arguments<'_>, help| {
-        let mut affected = file.origins.iter().filter(|it| it.warnings & flag != 0);
-        let (first, others) = (affected.next()?, affected.count());
-        let name = &first.name;
-        Some(ConfigWarning {
-            key,
-            file: file.path.display().to_string(),
-            line: first.line,
-            origins: others + 1,
-            what: match others {
-                0 => format!("origin \"{name}\" has {what}"),
-                _ => format!("origin \"{name}\" and {others} more in this file have {what}"),
-            },
-            help,
-        })
-    };
-    let timeout = warning(
-        LACKS_TLS_TIMEOUT,
-        "builtin_tls_timeout",
-        format_args!(
-            "a TLS check that relies on the built-in timeout (at most {DEFAULT_TIMEOUT:?}); a TLS \
-             probe takes three or four round trips, so a healthy but distant origin would be marked \
-             Down"
-        ),
-        "set timeout = \"2s\" on the origin or in [defaults]; the timeout may exceed the interval",
-    );
+    let warning =
+        |flag, key, what: fmt::Arguments<'_>, help| warn_about(file, flag, key, what, help);
     let reuse = warning(
         IGNORES_REUSE,
         "reuse_not_inherited",
@@ -119,14 +140,19 @@ pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning>
         ),
         "set down_interval = \"500ms\" beside fast_interval",
     );
+    let uid = file
+        .origins
+        .first()
+        .and_then(FileOrigin::tenant_uid)
+        .map_or(0, NonZeroU32::get);
     let owner = warning(
         HAS_FOREIGN_OWNER,
         FOREIGN_OWNER,
         format_args!(
             "a host name that is resolved without the hosts file and the search list, because the \
-             file is owned by neither root nor the agent's user"
+             file is owned by user {uid}, who is neither root nor the agent's user"
         ),
         "unless the file belongs to a tenant, run `chown root` on it; `rsync -a` keeps the owner",
     );
-    [timeout, reuse, recovery, owner].into_iter().flatten()
+    [reuse, recovery, owner].into_iter().flatten()
 }

@@ -9,7 +9,7 @@ use watchfire_config::AgentConfig;
 use watchfire_host::Origins;
 
 use super::finding::{Finding, Severity};
-use super::join;
+use super::{join, owners};
 use crate::bridges::{self, Bridges};
 use crate::cli::text::count_with_noun;
 use crate::daemon::{check_config, check_config_with};
@@ -132,6 +132,11 @@ fn check_config_file(
             let origins = reading.read.map(|it| it.origins).unwrap_or_default();
             let count = origins.origin_count();
             findings.extend(check_bridges(&origins.origins, agent));
+            findings.extend(
+                agent
+                    .iter()
+                    .flat_map(|agent| owners::diagnose_owners(&origins, agent)),
+            );
             let warnings = origins.warnings.iter().take(WARNINGS_SHOWN);
             findings.extend(warnings.map(|it| Finding {
                 weight: Severity::Advice,

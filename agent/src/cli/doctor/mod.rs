@@ -4,6 +4,7 @@ mod conditions;
 mod gossip;
 mod host;
 mod join;
+mod owners;
 mod pop;
 mod proxies;
 

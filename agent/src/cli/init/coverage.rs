@@ -253,8 +253,11 @@ fn find_denied_host_names(agent: &AgentConfig, set: &OriginSet) -> Vec<(String, 
         let is_local = name.trim_end_matches('.').rsplit('.').next() == Some("localhost");
         let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST)];
         let addresses = hosts.get(name).or(is_local.then_some(&loopback))?;
-        let verify_address =
-            |ip: &IpAddr| agent.policy.judge(SocketAddr::new(*ip, spec.target.port()));
+        let verify_address = |ip: &IpAddr| {
+            agent
+                .policy
+                .verify_for(SocketAddr::new(*ip, spec.target.port()), spec.tenant_uid())
+        };
         let denials: Option<Vec<_>> = addresses
             .iter()
             .map(|it| verify_address(it).err())

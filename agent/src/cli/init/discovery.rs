@@ -129,7 +129,7 @@ pub(super) fn init_from_url(options: &Options, url: &str) -> Result<(), Failure>
     if !summary.is_polled {
         report.warnings.push(format!(
             "{} already exists, so the agent will not poll the URL\n  \
-             help: put these lines in that file, with any credentials of the URL:\n{printable_section}",
+             help: put these lines in that file, with any credentials and query of the URL:\n{printable_section}",
             config.display()
         ));
     } else if is_kept && (options.list.is_any_set() || options.headers_file.is_some()) {
@@ -169,7 +169,8 @@ pub(super) fn init_from_files(options: &Options, input: &Input) -> Result<(), Fa
     files::create_dir(&options.dir)?;
     let is_key_new = write_common_files(options, &head, Access::Usual, &mut report)?;
     let text = render_snapshot(&listed, &options.from, false);
-    let file = files::create_validated_file(&path, &text, Access::Usual, |_| Ok(()))?;
+    let file =
+        files::create_validated_file(&path, &text, Access::of_sources(&options.from), |_| Ok(()))?;
     if file.outcome == Outcome::Kept {
         report.warnings.push(format!(
             "{} already exists, so the converted origins were not written\n  \

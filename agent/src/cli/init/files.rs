@@ -6,6 +6,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use watchfire_config::Redacted;
 
 use crate::credentials::gossip_key;
 
@@ -30,10 +31,32 @@ pub(super) enum Outcome {
 /// The users that may read a new file, apart from the packaged service.
 #[derive(Clone, Copy)]
 pub(super) enum Access {
-    /// The umask decides.
+    /// The umask decides, unless the file has a URL with a query, which may hold a token.
     Usual,
     /// Only the owner may, because the file holds a secret.
     Private,
+}
+
+impl Access {
+    /// Returns the access for a file with content from `sources`, which must not be more readable
+    /// than any of them.
+    pub(super) fn of_sources<'a>(sources: impl IntoIterator<Item = &'a PathBuf>) -> Self {
+        let has_mode = |path: &Path, bit: u32| {
+            (path.metadata()).is_ok_and(|metadata| metadata.permissions().mode() & bit != 0)
+        };
+        // A pipe has no canonical path, and counts as private.
+        let is_public = |path: &PathBuf| {
+            path.canonicalize().is_ok_and(|path| {
+                let mut directories = path.ancestors().skip(1);
+                has_mode(&path, 0o004) && directories.all(|directory| has_mode(directory, 0o001))
+            })
+        };
+        if sources.into_iter().all(is_public) {
+            Self::Usual
+        } else {
+            Self::Private
+        }
+    }
 }
 
 pub(super) fn create_dir(path: &Path) -> Result<Entry, String> {
@@ -90,8 +113,8 @@ pub(super) fn create_validated_file(
 
 fn write_new_file(path: &Path, text: &str, access: Access) -> io::Result<()> {
     let mode = match access {
-        Access::Usual => 0o666,
-        Access::Private => 0o600,
+        Access::Usual if !Redacted(text).has_query() => 0o666,
+        Access::Usual | Access::Private => 0o600,
     };
     let mut file = File::options()
         .write(true)

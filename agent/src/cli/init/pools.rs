@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde::Serialize;
-use watchfire_config::{ConfigErrors, OriginDefaults, Source};
+use watchfire_config::{ConfigErrors, OriginDefaults, Redacted, Source};
 
 use super::coverage::NAMES_SHOWN;
 use crate::cli::text::count_with_noun;
@@ -55,7 +55,7 @@ impl Summary {
             let server = Server {
                 origin: origin.name.clone(),
                 address: origin.target.clone(),
-                probe: checks.join("; "),
+                probe: Redacted(&checks.join("; ")).to_string(),
             };
             match pools.last_mut() {
                 Some(pool) if pool.name == origin.pool => pool.servers.push(server),

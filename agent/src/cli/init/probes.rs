@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use serde::Serialize;
 use toml::Value;
+use watchfire_config::Redacted;
 use watchfire_convert::Program;
 
 use super::Import;
@@ -43,7 +44,7 @@ pub(super) fn list(import: &Import, followed: Option<&str>) -> Vec<Probe> {
         let text = |key| get(key).and_then(Value::as_str);
         let is_guessed = |key| get(key) == origin.keys.get(key);
         let mut probe = format!("{} check", text("kind")?.to_uppercase());
-        probe.extend(text("path").map(|path| format!(" of {path}")));
+        probe.extend(text("path").map(|path| format!(" of {}", Redacted(path))));
         probe.extend(text("host").map(|host| format!(", Host: {host}")));
         // The operator's own headers may be secret.
         let headers = get("headers")

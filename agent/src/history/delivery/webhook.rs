@@ -50,9 +50,10 @@ fn post_json(config: &WebhookConfig, body: &str) -> Result<(), DeliveryFailure> 
         timeout: DELIVERY_TIMEOUT,
     };
     let response = request.send().map_err(|error| match error {
-        HttpError::Redirect { .. } => {
-            format!("{error}; set events.webhook.url to the final URL").into()
-        }
+        HttpError::Redirect { .. } => format!(
+            "{error}; set events.webhook.url to the final URL, with https if the server has TLS"
+        )
+        .into(),
         // A server that closes the connection on a large body can make its 413 unreadable.
         _ if error.is_interrupted() => DeliveryFailure {
             size: SizeFault::Possible,

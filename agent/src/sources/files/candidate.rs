@@ -117,7 +117,7 @@ impl Candidate {
     pub(super) fn name_priority(&self, name: Option<&Arc<str>>) -> u8 {
         let has = |good: &ValidContent| {
             let mut origins = good.origins.origins.iter();
-            origins.any(|entry| name.is_some_and(|name| entry.reserves_name(name)))
+            origins.any(|entry| name.is_some_and(|name| entry.name == *name))
         };
         let first = self
             .selected_content()

@@ -101,7 +101,7 @@ impl OriginsFileReader {
                     candidate.is_unterminated = source.is_unterminated();
                     let [old, _] = candidate.versions();
                     // At startup, most files equal their persisted copy and need no second parse.
-                    if old.is_some_and(|old| old.is_equivalent_to_text(source.text())) {
+                    if old.is_some_and(|old| old.is_equivalent_to(&source)) {
                         candidate.new = candidate.old.clone();
                     } else {
                         match StoredOrigins::parse(&source, &agent.defaults, old, &mut self.packer)

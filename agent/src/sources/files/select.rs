@@ -125,9 +125,11 @@ fn merge_resolving_conflicts(
             Err(conflict) => conflict,
         };
         let [later, earlier] = conflict.files.map(|file| indices[file]);
-        let claim = |at: usize| candidates[at].name_priority(conflict.name.as_ref());
+        let priority = |at: usize, side: usize| {
+            candidates[at].name_priority(conflict.names.as_ref().map(|names| &names[side]))
+        };
         let [of_later, of_earlier] = *conflict.errors;
-        let (index, error) = if claim(later) > claim(earlier) {
+        let (index, error) = if priority(later, 0) > priority(earlier, 1) {
             (earlier, of_earlier)
         } else {
             (later, of_later)

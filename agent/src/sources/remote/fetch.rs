@@ -108,7 +108,9 @@ impl RemoteFetcher {
         request.send().map_err(|error| {
             let hint = match &error {
                 HttpError::Transport { cause, .. } => hint_for_transport_error(cause),
-                HttpError::Redirect { .. } => "set origins.remote.url to the final URL",
+                HttpError::Redirect { .. } => {
+                    "set origins.remote.url to the final URL, with https if the server has TLS"
+                }
             };
             FetchError::new(error.to_string(), hint)
         })

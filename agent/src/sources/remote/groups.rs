@@ -8,7 +8,7 @@ use watchfire_config::generated::{GeneratedFile, ValidOrigin, origin_keys};
 use watchfire_config::{NameTemplate, Remote, untyped};
 
 use super::response::{self, CORRECT_RESPONSE, TargetGroup};
-use super::target::Converter;
+use super::target::{Converter, display_target};
 use crate::sources::notices::Notices;
 
 /// The origin keys that are never copied from the labels of a service discovery response.
@@ -91,10 +91,11 @@ pub(super) fn convert_groups(
             match &keys {
                 Ok(keys) => targets.extend(converter.convert_target(target, keys)),
                 Err(cause) => {
-                    let shown = target.rsplit('@').next().unwrap_or_default();
-                    converter
-                        .notices
-                        .record_skipped_target(shown, cause, CORRECT_RESPONSE);
+                    converter.notices.record_skipped_target(
+                        &display_target(target),
+                        cause,
+                        CORRECT_RESPONSE,
+                    );
                 }
             }
         }

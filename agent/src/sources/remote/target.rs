@@ -6,6 +6,7 @@ use toml::{Table, Value};
 use watchfire_config::HttpUrl;
 use watchfire_config::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
 use watchfire_probe_core::kind::usual_port;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::response::CORRECT_RESPONSE;
 use crate::sources::notices::Notices;
@@ -43,9 +44,10 @@ impl Converter<'_> {
         } else {
             self.build_origin(target.to_owned(), keys.clone())
         };
-        let shown = target.rsplit('@').next().unwrap_or_default();
-        let report =
-            |(cause, remedy): Invalid| self.notices.record_skipped_target(shown, &cause, &remedy);
+        let report = |(cause, remedy): Invalid| {
+            self.notices
+                .record_skipped_target(&display_target(target), &cause, &remedy)
+        };
         result.map_err(report).ok()
     }
 
@@ -68,7 +70,14 @@ impl Converter<'_> {
         }
         let address = format!("{}:{}", url.uri().host().unwrap_or_default(), url.port());
         let (_, origin) = self.build_origin(address, keys)?;
-        Ok((text.to_owned(), origin))
+        // A name appears in the table, the log and the metrics. The hash tells two queries apart.
+        let name = match query {
+            Some(query) if !query.is_empty() => {
+                format!("{url}#{:08x}", xxh3_64(query.as_bytes()) as u32)
+            }
+            _ => text.to_owned(),
+        };
+        Ok((name, origin))
     }
 
     /// Converts a target without a port, using `default_port` or else the standard port of the
@@ -127,6 +136,14 @@ impl Converter<'_> {
                  label, or {remedy}"
             ));
         }
+    }
+}
+
+/// Returns `target` without any credentials.
+pub(super) fn display_target(target: &str) -> String {
+    match HttpUrl::parse(target) {
+        Ok(url) => url.to_string(),
+        Err(_) => target.rsplit('@').next().unwrap_or_default().to_owned(),
     }
 }
 

@@ -199,7 +199,11 @@ fn a_target_can_be_a_url_or_lack_a_port() {
     let converted = convert_json(&json!([{"targets": [url]}]), "default_port = 81");
     let expected =
         check_ids_for_keys("address = 'a.test:443', kind = 'https', path = '/up?full=1'");
-    assert_eq!(converted.check_ids(url), expected);
+    let name = format!(
+        "https://a.test/up?full=***#{:08x}",
+        xxhash_rust::xxh3::xxh3_64(b"full=1") as u32
+    );
+    assert_eq!(converted.check_ids(&name), expected);
 }
 
 #[test]

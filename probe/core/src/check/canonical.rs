@@ -28,6 +28,7 @@ impl CheckSpec {
             reuses_http2,
             connect_timeout,
             avoids,
+            tenant_uid: _,
         } = self.options();
         if reuses_http2 {
             bytes.insert(0, CANONICAL_WITH_HTTP2_REUSE);

@@ -15,7 +15,7 @@ use crate::stream::proxy::ProxyHeader;
 
 /// The default time between two scheduled probes.
 pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
-/// The default timeout of a probe.
+/// The timeout of a draft that is created in code. An origins file has its own default.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The unvalidated definition of a check: its target, protocol, timing and health rule.

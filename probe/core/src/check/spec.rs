@@ -1,6 +1,7 @@
 //! A validated, immutable check definition.
 
 use core::fmt;
+use core::num::NonZeroU32;
 use core::ops::Deref;
 use core::time::Duration;
 
@@ -37,6 +38,7 @@ pub(super) struct Options {
     /// The limit for establishing a connection, if it is shorter than the timeout.
     pub(super) connect_timeout: Option<Duration>,
     pub(super) avoids: bool,
+    pub(super) tenant_uid: Option<NonZeroU32>,
 }
 
 impl CheckDraft {
@@ -86,12 +88,28 @@ impl CheckSpec {
             reuses_http2,
             connect_timeout,
             avoids,
+            tenant_uid,
         } = self.options();
         Ok(draft
             .build()?
             .with_http2_reuse(reuses_http2)
             .with_connect_timeout(connect_timeout)
-            .with_avoidance(avoids))
+            .with_avoidance(avoids)
+            .with_tenant_uid(tenant_uid))
+    }
+
+    /// Records the user who owns the check's origins file, if that is neither root nor the agent's
+    /// user. It restricts the addresses that may be probed, and is not part of the [id](Self::id).
+    #[must_use]
+    pub const fn with_tenant_uid(mut self, uid: Option<NonZeroU32>) -> Self {
+        self.0.options.tenant_uid = uid;
+        self
+    }
+
+    /// Returns the [tenant's user ID](Self::with_tenant_uid), or `None` for a check of the operator.
+    #[must_use]
+    pub const fn tenant_uid(&self) -> Option<NonZeroU32> {
+        self.0.options.tenant_uid
     }
 
     /// Sets whether an HTTP/2 or gRPC check keeps its connection open between probes, which is part
@@ -173,6 +191,7 @@ impl fmt::Display for CheckSpec {
             reuses_http2,
             connect_timeout,
             avoids,
+            tenant_uid: _,
         } = self.options();
         if let Some(limit) = connect_timeout {
             write!(f, ", connect timeout {limit:?}")?;

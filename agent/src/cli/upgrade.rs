@@ -1,0 +1,145 @@
+//! Lists what an upgrade from the last release changes for a configuration.
+
+use std::os::unix::fs::MetadataExt as _;
+
+use serde::Serialize;
+use watchfire_api::AdminCall;
+use watchfire_config::{AgentConfig, Redacted};
+
+use crate::sources::files::Read;
+
+/// The release from which a POP upgrades.
+const LAST_RELEASE: &str = "0.7.0";
+
+/// One effect of the upgrade.
+#[derive(Serialize)]
+pub(super) struct Change {
+    /// The stable name of this kind of change.
+    key: &'static str,
+    what: String,
+    help: &'static str,
+}
+
+/// Returns the changes for `agent`, whose origins are `read`. There are none once the agent runs this
+/// release.
+pub(super) fn list_changes(agent: &AgentConfig, read: &Read) -> Vec<Change> {
+    let mut changes = Vec::from_iter(read.origins.new_timeouts.iter().map(|file| Change {
+        key: file.key,
+        what: format!("{}:{}: {}", file.file, file.line, file.what),
+        help: file.help,
+    }));
+    changes.extend(find_private_addresses(agent, read));
+    changes.extend(find_renamed_targets(read));
+    changes.extend(find_control_plane_changes(agent));
+    if !changes.is_empty() && runs_this_release(agent) {
+        changes.clear();
+    }
+    changes
+}
+
+pub(super) fn print(changes: &[Change]) {
+    if !changes.is_empty() {
+        outln!(
+            "an upgrade from {LAST_RELEASE} changes the following; the changelog has the steps:"
+        );
+    }
+    for Change { what, help, .. } in changes {
+        outln!("- {what}\n  help: {help}");
+    }
+}
+
+fn runs_this_release(agent: &AgentConfig) -> bool {
+    let status = watchfire_api::call_agent(&agent.admin_socket, &AdminCall::Status);
+    status.is_ok_and(|status| {
+        let version = status["version"].as_str().unwrap_or_default();
+        version.split(' ').next() == Some(env!("CARGO_PKG_VERSION"))
+    })
+}
+
+/// Returns the subject of a sentence about the origins `names`, if there are any.
+fn describe_origins<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<String> {
+    let first = Redacted(names.next()?).to_string();
+    Some(match names.count() {
+        0 => format!("origin {first:?}"),
+        more => format!("origin {first:?} and {more} more"),
+    })
+}
+
+fn find_private_addresses(agent: &AgentConfig, read: &Read) -> Option<Change> {
+    let origins = &read.origins.origins;
+    let may_be_denied = |name: &&str| {
+        let ids = origins
+            .names
+            .get(*name)
+            .into_iter()
+            .flat_map(|checks| checks.ids());
+        ids.filter_map(|id| origins.checks.get(id)).any(|spec| {
+            let is_allowed_for = |uid| agent.policy.verify_for(spec.target, uid).is_ok();
+            match spec.name {
+                Some(_) => spec.tenant_uid().is_some(),
+                None => is_allowed_for(None) && !is_allowed_for(spec.tenant_uid()),
+            }
+        })
+    };
+    let names = read.origins.names_of_tenants.iter().map(|name| &**name);
+    Some(Change {
+        key: "private_addresses",
+        what: format!(
+            "private addresses are no longer probed for {}, in the files of other users than root and \
+             the agent's user",
+            describe_origins(names.filter(may_be_denied))?
+        ),
+        help: "run `chown root` on a file that belongs to no tenant, or add its networks to probe.allow",
+    })
+}
+
+/// Finds the targets whose names had the values of a query.
+fn find_renamed_targets(read: &Read) -> Option<Change> {
+    let is_renamed = |name: &&str| {
+        name.contains("://")
+            && Redacted(name).has_query()
+            && !name.contains("***")
+            && read
+                .generated
+                .source_label_for(name)
+                .is_some_and(|source| source.contains("://"))
+    };
+    let names = read.origins.origins.names.keys().map(|name| &**name);
+    Some(Change {
+        key: "target_names",
+        what: format!(
+            "the name of a discovered URL no longer has the values of its query, which renames {}",
+            describe_origins(names.filter(is_renamed))?
+        ),
+        help: "repeat the overrides of these origins with their new names",
+    })
+}
+
+fn find_control_plane_changes(agent: &AgentConfig) -> Vec<Change> {
+    let mut changes = Vec::new();
+    let Some(url) = agent.remote.as_ref().map(|remote| &remote.url) else {
+        return changes;
+    };
+    if url.is_tls() {
+        changes.push(Change {
+            key: "redirect_to_http",
+            what: format!("a redirect from {url} to http is no longer followed"),
+            help: "if the control plane sends such a redirect, set origins.remote.url to the final URL, \
+                   with https",
+        });
+    }
+    if url.uri().query().is_some() {
+        let is_public = (agent.file.metadata()).is_ok_and(|file| file.mode() & 0o004 != 0);
+        changes.push(Change {
+            key: "query_values",
+            what: format!("the values in the query of {url} are no longer logged or displayed"),
+            help: if is_public {
+                "if one is a token, replace it, because earlier logs have it, and run `chmod o-r` on \
+                 agent.toml"
+            } else {
+                "if one is a token, replace it, because earlier logs have it"
+            },
+        });
+    }
+    changes
+}
