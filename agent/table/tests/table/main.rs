@@ -12,6 +12,7 @@ mod kill;
 mod lazy;
 mod owners;
 mod released;
+mod released_examples;
 mod rule;
 mod servers;
 mod tracker;

@@ -1,4 +1,5 @@
-//! Runs the three proxies of `docs/proxies/own-proxy.md` against a real agent.
+//! Runs the three proxies of `docs/proxies/own-proxy.md` against a real agent, and the copies of release
+//! 0.7.0's in `tools/compat/examples`.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -12,7 +13,7 @@ use watchfire_table::{Client, PoolServer};
 use watchfire_testkit::{ProxyProcess, has_nginx_with_lua, in_sandbox, program, run_ok};
 
 use super::markdown::{blocks_in, in_repository};
-use super::proxies::wait_for_traffic;
+use super::proxies::{read_released_example, wait_for_traffic};
 use super::shell::Shell;
 use crate::library::build_library_dir;
 
@@ -90,13 +91,12 @@ fn the_hyper_proxy_uses_the_agent() {
     });
 }
 
-#[test]
-fn the_c_proxy_uses_the_agent() {
+fn assert_c_proxy_uses_the_agent(source: &str) {
     in_sandbox(|| {
         assert_uses_the_agent("c_proxy", |home| {
             let mut cc = Command::new("cc");
             cc.args(["-Wall", "-Wextra", "-Werror", "-O2", "-I"])
-                .args(["agent/table/include", "agent/table/c/examples/proxy.c"].map(in_repository))
+                .args(["agent/table/include", source].map(in_repository))
                 .arg(build_library_dir().join("libwatchfire_table.a"))
                 .args(["-lpthread", "-ldl", "-lm", "-o"])
                 .arg(home.join("proxy"));
@@ -109,16 +109,25 @@ fn the_c_proxy_uses_the_agent() {
 }
 
 #[test]
-fn the_nginx_configuration_uses_the_agent() {
+fn the_c_proxy_uses_the_agent() {
+    assert_c_proxy_uses_the_agent("agent/table/c/examples/proxy.c");
+}
+
+#[test]
+fn the_c_proxy_of_0_7_0_uses_the_agent() {
+    assert_c_proxy_uses_the_agent("tools/compat/examples/proxy.c");
+}
+
+/// Runs nginx with `config`, and with the `watchfire_client.lua` in `lua_directory`.
+fn assert_lua_uses_the_agent(config: &str, lua_directory: &str) {
     if !has_nginx_with_lua() {
         return;
     }
     in_sandbox(|| {
         assert_uses_the_agent("edge", |home| {
             // The sandbox has no user but root, and the Lua files are not installed.
-            let lua = in_repository("agent/proxies/nginx/");
-            let config = blocks_in("docs/proxies/own-proxy.md", "nginx")[0]
-                .text
+            let lua = in_repository(lua_directory);
+            let config = config
                 .replace("user www-data;", "user root;")
                 .replace("/etc/nginx/lua/", lua.to_str().unwrap());
             let file = home.join("nginx.conf");
@@ -129,6 +138,29 @@ fn the_nginx_configuration_uses_the_agent() {
             command
         });
     });
+}
+
+#[test]
+fn the_nginx_configuration_uses_the_agent() {
+    let config = &blocks_in("docs/proxies/own-proxy.md", "nginx")[0].text;
+    assert_lua_uses_the_agent(config, "agent/proxies/nginx/");
+}
+
+#[test]
+fn the_nginx_configuration_of_0_7_0_uses_the_agent() {
+    assert_lua_uses_the_agent(
+        &read_released_example("client.conf"),
+        "agent/proxies/nginx/",
+    );
+}
+
+/// The manual tells users to copy the Lua file, so an upgrade of the library does not replace it.
+#[test]
+fn the_lua_client_of_0_7_0_uses_the_agent() {
+    assert_lua_uses_the_agent(
+        &read_released_example("client.conf"),
+        "tools/compat/examples/",
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Runs the HAProxy and C examples of `docs/proxies/low-level.md` against a real agent.
+//! Runs the HAProxy and C examples of `docs/proxies/low-level.md` against a real agent, and the copies
+//! of release 0.7.0's in `tools/compat/examples`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +8,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::thread;
 
-use watchfire_testkit::{ProxyProcess, has_haproxy, in_sandbox};
+use watchfire_testkit::{ProxyProcess, has_haproxy, has_nginx_with_lua, in_sandbox, nginx_user};
 
 use super::markdown::{blocks_in, in_repository};
 use super::shell::{Shell, wait_until};
@@ -25,6 +26,10 @@ fn example(language: &str) -> String {
     let mut blocks = blocks_in("docs/proxies/low-level.md", language);
     assert_eq!(blocks.len(), 1, "examples in {language}");
     blocks.remove(0).text
+}
+
+pub(super) fn read_released_example(name: &str) -> String {
+    fs::read_to_string(in_repository("tools/compat/examples").join(name)).unwrap()
 }
 
 /// Starts an origin that answers every request with its name. An unhealthy origin fails only its
@@ -98,13 +103,48 @@ fn the_haproxy_configuration_follows_verdicts() {
 }
 
 #[test]
+fn the_lua_pool_of_0_7_0_follows_verdicts() {
+    if !has_nginx_with_lua() {
+        return;
+    }
+    in_sandbox(|| {
+        let home = tempfile::tempdir().unwrap();
+        let mut shell = start_pop(home.path());
+        for file in ["watchfire.lua", "pool.lua"] {
+            let source = in_repository("agent/proxies/nginx").join(file);
+            fs::copy(source, home.path().join(file)).unwrap();
+        }
+        let library = library::build_library_dir().join("libwatchfire_table.so");
+        let mut config = read_released_example("pool.conf")
+            .replace("/usr/lib/libwatchfire_table.so", library.to_str().unwrap());
+        for (letter, index, n) in [('a', 1, 1), ('b', 2, 2), ('c', 3, 3), ('d', 4, 3)] {
+            config = config.replace(
+                &format!(r#""origin-{letter}", host = "127.0.0.1", port = 900{index}"#),
+                &format!(r#""shop-{n}", host = "192.0.2.10", port = 700{n}"#),
+            );
+        }
+        let nginx = ProxyProcess::nginx(home.path(), &(nginx_user() + &config)).unwrap();
+        assert_follows_verdicts(&mut shell, nginx);
+    });
+}
+
+#[test]
 fn the_c_program_prints_each_result() {
+    assert_prints_each_result(&example("c"));
+}
+
+#[test]
+fn the_c_program_of_0_7_0_prints_each_result() {
+    assert_prints_each_result(&read_released_example("low_level.c"));
+}
+
+fn assert_prints_each_result(source: &str) {
     in_sandbox(|| {
         let library = library::build_library_dir().display();
         let include = in_repository("agent/table/include");
         let home = tempfile::tempdir().unwrap();
         let mut shell = start_pop(home.path());
-        fs::write(home.path().join("example.c"), example("c")).unwrap();
+        fs::write(home.path().join("example.c"), source).unwrap();
         shell.succeed(&format!(
             "cc -Wall -Wextra -Werror -I'{}' example.c '{library}/libwatchfire_table.a' \
              -lpthread -ldl -lm -o example",

@@ -1,0 +1,230 @@
+-- Selects nginx's upstream servers with Watchfire's verdicts, and reports their failed tries to the agent.
+-- docs/proxies/own-proxy.md has a complete configuration.
+
+local ffi = require "ffi"
+
+ffi.cdef [[
+typedef struct watchfire_client watchfire_client;
+typedef struct watchfire_server_pool watchfire_server_pool;
+typedef struct watchfire_error { char message[512]; } watchfire_error;
+typedef struct watchfire_tried { uint64_t opaque[16]; } watchfire_tried;
+typedef struct watchfire_picked {
+    uint64_t address[16];
+    uint32_t address_length;
+    uint32_t index;
+} watchfire_picked;
+typedef struct watchfire_client_answer {
+    uint64_t since_ms, owner, age_ns;
+    uint32_t latency_us;
+    uint8_t verdict, flags, reason, fresh;
+} watchfire_client_answer;
+watchfire_client *watchfire_client_open(const char *, const char *const *, watchfire_error *);
+void watchfire_client_tick(const watchfire_client *);
+int watchfire_client_problem(const watchfire_client *, watchfire_error *);
+void watchfire_client_close(watchfire_client *);
+watchfire_server_pool *watchfire_pool_new(const watchfire_client *, const char *, const char *const *,
+                                          const char *const *, watchfire_error *);
+int watchfire_pool_set_servers(const watchfire_server_pool *, const char *const *, watchfire_error *);
+void watchfire_pool_free(watchfire_server_pool *);
+int watchfire_pool_pick(const watchfire_server_pool *, watchfire_tried *, watchfire_picked *);
+int watchfire_pool_pick_in_order(const watchfire_server_pool *, watchfire_tried *, const uint32_t *,
+                                 size_t, watchfire_picked *);
+void watchfire_pool_record(const watchfire_server_pool *, watchfire_tried *, int);
+int watchfire_pool_status(const watchfire_server_pool *, size_t, watchfire_client_answer *);
+const char *watchfire_reason(uint8_t);
+]]
+
+local CANCELLED, CONNECT_FAILED, CLOSED, NO_RESPONSE = 0, 2, 3, 4
+local RANKS = { [0] = "preferred", "try_last", "backup", "backup_try_last", "last_resort", "unused" }
+local VERDICTS = { [0] = "unknown", "up", "down", "draining", "no_origin", "unknown" }
+
+local lib
+local message = ffi.new("watchfire_error")
+local picked = ffi.new("watchfire_picked")
+local Tried = ffi.typeof("watchfire_tried")
+
+-- Raises the library's last error in the function that has called this module.
+local function raise()
+    error("watchfire: " .. ffi.string(message.message), 3)
+end
+
+-- Returns a NULL-terminated copy of the list `strings`. The strings share its memory, so the garbage
+-- collector cannot free them while the library reads them.
+local function to_c_list(strings)
+    local text = table.concat(strings, "\0")
+    local first = (#strings + 1) * ffi.sizeof("char *")
+    local list = ffi.new("const char *[?]", #strings + 2 + math.floor(#text / ffi.sizeof("char *")))
+    local position = ffi.cast("char *", list) + first
+    ffi.copy(position, text)
+    for index, item in ipairs(strings) do
+        list[index - 1] = position
+        position = position + #item + 1
+    end
+    return list
+end
+
+-- Converts the table `options` to the library's settings, without the key `own_key`. The library rejects
+-- an unknown key.
+local function to_settings(options, own_key)
+    local settings = {}
+    for key, value in pairs(options or {}) do
+        if key ~= own_key then
+            local text = type(value) == "table" and table.concat(value, ",") or tostring(value)
+            settings[#settings + 1] = key .. "=" .. text
+        end
+    end
+    return to_c_list(settings)
+end
+
+-- Returns the host and the port of each server, as ngx.balancer needs them.
+local function list_peers(servers)
+    local peers = {}
+    for index, server in ipairs(servers) do
+        local host, port = server:match("^%s*(%S+):(%d+)")
+        peers[index] = { host = host, port = tonumber(port) }
+    end
+    return peers
+end
+
+-- Returns the value of the upstream variable `name` for the request's last try.
+local function read_last(name)
+    return tonumber((ngx.var[name] or ""):match("([^%s,:]+)[%s:]*$") or "")
+end
+
+-- Returns the outcome of the request's last try, from nginx's variables.
+local function find_outcome()
+    local status = read_last("upstream_status")
+    if read_last("upstream_header_time") then
+        return status or CANCELLED
+    elseif status ~= 502 and status ~= 504 then
+        return CANCELLED
+    elseif not read_last("upstream_connect_time") then
+        return CONNECT_FAILED
+    elseif status == 502 and read_last("upstream_bytes_received") == 0 then
+        return CLOSED
+    end
+    return NO_RESPONSE
+end
+
+-- Stores the server of the next try in `picked`, and returns whether there is one.
+local function pick(pool, tried, order)
+    if not order then
+        return lib.watchfire_pool_pick(pool.handle, tried, picked) == 1
+    end
+    local indexes = ffi.new("uint32_t[?]", #order)
+    for position, index in ipairs(order) do
+        indexes[position - 1] = index - 1
+    end
+    return lib.watchfire_pool_pick_in_order(pool.handle, tried, indexes, #order, picked) == 1
+end
+
+local Pool = {}
+Pool.__index = Pool
+
+-- Replaces the pool's servers in this worker. After an error, the old ones stay.
+function Pool:set_servers(servers)
+    if lib.watchfire_pool_set_servers(self.handle, to_c_list(servers), message) ~= 0 then
+        raise()
+    end
+    self.peers = list_peers(servers)
+end
+
+-- Selects the server of the next try. Call it in balancer_by_lua. The optional `order` lists indexes of the
+-- pool's servers, from 1, in the order of a consistent hash or of another preference.
+function Pool:balance(order)
+    local balancer = require "ngx.balancer"
+    local request = ngx.ctx.watchfire
+    local outcome = request and find_outcome()
+    if request then
+        lib.watchfire_pool_record(request.pool.handle, request.tried, outcome)
+    end
+    if not request or request.pool ~= self then
+        request = { pool = self, tried = Tried() }
+        ngx.ctx.watchfire = request
+        balancer.set_more_tries(math.max(math.min(self.tries or #self.peers, #self.peers) - 1, 0))
+    end
+    local has_server = pick(self, request.tried, order)
+    if not has_server and outcome == CLOSED then
+        -- nginx does not reveal whether it was a kept-alive connection, after which the same server is fine.
+        -- Its own limit on tries ends this repetition.
+        request.tried = Tried()
+        has_server = pick(self, request.tried, order)
+    end
+    if not has_server then
+        -- nginx treats this value, NGX_BUSY, as "no live upstreams".
+        return ngx.exit(-3)
+    end
+    local peer = self.peers[picked.index + 1]
+    assert(balancer.set_current_peer(peer.host, peer.port))
+end
+
+-- Returns the host, the port, the rank, the verdict and its reason for each server.
+function Pool:status()
+    local answer, servers = ffi.new("watchfire_client_answer"), {}
+    for index, peer in ipairs(self.peers) do
+        local rank = RANKS[lib.watchfire_pool_status(self.handle, index - 1, answer)]
+        local verdict = VERDICTS[answer.verdict]
+        local reason = verdict ~= "no_origin" and ffi.string(lib.watchfire_reason(answer.reason)) or nil
+        servers[index] = { host = peer.host, port = peer.port, rank = rank, verdict = verdict, reason = reason }
+    end
+    return servers
+end
+
+local Client = {}
+Client.__index = Client
+
+-- Creates a pool, which exists until it is garbage-collected. Each of `servers` has the form
+-- "192.0.2.10:80 weight=2 backup". The option `tries` limits the tries of a request, and the others are
+-- those of the library.
+function Client:pool(name, servers, options)
+    local tries = options and options.tries
+    if tries ~= nil and (type(tries) ~= "number" or tries < 1) then
+        error("watchfire: invalid option tries: expected a number from 1", 2)
+    end
+    local handle = lib.watchfire_pool_new(self.handle, name, to_c_list(servers), to_settings(options, "tries"), message)
+    if handle == nil then
+        raise()
+    end
+    local pool = { handle = ffi.gc(handle, lib.watchfire_pool_free), peers = list_peers(servers), tries = tries }
+    return setmetatable(pool, Pool)
+end
+
+-- Starts this worker's timer. Call it in init_worker_by_lua. The first worker logs each new problem.
+function Client:start()
+    local logged
+    local function tick()
+        lib.watchfire_client_tick(self.handle)
+        if ngx.worker.id() == 0 then
+            local problem = lib.watchfire_client_problem(self.handle, message) == 1 and ffi.string(message.message)
+            if problem and problem ~= logged then
+                ngx.log(ngx.ERR, "watchfire: ", problem)
+            end
+            logged = problem
+        end
+    end
+    assert(ngx.timer.every(1, tick))
+end
+
+local _M = {}
+
+-- Opens a client. Call it in init_by_lua, so that all workers count their tries together. The option
+-- `library` is the path of libwatchfire_table.so, and the others are those of the library.
+function _M.open(name, options)
+    lib = lib or ffi.load(options and options.library or "libwatchfire_table.so.0")
+    local handle = lib.watchfire_client_open(name, to_settings(options, "library"), message)
+    if handle == nil then
+        raise()
+    end
+    return setmetatable({ handle = ffi.gc(handle, lib.watchfire_client_close) }, Client)
+end
+
+-- Records the outcome of the request's last try, if a pool has selected its server. Call it in log_by_lua.
+-- If responses are long or `error_page` redirects the request, also call it in header_filter_by_lua.
+function _M.record()
+    local request = ngx.ctx.watchfire
+    if request then
+        lib.watchfire_pool_record(request.pool.handle, request.tried, find_outcome())
+    end
+end
+
+return _M
