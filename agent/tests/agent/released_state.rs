@@ -5,6 +5,7 @@
 //! in a sandbox. Never regenerate them.
 
 mod history_exchange;
+mod profile;
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

@@ -1,9 +1,10 @@
 //! Compares this build's encoding of every message, byte by byte, with the encoding of the last
 //! release, which is recorded in `released.txt`.
 //!
-//! Identical bytes prove compatibility in both directions. To change a message, add a new protocol
-//! version and keep supporting the old one (see `PROTOCOL_MIN`). Record a release with the
-//! following command, and never use it to accept a change:
+//! Identical bytes prove compatibility in both directions. rkyv numbers variants by their position,
+//! so the samples name every variant, and use no list such as `Op::ALL` that would be reordered with
+//! them. To change a message, add a new packet type. Record a release with the following command, and
+//! never use it to accept a change:
 //!
 //! `WATCHFIRE_RECORD=1 cargo test -p watchfire-wire --test wire released::`
 
@@ -12,11 +13,13 @@
 use core::net::SocketAddr;
 
 use watchfire_wire::frame::{FrameBuf, Seal};
+use watchfire_wire::keys::KeyRing;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::batch::{
     BatchPacket, ChecksUpdate, PROTOCOL_BATCHES, RecentHead, Route,
 };
-use watchfire_wire::message::overrides::{Decision, Op, OverridesBody};
+use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE, PathEvidence};
+use watchfire_wire::message::overrides::{Decision, MEMBER_MARK, Op, OverridesBody};
 use watchfire_wire::message::replica::{
     Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeSummary, Question, Replica,
     Slot, Value,
@@ -30,7 +33,7 @@ use watchfire_wire::message::{Body, PROTOCOL, Packet, encode};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict, Vote};
 use watchfire_wire::{Finding, Severity};
 
-const RECORD: &str = include_str!("../released.txt");
+const RECORD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released.txt");
 
 const CHECK: CheckId = CheckId([5; 16]);
 
@@ -210,14 +213,7 @@ fn sample_replica_messages() -> Vec<Replica> {
             },
         },
         Replica::Failures {
-            failure_share: [1, 7].map(|first| FailureShare {
-                window_ms: first,
-                probed: first + 1,
-                failed: first + 2,
-                networks_probed: first + 3,
-                networks_failed: first + 4,
-                networks: u64::from(first) + 5,
-            }),
+            failure_share: [1, 7].map(sample_failure_share),
         },
         Replica::SetAsk {
             set: 1,
@@ -253,7 +249,17 @@ fn sample_override_messages() -> Vec<OverridesBody> {
         },
         OverridesBody::Decisions {
             hops: 1,
-            decisions: Op::ALL.map(decision).into(),
+            decisions: [
+                Op::Auto,
+                Op::Up,
+                Op::Down,
+                Op::Drain,
+                Op::Freeze,
+                Op::Evict,
+                Op::Forget,
+            ]
+            .map(decision)
+            .into(),
         },
     ]
 }
@@ -339,13 +345,132 @@ fn encode_all_samples() -> Vec<String> {
         .map(line)
         .chain([report, batch])
         .chain(traffic)
+        .chain(encode_remaining_samples())
         .collect()
 }
 
+/// Returns the lines for the packet types, variants and field values that the other samples lack.
+fn encode_remaining_samples() -> Vec<String> {
+    let from = Actor {
+        node: NodeId::of_name("edge-1"),
+        ..sample_actor(1)
+    };
+    let mut frame = FrameBuf::new();
+    let mut lines = Vec::new();
+
+    let counts = [1, 7].map(sample_failure_share);
+    let evidence = EvidencePacket::new(from, [PathEvidence::default(); 2], counts);
+    let body = evidence
+        .encode(DATAGRAM_BYTES, &mut frame)
+        .expect("it fits");
+    lines.push(format_line(
+        "evidence",
+        body.seal(PROTOCOL_EVIDENCE, Seal::Checksum, &[1; 24]),
+    ));
+
+    // A batch without a route is a submission.
+    let mut submission = sample_batch();
+    submission.route = None;
+    submission.deltas[0].snapshot = false;
+    let verdicts = [Verdict::Unknown, Verdict::Up, Verdict::Down];
+    for (slot, verdict) in submission.deltas[0].slots.iter_mut().zip(verdicts) {
+        slot.check = CheckId::of_canonical(b"a check");
+        slot.value.verdict = verdict;
+    }
+    let body = submission
+        .encode(DATAGRAM_BYTES, &mut frame)
+        .expect("it fits");
+    lines.push(format_line(
+        "verdicts",
+        body.seal(PROTOCOL_BATCHES, Seal::Checksum, &[1; 24]),
+    ));
+
+    let mut report = CheckReport::new(CHECK, Finding::of_responses(Severity::Uncounted));
+    report.is_background = true;
+    let traffic = TrafficPacket::new(from, Traffic::Reports(vec![report]));
+    let body = traffic.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
+    lines.push(format_line(
+        "background-finding",
+        body.seal(PROTOCOL_TRAFFIC, Seal::Checksum, &[1; 24]),
+    ));
+
+    // Each flag is set in one profile, so that no two flags can trade places.
+    let profile = |flag| Rumor {
+        about: from,
+        incarnation: flag,
+        news: News::Alive(Profile {
+            name: "edge-1".to_owned(),
+            addr: "[2001:db8::1]:7946".parse().expect("an address"),
+            capacity: 100,
+            draining: flag == 0,
+            prober_healthy: flag == 1,
+            braked: [flag == 2, flag == 3],
+            checks: 11,
+            keys: Vec::new(),
+            protocol_min: 2,
+            protocol_max: 7,
+        }),
+    };
+    let eviction = Decision {
+        counter: 1,
+        by: from,
+        op: Op::Evict,
+        at_ms: 2,
+        until_ms: 0,
+        who: String::new(),
+        why: String::new(),
+        names: vec![format!("{MEMBER_MARK}edge-2")],
+    };
+    let keys = KeyRing::parse(&format!("3 {}", "0a".repeat(32))).expect("a key");
+    let (id, key) = keys.primary();
+    let decisions = vec![eviction];
+    for (name, body, rumors, seal) in [
+        (
+            "profiles",
+            Body::Swim(Swim::Roster),
+            (0..4).map(profile).collect(),
+            Seal::Checksum,
+        ),
+        (
+            "eviction",
+            Body::Overrides(OverridesBody::Decisions { hops: 0, decisions }),
+            Vec::new(),
+            Seal::Checksum,
+        ),
+        (
+            "encrypted",
+            Body::Swim(Swim::Nack { seq: 1 }),
+            Vec::new(),
+            Seal::Keyed(id, key),
+        ),
+    ] {
+        let packet = Packet { from, body, rumors };
+        let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
+        lines.push(format_line(name, body.seal(PROTOCOL, seal, &[1; 24])));
+    }
+    lines
+}
+
+fn sample_failure_share(first: u32) -> FailureShare {
+    FailureShare {
+        window_ms: first,
+        probed: first + 1,
+        failed: first + 2,
+        networks_probed: first + 3,
+        networks_failed: first + 4,
+        networks: u64::from(first) + 5,
+    }
+}
+
 fn sample_traffic() -> [(&'static str, Traffic); 3] {
-    let findings = Severity::ALL
-        .iter()
-        .map(|severity| Finding::of_connections(*severity));
+    let findings = [
+        Severity::Uncounted,
+        Severity::Isolated,
+        Severity::Failing,
+        Severity::Sustained,
+        Severity::Outage,
+    ]
+    .map(Finding::of_connections);
     let reports = findings.map(|finding| CheckReport::new(CHECK, finding));
     let background = KnownBackground::new(CHECK, Finding::of_responses(Severity::Isolated), 20);
     let [partial, total] = [2, 3].map(|members| {
@@ -355,7 +480,7 @@ fn sample_traffic() -> [(&'static str, Traffic); 3] {
         sum
     });
     [
-        ("findings", Traffic::Reports(reports.collect())),
+        ("findings", Traffic::Reports(reports.into())),
         ("backgrounds", Traffic::Backgrounds(vec![background])),
         ("probe-rates", Traffic::ProbeRates(partial, total)),
     ]
@@ -387,11 +512,11 @@ fn format_line(name: &str, frame: &[u8]) -> String {
 fn this_build_encodes_messages_like_the_last_release() {
     let encoded = encode_all_samples();
     if std::env::var_os("WATCHFIRE_RECORD").is_some() {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released.txt");
-        std::fs::write(file, encoded.join("\n") + "\n").expect("the repository is writable");
+        std::fs::write(RECORD, encoded.join("\n") + "\n").expect("the repository is writable");
         return;
     }
-    let recorded: Vec<_> = RECORD.lines().collect();
+    let record = std::fs::read_to_string(RECORD).expect("the record exists");
+    let recorded: Vec<_> = record.lines().collect();
     let names = |lines: &[&str]| -> Vec<String> {
         let names = lines.iter().filter_map(|line| line.split(' ').next());
         names.map(str::to_owned).collect()

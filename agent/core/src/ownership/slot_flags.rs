@@ -33,3 +33,35 @@ pub(crate) const fn with_not_current_mark(value: Value, is_marked_not_current: b
     let contrary = if is_marked_not_current { 1 } else { 0 };
     Value { contrary, ..value }
 }
+
+#[cfg(test)]
+mod tests {
+    use watchfire_wire::{Actor, CheckId, NodeId};
+
+    use super::*;
+    use crate::fixtures::up_slot;
+
+    /// A change of these values would break a POP that mixes versions.
+    #[test]
+    fn the_flags_have_the_released_encoding() {
+        let actor = Actor {
+            node: NodeId(1),
+            epoch: 2,
+            boot: 3,
+        };
+        for (avoided, not_current, dissented, contrary) in [
+            (false, false, 0, 0),
+            (true, false, 0x80, 0),
+            (false, true, 0, 1),
+        ] {
+            let mut slot = up_slot(CheckId([4; 16]), 5, actor.node);
+            let written = with_not_current_mark(with_avoided(slot.value, avoided), not_current);
+            slot.value.dissented = dissented;
+            slot.value.contrary = contrary;
+            assert_eq!(written, slot.value);
+            let authored = AuthoredSlot { actor, slot };
+            assert_eq!(is_avoided(authored), avoided);
+            assert_eq!(is_marked_not_current(authored), not_current);
+        }
+    }
+}

@@ -13,6 +13,7 @@ mod lazy;
 mod owners;
 mod released;
 mod released_examples;
+mod released_messages;
 mod rule;
 mod servers;
 mod tracker;

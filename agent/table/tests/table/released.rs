@@ -3,8 +3,11 @@
 //! Each record holds a table's non-zero words with their offsets. `released.txt` has layout 2,
 //! `released_extension.txt` also has its extension, `released_current.txt` also marks an entry as
 //! not current, `released_avoided.txt` also has an avoided one, and `released_health_path.txt` also
-//! has one that lacks its health path. To record a new format, run
-//! `WATCHFIRE_RECORD=FILE cargo test -p watchfire-table --test table released::` in the release.
+//! has one that lacks its health path. `released_written.txt` is that table after release 0.7.0 has
+//! adopted it and has made every kind of write, which this build must repeat byte for byte.
+//!
+//! To record a new format, run `WATCHFIRE_RECORD=FILE cargo test -p watchfire-table --test table TEST`
+//! in the release, with one of the first two tests.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -13,8 +16,8 @@ use std::path::Path;
 
 use crate::common::{numbered_entry, temp_table, writer_options};
 use watchfire_table::{
-    AddressMatch, Entry, ExtensionState, Flags, ProbedAddress, Reader, Server, ServerMatch, Writer,
-    monotonic_ns,
+    AddressMatch, Condition, Entry, ExtensionState, Flags, PopState, ProbedAddress, Reader, Server,
+    ServerMatch, TableVerdict, Writer, monotonic_ns,
 };
 use watchfire_wire::NodeId;
 
@@ -78,16 +81,22 @@ fn record_table(file: &Path) {
         writer.set_lacks_health_path(name.as_bytes(), lacks_path);
     }
     drop(writer);
+    fs::write(file, format_table(&path)).expect("the record is writable");
+}
+
+/// Returns the record of the table at `path`, without the writer's process ID.
+fn format_table(path: &Path) -> String {
+    const PID_WORD: usize = 19;
     let bytes = fs::read(path).expect("it was written");
     let (words, _) = bytes.as_chunks();
     let mut text = format!("{}\n", words.len());
     for (offset, word) in words.iter().enumerate() {
         let word = u64::from_le_bytes(*word);
-        if word != 0 {
+        if word != 0 && offset != PID_WORD {
             text.push_str(&format!("{offset} {word:x}\n"));
         }
     }
-    fs::write(file, text).expect("the record is writable");
+    text
 }
 
 /// Asserts that the table of `record` has every entry before and after this build's writer adopts
@@ -135,6 +144,76 @@ fn a_table_of_the_last_release_is_read_and_adopted() {
     }
     let record = include_str!("../released_health_path.txt");
     assert_marked(record, ["pathless", "slow"], |it| it.lacks_health_path);
+}
+
+/// Adopts the table at `path`, and writes each kind of entry, address, mark and header word.
+fn write_everything(path: &Path) {
+    let mut options = writer_options(16);
+    (options.actor.epoch, options.actor.boot) = (3, 4);
+    let mut writer = Writer::open(path, &options, 5).expect("this build adopts it");
+    writer.name_node(NodeId(9), "edge-9").expect("it fits");
+    let ip = "2001:db8::1".parse().expect("an address");
+    let long_name = "long-".repeat(20);
+    let writes = [
+        (
+            "origin-3",
+            TableVerdict::Unknown,
+            Flags::CARRIED,
+            ProbedAddress::Unknown,
+        ),
+        (
+            "origin-6",
+            TableVerdict::Up,
+            Flags::DEGRADED,
+            ProbedAddress::Fixed { ip, port: None },
+        ),
+        (
+            "short",
+            TableVerdict::Down,
+            Flags::FROZEN,
+            ProbedAddress::PerAddress { port: Some(81) },
+        ),
+        (&long_name, TableVerdict::Draining, Flags::FORCED, PROBED),
+    ];
+    for (name, verdict, flags, address) in writes {
+        let entry = Entry {
+            verdict,
+            flags,
+            owner: Some(NodeId(9)),
+            ..numbered_entry(77)
+        };
+        let written = writer.set_with_address(name.as_bytes(), &entry, address);
+        written.expect("it fits");
+    }
+    writer.set_current(b"origin-6", true);
+    writer.set_current(b"short", false);
+    writer.set_avoided(b"used", true);
+    writer.set_lacks_health_path(b"slow", true);
+    assert!(writer.remove(b"avoided"));
+    writer.set_unreachable_families([false, true]);
+    writer.set_pop_state(PopState {
+        condition: Condition::Frozen,
+        since_ms: 6,
+    });
+    // After this gap, the writer is catching up.
+    writer.heartbeat(10_000_000_000);
+}
+
+#[test]
+fn this_build_writes_a_table_like_the_last_release() {
+    let (_folder, path) = temp_table();
+    restore_table(include_str!("../released_health_path.txt"), &path);
+    write_everything(&path);
+    let written = format_table(&path);
+    if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
+        return fs::write(file, written).expect("the record is writable");
+    }
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released_written.txt");
+    let recorded = fs::read_to_string(file).expect("the record exists");
+    for (written, recorded) in written.lines().zip(recorded.lines()) {
+        assert_eq!(written, recorded, "the offset in words, and the word");
+    }
+    assert_eq!(written.len(), recorded.len());
 }
 
 #[test]

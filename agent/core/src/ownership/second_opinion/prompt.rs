@@ -53,3 +53,25 @@ impl PromptVotes {
         is_prompt
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use watchfire_wire::CheckId;
+
+    use super::*;
+
+    /// A change of this bit would break a POP that mixes versions.
+    #[test]
+    fn a_prompt_vote_has_the_released_encoding() {
+        let limit = Duration::from_millis(0x123);
+        assert_eq!(encode_limit(limit).as_millis(), 0x8000_0123);
+        for (wait_ms, expected) in [(0x8000_0123, Some(limit)), (0x7fff_ffff, None)] {
+            let mut question = Question {
+                ask: 1,
+                check: CheckId([2; 16]),
+                wait_ms,
+            };
+            assert_eq!(take_limit(&mut question), expected);
+        }
+    }
+}
