@@ -68,10 +68,11 @@ def collect(program: Program) -> Surface:
     surface: Surface = {}
     for name, overlay in samples["agent"].items():
         add_agent_sample(surface, program, f"agent.{name}", merge(samples["base"], overlay))
-    write("sample/agent.toml", to_toml(samples["base"]))
-    for name, keys in samples["origin"].items():
-        origin = {"name": "sample", "address": "127.0.0.1:9"} | keys
-        add_origins_sample(surface, program, f"origin.{name}", {"origin": [origin]})
+    for group, defaults in (("built-in-timeout", {}), ("origin", samples["defaults"])):
+        write("sample/agent.toml", to_toml(samples["base"] | {"defaults": defaults}))
+        for name, keys in samples[group].items():
+            origin = {"name": "sample", "address": "127.0.0.1:9"} | keys
+            add_origins_sample(surface, program, f"{group}.{name}", {"origin": [origin]})
     for name, file in samples["origins"].items():
         add_origins_sample(surface, program, f"origins.{name}", file)
     return surface

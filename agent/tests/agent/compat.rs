@@ -89,7 +89,49 @@ fn a_build_without_a_released_flag_metric_field_key_or_route_fails() {
 }
 
 #[test]
-fn recording_adds_entries_and_never_accepts_a_break() {
+fn an_upgrade_step_accepts_only_the_change_that_it_names() {
+    if !can_sandbox() {
+        return;
+    }
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let [file, changelog] =
+        ["command-line.txt", "CHANGELOG.md"].map(|name| directory.path().join(name));
+    fs::write(
+        &file,
+        "flag check --timeout -> switch\nflag check --old -> switch\n",
+    )
+    .unwrap();
+    let record = |markers: &str| {
+        let text = format!("# Changelog\n\n## 2\n\n### Upgrade steps\n\n- A step. {markers}\n");
+        fs::write(&changelog, text).unwrap();
+        let args = [
+            "--only=command-line",
+            "--record",
+            "--snapshot",
+            directory.path().to_str().unwrap(),
+            "--changelog",
+            changelog.to_str().unwrap(),
+        ];
+        run_gate(Path::new(WATCHFIRE), &args)
+    };
+
+    let change = "<!-- compat: flag check --timeout -> value -->";
+    let removal = "<!-- compat: flag check --old -> removed -->";
+    let (status, text) = record(change);
+    assert_eq!(status, Some(1), "{text}");
+    assert!(
+        text.contains(removal) && !text.contains("--timeout"),
+        "{text}"
+    );
+
+    let (status, text) = record(&[change, removal].concat());
+    assert_eq!(status, Some(0), "{text}");
+    let recorded = fs::read_to_string(&file).unwrap();
+    assert!(recorded.contains("\nflag check --timeout -> value\n") && !recorded.contains("--old"));
+}
+
+#[test]
+fn recording_adds_entries_and_accepts_no_break_without_a_step() {
     if !can_sandbox() {
         return;
     }
