@@ -30,7 +30,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          # The routing record upgrades from earlier releases.
+          # The roll and the routing record build the last release.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v3
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt

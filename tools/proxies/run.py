@@ -26,6 +26,7 @@ COMMANDS = {
     "compare mixed": ("scenarios.mixed", "all dimensions at once"),
     "compare routing": ("routing.command", "the situations of the routing record"),
     "compare gate": ("scenarios.gate", "the selection for CI"),
+    "roll": ("scenarios.roll", "upgrade a POP from the last release to this build, and roll it back"),
     "replay": ("harness.replay", "play a saved scenario"),
     "failover": ("cost.verdict_delay", "the time from a verdict to the last request to a dead origin"),
     "cost haproxy": ("cost.haproxy", "the cost of the sync process"),
@@ -57,8 +58,8 @@ def main() -> int:
         length = len(name.split())
         if words[:length] == name.split():
             # An import can start a thread, which must not happen before the namespaces are entered. A
-            # comparison gives each of its scenarios a sandbox, and may first have to fetch crates.
-            if "--play" in words or words[0] not in ("compare", "replay") and not {"--help", "--list"} & {*words}:
+            # comparison or a roll gives each of its plays a sandbox, and may first have to fetch crates.
+            if "--play" in words or words[0] not in ("compare", "replay", "roll") and not {"--help", "--list"} & {*words}:
                 importlib.import_module("proxies.fixtures.sandbox").enter()
             sys.argv = [f"run.py {name}", *words[length:]]
             return int(importlib.import_module(f"proxies.{module}").main() or 0)
