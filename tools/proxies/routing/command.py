@@ -3,6 +3,7 @@
 import json
 from collections.abc import Sequence
 
+from proxies.fixtures.builds import RELEASE, RELEASE_COMMIT
 from proxies.harness.campaign import Campaign, Outcome, create_parser, report
 from proxies.harness.scenario import ALONE, OURS, PROXIES
 from proxies.routing import named, pairs
@@ -16,7 +17,6 @@ from proxies.routing.record import (
 )
 from proxies.routing.row import (
     EXAMPLE_COLUMNS,
-    RELEASES,
     Definition,
     Row,
     arrange,
@@ -24,7 +24,7 @@ from proxies.routing.row import (
 )
 
 # The column of each side.
-SIDES = {ALONE: ALONE_COLUMN, OURS: THIS_COLUMN} | {commit: name for name, commit in RELEASES.items()} | {name: name for name in EXAMPLE_COLUMNS}
+SIDES = {ALONE: ALONE_COLUMN, OURS: THIS_COLUMN, RELEASE_COMMIT: RELEASE} | {name: name for name in EXAMPLE_COLUMNS}
 
 
 def list_definitions() -> list[Definition]:
@@ -44,7 +44,7 @@ def is_in_gate(definition: Definition) -> bool:
     All plays of the gate run at once, so it has only one of those that lose routes.
     """
     omitted = [named.LARGE_POP, *(play for play in named.LOST_ROUTE if play.proxy != "haproxy")]
-    return definition.is_named and not definition.play.upgrades_from and definition.play not in omitted
+    return definition.is_named and not definition.play.is_upgrade and definition.play not in omitted
 
 
 def read_results(rows: Sequence[Row], outcome: Outcome, columns: dict[str, str]) -> list[tuple[Row, str, Result, float | None]]:
@@ -65,7 +65,7 @@ def main() -> int:
     parser.add_argument("--gate", action="store_true", help="play the named rows of CI, and judge only their bounds")
     parser.add_argument("--named", action="store_true", help="play only the named rows")
     parser.add_argument("--only", default="", metavar="TEXT", help="play only the plays whose name contains this, such as nginx-reload")
-    parser.add_argument("--releases", action="store_true", help=f"also play {' and '.join(RELEASES)}")
+    parser.add_argument("--with-release", action="store_true", help=f"also play release {RELEASE}")
     parser.add_argument("--record", action="store_true", help="replace each result that differs in the record")
     parser.add_argument("--record-both", action="store_true", help="add each result that differs, because it depends on the phases")
     parser.set_defaults(no_shorten=True)
@@ -73,8 +73,8 @@ def main() -> int:
     records = args.record or args.record_both
     if records and (args.build or args.gate or args.named):
         parser.error("the record holds complete plays of this build; omit --build, --gate and --named")
-    if args.releases:
-        args.release += RELEASES.values()
+    if args.with_release:
+        args.release.append(RELEASE_COMMIT)
 
     selected = [entry for entry in list_definitions() if (is_in_gate(entry) if args.gate else entry.is_named or not args.named)]
     plays = {play: rows for play, rows in arrange(selected).items() if args.only in play.name}

@@ -10,8 +10,6 @@ from proxies.routing.pairs import ONCE, STEADY_ERRORS, add_past, make_full
 from proxies.routing.row import (
     ACTION_S,
     END_S,
-    LAST_RELEASE,
-    RELEASES,
     SETTLED_S,
     TIMEOUTS,
     Definition,
@@ -23,7 +21,7 @@ from proxies.scenarios.mixed import PROBES_PER_INTERVAL
 
 HAPROXY, NGINX, ENVOY = Play("haproxy"), Play("nginx"), Play("envoy")
 HAPROXY_RELOAD, NGINX_RELOAD, VARNISH_RELOAD = (Play(proxy, "reload") for proxy in ("haproxy", "nginx", "varnish"))
-UPGRADE, UPGRADE_FROM_0_5 = (Play("haproxy", "upgrade", commit) for commit in (LAST_RELEASE, RELEASES["0.5.0"]))
+UPGRADE = Play("haproxy", "upgrade")
 # No single server of this POP sees enough errors to notice a fault.
 LARGE_POP = Play("haproxy", servers=16, proxied=8)
 # A missing route makes its server test the path, which adds probes of the other pools.
@@ -298,14 +296,13 @@ def lose_route_briefly(row: Row) -> None:
 # An adjusted check
 
 
-@named("standby pool with its own path", UPGRADE_FROM_0_5, UPGRADE)
+@named("standby pool with its own path", UPGRADE)
 def keep_standby_down(row: Row) -> None:
     standby = row.add_pool()
     standby.fallback = row.add_pool().name
     standby.keys = {"path": "/primary"}
-    # Since 0.6.0, the check must have passed once in its pool.
-    from_s = 20 if row.definition.play == UPGRADE else -1
-    row.at(from_s, "behave", hosts=standby.hosts, retired_paths=["/primary"])
+    # The check must have passed once in its pool.
+    row.at(20, "behave", hosts=standby.hosts, retired_paths=["/primary"])
     forbid(row, standby.hosts, ACTION_S)
 
 
@@ -327,8 +324,8 @@ def move_to_bridge(row: Row) -> None:
     row.at(-1, "add_container_bridge", hosts=row.pool.hosts)
 
 
-@named("drained server on a container bridge", UPGRADE_FROM_0_5, line="")
-@named("drained server with disable-on-404", UPGRADE_FROM_0_5, HAPROXY, line="http-check disable-on-404")
+@named("drained server on a container bridge", UPGRADE, line="")
+@named("drained server with disable-on-404", UPGRADE, HAPROXY, line="http-check disable-on-404")
 def keep_drain(row: Row, line: str) -> None:
     pool = row.add_pool()
     if line:

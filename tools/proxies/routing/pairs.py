@@ -7,14 +7,7 @@ from typing import Any, NamedTuple
 
 from proxies.fixtures.network import CHECK_PORT
 from proxies.harness.scenario import Json
-from proxies.routing.row import (
-    LAST_RELEASE,
-    RETRIES,
-    TIMEOUTS,
-    Definition,
-    Play,
-    Row,
-)
+from proxies.routing.row import RETRIES, TIMEOUTS, Definition, Play, Row
 
 # The event and the arguments of each fault. A drain is no fault.
 FAULTS: dict[str, tuple[str, Json]] = {
@@ -142,5 +135,4 @@ def arrange(situation: Situation, row: Row) -> None:
 def list_definitions(proxy: str) -> Iterator[Definition]:
     for situation in cover(proxy):
         action: Any = situation.operator
-        play = Play(proxy, action, LAST_RELEASE if action == "upgrade" else "")
-        yield Definition(", ".join(situation), play, functools.partial(arrange, situation))
+        yield Definition(", ".join(situation), Play(proxy, action), functools.partial(arrange, situation))

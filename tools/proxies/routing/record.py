@@ -6,11 +6,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from proxies.routing.row import END_S, EXAMPLE_COLUMNS, RELEASES, SETTLED_S, Row
+from proxies.fixtures.builds import RELEASE
+from proxies.routing.row import END_S, EXAMPLE_COLUMNS, SETTLED_S, Row
 
 FILE = Path(__file__).with_name("RECORD.md")
 ALONE_COLUMN, THIS_COLUMN = "alone", "this build"
-COLUMNS = (ALONE_COLUMN, *RELEASES, THIS_COLUMN)
+COLUMNS = (ALONE_COLUMN, RELEASE, THIS_COLUMN)
 ALL_COLUMNS = (*COLUMNS, *EXAMPLE_COLUMNS)
 # The classes of a result, from the best to the worst.
 CLASSES = ("ok", "recovers", "never")
@@ -100,10 +101,9 @@ class Record:
 
     @staticmethod
     def key_of(row: Row) -> tuple[str, str]:
-        """Distinguishes the upgrades from different releases, because a named row can be part of several."""
-        play = row.definition.play
-        release = next((f" (from {name})" for name, commit in RELEASES.items() if commit == play.upgrades_from), "")
-        return row.proxy, row.name + release * row.definition.is_named
+        """Marks a named row of an upgrade, because another play can have the same row."""
+        is_marked = row.definition.is_named and row.definition.play.is_upgrade
+        return row.proxy, f"{row.name} (upgrade)" if is_marked else row.name
 
     def find(self, row: Row) -> Entry:
         return self.entries.setdefault(self.key_of(row), Entry())
@@ -130,7 +130,7 @@ class Record:
             entry = self.find(row)
             name = ", ".join(self.key_of(row))
             if missing := [column for column in (*COLUMNS, *row.examples) if not entry.cells[column]]:
-                problems.append(f"{name}: no result for {' and '.join(missing)}; play it with --releases --record")
+                problems.append(f"{name}: no result for {' and '.join(missing)}; play it with --with-release --record")
             elif worse := entry.list_worse_examples(row):
                 problems.append(f"{name}: {' and '.join(worse)} must be as good as the module; repair that")
             elif (better := entry.list_better_controls(row)) and not entry.reason:

@@ -4,6 +4,7 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, NamedTuple
 
+from proxies.fixtures.builds import RELEASE_COMMIT
 from proxies.harness.configs.varnish import RETRY
 from proxies.harness.scenario import (
     Check,
@@ -16,10 +17,6 @@ from proxies.harness.scenario import (
     Traffic,
     members_of,
 )
-
-# The commit of each release that has a column, oldest first.
-RELEASES = {"0.5.0": "c3f790ae", "0.6.0": "289023b6"}
-LAST_RELEASE = [*RELEASES.values()][-1]
 
 # The proxies of docs/proxies/own-proxy.md that have a column beside nginx's module.
 EXAMPLE_COLUMNS = ("hyper", "lua")
@@ -65,20 +62,23 @@ class Play(NamedTuple):
 
     proxy: str
     action: Literal["nothing", "reload", "upgrade"] = "nothing"
-    upgrades_from: str = ""
     servers: int = 3
     proxied: int = 1
     # Rows whose faults could affect the others have a play of their own, with this name.
     topic: str = ""
 
     @property
+    def is_upgrade(self) -> bool:
+        return self.action == "upgrade"
+
+    @property
     def has_examples(self) -> bool:
-        """No release has the client that the examples use."""
-        return self.proxy == "nginx" and not self.upgrades_from
+        """The examples always run this build, so they have no upgrade."""
+        return self.proxy == "nginx" and not self.is_upgrade
 
     @property
     def name(self) -> str:
-        words = ["routing", self.proxy, self.action, self.upgrades_from, self.topic, f"{self.servers}-servers" * (self.servers > 3)]
+        words = ["routing", self.proxy, self.action, self.topic, f"{self.servers}-servers" * (self.servers > 3)]
         return "-".join(filter(None, words))
 
 
@@ -184,7 +184,7 @@ def arrange(definitions: Sequence[Definition]) -> dict[Play, list[Row]]:
 def create_scenario(play: Play, rows: Sequence[Row], with_examples: bool = False) -> Scenario:
     # HAProxy spreads its first checks in the order of its file, so a named row has a later one than any other row.
     pools = [pool for row in sorted(rows, key=lambda row: row.definition.is_named) for pool in row.pools]
-    site = Site(play.proxy, pools, play.servers, play.proxied, upgrades_from=play.upgrades_from)
+    site = Site(play.proxy, pools, play.servers, play.proxied, upgrades_from=RELEASE_COMMIT if play.is_upgrade else "")
     site.examples = [*EXAMPLE_COLUMNS] if with_examples and play.has_examples else []
     events = [dataclasses.replace(event) for row in rows for event in row.events + row.list_observations()]
     if play.action != "nothing":
