@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
+use watchfire_config::followed::Mounts;
 use watchfire_config::limits::FILE_BYTES;
 use watchfire_config::{ConfigError, OriginDefaults, Source};
 
@@ -12,7 +13,7 @@ use crate::remark::{Remark, printable};
 use crate::write;
 
 /// The keys whose value is the path of a file.
-const PATH_KEYS: [&str; 4] = [
+pub const PATH_KEYS: [&str; 4] = [
     "ca_file",
     "client_certificate",
     "client_key",
@@ -159,11 +160,14 @@ fn make_paths_absolute(converted: &mut Converted, input: &Path) {
 /// Removes a `ca_file` that is the system's bundle. A check trusts those certificates by default,
 /// and the bundle has more certificates than `ca_file` accepts.
 fn use_system_roots(converted: &mut Converted) {
-    let is_system = |path: &str| {
-        SYSTEM_CA_PATHS
-            .iter()
-            .any(|it| Path::new(path) == Path::new(it))
-    };
+    // A proxy in a chroot has its own copy of the bundle.
+    let root = converted
+        .mounts
+        .iter()
+        .filter(|(inner, _)| inner.parent().is_none());
+    let root = Mounts::from_iter(root.map(|(inner, outer)| (inner.into(), outer.into())));
+    let bundles = SYSTEM_CA_PATHS.map(|bundle| root.to_agent(bundle.as_ref()));
+    let is_system = |path: &str| bundles.iter().any(|bundle| bundle == Path::new(path));
     for origin in &mut converted.origins {
         for keys in std::iter::once(&mut origin.keys).chain(&mut origin.checks) {
             let path = keys.get("ca_file").and_then(toml::Value::as_str);

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use watchfire_config::ConfigError;
+use watchfire_config::followed::Mounts;
 use watchfire_config::limits::FILE_BYTES;
 
 use crate::converted::Converted;
@@ -14,6 +15,9 @@ use crate::options::Dependency;
 pub struct Input {
     pub(super) text: String,
     pub(super) positions: Positions,
+    /// The arguments with which the input was read.
+    paths: Vec<PathBuf>,
+    errors: Vec<ConfigError>,
 }
 
 /// One numbering for the lines of several files, each of which continues after the previous one.
@@ -44,15 +48,35 @@ impl Input {
     ///
     /// Fails like [`read`](Self::read).
     pub fn read_without(paths: &[PathBuf], errors: &[ConfigError]) -> Result<Self, ConfigError> {
+        Self::read_through(paths, errors, &Mounts::default())
+    }
+
+    /// Reads the input again with `mounts`, if these can change the files of a directory.
+    pub(super) fn read_as_mounted(&self, mounts: &Mounts) -> Result<Option<Self>, ConfigError> {
+        let has_directory = self.paths.iter().any(|path| path.is_dir());
+        let has_pipe = self
+            .paths
+            .iter()
+            .any(|path| !path.is_dir() && !path.is_file());
+        if mounts.is_empty() || !has_directory || has_pipe {
+            return Ok(None);
+        }
+        Self::read_through(&self.paths, &self.errors, mounts).map(Some)
+    }
+
+    fn read_through(
+        paths: &[PathBuf],
+        errors: &[ConfigError],
+        mounts: &Mounts,
+    ) -> Result<Self, ConfigError> {
         let (mut text, mut positions) = (String::new(), Positions::default());
         for path in paths {
             let directory = path.is_dir().then(|| Dependency::new(path, None));
             positions.dependencies.extend(directory);
-            for file in list_files(path)? {
-                let mut dependency = Dependency::new(&file, None);
+            for mut dependency in list_files(path, mounts, &mut positions.dependencies)? {
                 dependency.error = errors
                     .iter()
-                    .find(|error| error.file == file)
+                    .find(|error| error.file == dependency.path)
                     .map(|error| error.what.clone());
                 match dependency.error {
                     Some(_) => positions.dependencies.push(dependency),
@@ -67,13 +91,23 @@ impl Input {
                 "specify the proxy's main configuration file",
             ));
         }
-        Ok(Self { text, positions })
+        Ok(Self {
+            text,
+            positions,
+            paths: paths.to_vec(),
+            errors: errors.to_vec(),
+        })
     }
 
     pub(super) fn from_text(path: &Path, text: &str) -> Self {
         let (text, mut positions) = (normalize(text), Positions::default());
         positions.append(path, &text);
-        Self { text, positions }
+        Self {
+            text,
+            positions,
+            paths: Vec::new(),
+            errors: Vec::new(),
+        }
     }
 
     /// Returns the path and the decoded text of each file.
@@ -173,19 +207,30 @@ impl Positions {
     }
 }
 
-fn list_files(path: &Path) -> Result<Vec<PathBuf>, ConfigError> {
+/// Returns the files for which `path` stands. Appends the symlinks that were resolved to `links`.
+fn list_files(
+    path: &Path,
+    mounts: &Mounts,
+    links: &mut Vec<Dependency>,
+) -> Result<Vec<Dependency>, ConfigError> {
     if path == Path::new("-") || !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
+        return Ok(vec![Dependency::new(path, None)]);
     }
     let entries = path.read_dir().map_err(|it| read_error(path, &it))?;
-    let entries: Result<Vec<_>, _> = entries.map(|it| Ok(it?.path())).collect();
-    let mut files = entries.map_err(|it| read_error(path, &it))?;
-    files.retain(|file| {
-        let name = file.file_name().unwrap_or_default().as_encoded_bytes();
-        name.ends_with(b".cfg") && !name.starts_with(b".") && file.is_file()
+    let entries: Result<Vec<_>, _> = entries.map(|it| Ok(it?.file_name())).collect();
+    let mut names = entries.map_err(|it| read_error(path, &it))?;
+    let directory = mounts.to_proxy(path);
+    names.extend(mounts.list_entries(&directory).map(ToOwned::to_owned));
+    names.retain(|name| {
+        let name = name.as_encoded_bytes();
+        name.ends_with(b".cfg") && !name.starts_with(b".")
     });
-    files.sort();
-    Ok(files)
+    names.sort();
+    names.dedup();
+    let files = names
+        .iter()
+        .map(|name| Dependency::resolve(&directory.join(name), None, mounts, links));
+    Ok(files.filter(|file| file.path.is_file()).collect())
 }
 
 fn read_error(path: &Path, error: &std::io::Error) -> ConfigError {

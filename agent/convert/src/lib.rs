@@ -40,6 +40,7 @@ pub use self::converted::{
 #[allow(deprecated)]
 pub use self::deprecated::Remark;
 pub use self::envoy::json::yaml_to_json;
+pub use self::finish::PATH_KEYS;
 pub use self::input::Input;
 pub use self::keys::KeyValues;
 pub use self::layout::{AdminSocket, EnvoyCluster, Layout, NginxBlock, NginxLayout};
@@ -102,8 +103,10 @@ impl Input {
                 "specify only the main configuration file",
             ));
         }
-        let mut positions = self.positions.clone();
-        let converted = convert_text(program, &self.text, &mut positions, options);
+        let mounted = self.read_as_mounted(&options.mounts)?;
+        let input = mounted.as_ref().unwrap_or(self);
+        let mut positions = input.positions.clone();
+        let converted = convert_text(program, &input.text, &mut positions, options);
         let mut converted = converted.map_err(|error| positions.locate_error(error))?;
         positions.locate_results(&mut converted);
         converted.dependencies.splice(..0, positions.dependencies);

@@ -56,4 +56,23 @@ impl Dependency {
             error: None,
         }
     }
+
+    /// Returns the dependency on the proxy's `path`. Appends to `earlier` each symlink on the way that only
+    /// the proxy can follow, and its directory, which changes if the link is replaced.
+    pub(super) fn resolve(
+        path: &Path,
+        included_at: Option<(&Path, usize)>,
+        mounts: &Mounts,
+        earlier: &mut Vec<Self>,
+    ) -> Self {
+        let (target, links) = mounts.resolve(path);
+        let mut includer = included_at;
+        for link in &links {
+            earlier.extend(link.parent().map(|parent| Self::new(parent, included_at)));
+            earlier.push(Self::new(link, includer));
+            // A tenant's link makes its target that tenant's file, as an `include` does.
+            includer = Some((link, 1));
+        }
+        Self::new(&target, includer)
+    }
 }

@@ -254,8 +254,9 @@ impl Files {
         if !directive.name.starts_with("init_") {
             return;
         }
-        let path = self.mounts.to_agent(&self.prefix.join(directive.arg(0)));
-        match self.load(&path, directive.line) {
+        let file = self.resolve(&self.prefix.join(directive.arg(0)), directive.line);
+        let path = &file.path;
+        match self.load(&file, directive.line) {
             Ok(index) => {
                 self.files[index].is_parsed = true;
                 report_lua_checks(&self.files[index].text, directive.line, report);
@@ -363,14 +364,15 @@ impl Files {
                 continue;
             };
             for directory in std::mem::take(&mut paths) {
-                let local = self.mounts.to_agent(&directory);
-                self.record_dependency(&local, line, None);
+                let listed = self.resolve(&directory, line);
+                let local = &listed.path;
+                self.dependencies.push(listed.clone());
                 let entries = match std::fs::read_dir(local.join(".")) {
                     Ok(entries) => Some(entries),
                     Err(_) if follows_wildcard && !local.is_dir() => None,
                     Err(error) if is_absent(error.kind()) => None,
                     Err(error) => {
-                        self.record_failure(name, &local, line, &error);
+                        self.record_failure(name, &listed, &error);
                         found.push(Err(format!("{:?}: {error}", local.join(component))));
                         continue;
                     }
@@ -392,10 +394,10 @@ impl Files {
         paths.sort();
         paths.dedup();
         for path in paths {
-            let path = self.mounts.to_agent(&path);
-            let index = self.load(&path, line);
-            let index = index.inspect_err(|error| self.record_failure(name, &path, line, error));
-            found.push(index.map_err(|error| format!("{path:?}: {error}")));
+            let file = self.resolve(&path, line);
+            let index = self.load(&file, line);
+            let index = index.inspect_err(|error| self.record_failure(name, &file, error));
+            found.push(index.map_err(|error| format!("{:?}: {error}", file.path)));
         }
         found
     }
@@ -405,28 +407,25 @@ impl Files {
         self.mounts.to_agent(path).exists() || self.mounts.list_entries(path).next().is_some()
     }
 
-    /// Records that the directive `include name;` on `line` has failed to read `path`.
-    fn record_failure(&mut self, name: &str, path: &Path, line: usize, error: &std::io::Error) {
-        self.record_dependency(
-            path,
-            line,
-            (!is_irrelevant(name)).then(|| error.to_string()),
-        );
-    }
-
-    fn record_dependency(&mut self, path: &Path, line: usize, error: Option<String>) {
-        let index = self.files.partition_point(|file| file.first_line <= line);
-        let includer = &self.files[index.saturating_sub(1)];
-        let position = (&*includer.path, line - includer.first_line + 1);
-        let dependency = Dependency::new(path, Some(position));
+    /// Records that the directive `include name;` has failed to read `file`.
+    fn record_failure(&mut self, name: &str, file: &Dependency, error: &std::io::Error) {
         self.dependencies.push(Dependency {
-            error,
-            ..dependency
+            error: (!is_irrelevant(name)).then(|| error.to_string()),
+            ..file.clone()
         });
     }
 
-    /// Reads the file at `path`, unless it is already loaded, and returns its index.
-    fn load(&mut self, path: &Path, included_at: usize) -> std::io::Result<usize> {
+    /// Returns the file at the proxy's `path`, which the directive on `line` names.
+    fn resolve(&mut self, path: &Path, line: usize) -> Dependency {
+        let index = self.files.partition_point(|file| file.first_line <= line);
+        let includer = &self.files[index.saturating_sub(1)];
+        let position = (&*includer.path, line - includer.first_line + 1);
+        Dependency::resolve(path, Some(position), &self.mounts, &mut self.dependencies)
+    }
+
+    /// Reads `file`, unless it is already loaded, and returns its index.
+    fn load(&mut self, file: &Dependency, included_at: usize) -> std::io::Result<usize> {
+        let path = &file.path;
         if let Some(index) = self.from_disk.get(path) {
             return Ok(*index);
         }
@@ -441,7 +440,7 @@ impl Files {
         let text: Rc<str> = String::from_utf8_lossy(&bytes).into();
         let first_line = self.next_line;
         self.next_line += text.lines().count() + 1;
-        self.record_dependency(path, included_at, None);
+        self.dependencies.push(file.clone());
         self.from_disk.insert(path.to_owned(), self.files.len());
         self.files.push(File {
             path: path.to_owned(),

@@ -17,10 +17,11 @@ const FILES_MAX: usize = 100_000;
 /// The directory of Varnish's default `vcl_path` that follows the one of the main file.
 const SHARED_DIRECTORY: &str = "/usr/share/varnish/vcl";
 
-/// Appends `tokens` to `into`. A statement whose file cannot be read stays, so that the parser
-/// reports it.
+/// Appends `tokens`, which the proxy reads from its path `includer`, to `into`. A statement whose file
+/// cannot be read stays, so that the parser reports it.
 pub(super) fn expand(
     mut tokens: &[Token],
+    includer: &Path,
     positions: &mut Positions,
     options: &Options,
     depth: usize,
@@ -35,12 +36,10 @@ pub(super) fn expand(
         };
         let (file, line) = positions.locate(first.line);
         let (file, mut is_complete) = (file.to_owned(), true);
-        let written = resolve(name, &file, positions.first_file(), options);
-        let mut paths = vec![mounts.to_agent(&written)];
+        let written = resolve(name, includer, positions.first_file(), options);
+        let mut paths = vec![written.clone()];
         if is_glob {
-            let directory = paths[0].parent().map(|it| Dependency::new(it, None));
-            positions.dependencies.extend(directory);
-            let matches = find_matches(&written, mounts);
+            let matches = find_matches(&written, mounts, &mut positions.dependencies);
             // Varnish rejects a pattern without a match.
             paths = if matches.is_empty() { paths } else { matches };
         }
@@ -54,16 +53,18 @@ pub(super) fn expand(
                     "make sure that no file includes itself",
                 ));
             }
-            let mut dependency = Dependency::new(&path, Some((&file, line)));
+            let position = Some((&*file, line));
+            let mut dependency =
+                Dependency::resolve(&path, position, mounts, &mut positions.dependencies);
             // Opening a FIFO would block.
-            let read = match path.exists() && !path.is_file() {
+            let read = match dependency.path.exists() && !dependency.path.is_file() {
                 true => Err("it is not a regular file".to_owned()),
                 false => (positions.read_file(dependency.clone())).map_err(|error| error.what),
             };
             match read {
                 Ok((text, lines_before)) => {
                     let included = tokens::read_from_line(&text, lines_before + 1)?;
-                    expand(&included, positions, options, depth + 1, into)?;
+                    expand(&included, &path, positions, options, depth + 1, into)?;
                 }
                 Err(cause) => {
                     (dependency.error, is_complete) = (Some(cause), false);
@@ -94,29 +95,52 @@ fn parse_statement(tokens: &[Token]) -> Option<(&str, bool, usize)> {
     }
 }
 
-/// Returns the files that match the proxy's `pattern`, in the proxy's order.
-fn find_matches(pattern: &Path, mounts: &Mounts) -> Vec<PathBuf> {
-    let found = glob::glob(&mounts.to_agent(pattern).to_string_lossy());
-    let found = found.into_iter().flatten().flatten().take(FILES_MAX);
-    let mut paths = Vec::from_iter(found.map(|path| mounts.to_proxy(&path)));
-    // A file can be mounted by itself.
-    if let Some((directory, name)) = pattern.parent().zip(pattern.file_name())
-        && let Ok(name) = glob::Pattern::new(&name.to_string_lossy())
-    {
-        let entries = mounts.list_entries(directory);
-        let entries = entries.filter(|entry| name.matches(&entry.to_string_lossy()));
-        paths.extend(entries.map(|entry| directory.join(entry)));
+/// Returns the proxy's paths that match its `pattern`, in its order. Appends each listed directory to
+/// `dependencies`.
+fn find_matches(
+    pattern: &Path,
+    mounts: &Mounts,
+    dependencies: &mut Vec<Dependency>,
+) -> Vec<PathBuf> {
+    let mut paths = vec![PathBuf::new()];
+    for component in pattern.components() {
+        let text = component.as_os_str().to_string_lossy();
+        let (true, Ok(names)) = (text.contains(['*', '?', '[']), glob::Pattern::new(&text)) else {
+            paths.iter_mut().for_each(|path| path.push(component));
+            continue;
+        };
+        for directory in std::mem::take(&mut paths) {
+            let listed = Dependency::resolve(&directory, None, mounts, dependencies);
+            let entries = listed
+                .path
+                .join(".")
+                .read_dir()
+                .into_iter()
+                .flatten()
+                .flatten();
+            // A file can be mounted by itself.
+            let mounted = mounts.list_entries(&directory).map(ToOwned::to_owned);
+            let entries = entries.map(|entry| entry.file_name()).chain(mounted);
+            let entries = entries.filter(|entry| names.matches(&entry.to_string_lossy()));
+            paths.extend(
+                entries
+                    .map(|entry| directory.join(entry))
+                    .take(FILES_MAX - paths.len()),
+            );
+            dependencies.push(listed);
+        }
     }
+    paths.retain(|path| mounts.to_agent(path).exists());
     paths.sort();
     paths.dedup();
-    paths.iter().map(|path| mounts.to_agent(path)).collect()
+    paths
 }
 
 /// Returns the proxy's path of the file `name`, which the file `includer` includes.
 fn resolve(name: &str, includer: &Path, main: &Path, options: &Options) -> PathBuf {
     let mounts = &options.mounts;
     if let Some(relative) = name.strip_prefix("./") {
-        return mounts.to_proxy(includer).with_file_name(relative);
+        return includer.with_file_name(relative);
     }
     let candidates = match &options.vcl_path {
         Some(directories) => Vec::from_iter(directories.iter().map(|it| it.join(name))),

@@ -43,7 +43,8 @@ pub(super) fn read(
 ) -> Result<Converted, ConvertError> {
     let (mut tokens, checks) = (Vec::new(), options.checks);
     let own = tokens::read_from_line(text, 1)?;
-    include::expand(&own, positions, options, 0, &mut tokens)?;
+    let main = options.mounts.to_proxy(positions.first_file());
+    include::expand(&own, &main, positions, options, 0, &mut tokens)?;
     let mut out = Converted::default();
     let declarations = syntax::parse(&tokens, &mut out)?;
     let is_fastly = declarations
