@@ -16,6 +16,7 @@ use watchfire_config::AgentConfig;
 use watchfire_table::{Reader, TableError};
 use watchfire_wire::NodeId;
 
+use super::access::MemberAccess;
 use super::disk_monitor::DiskMonitor;
 use super::error::ControlError;
 use super::listeners::Listeners;
@@ -135,6 +136,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     } = parts;
     let mut signals = Signals::listen(stops_on_hangup)?;
     let mut sockets = listeners.serve(&handles, config)?;
+    let _access = MemberAccess::start(config).map_err(ControlError::Setup)?;
     log_start(config, configuration.origin_count());
 
     let supervisor = Supervisor::from_environment();

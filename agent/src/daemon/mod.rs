@@ -1,5 +1,6 @@
 //! The agent process: start-up, the wiring between its threads, signals and supervision.
 
+pub(crate) mod access;
 mod address;
 mod control;
 mod disk_monitor;

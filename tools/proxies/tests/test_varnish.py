@@ -324,8 +324,7 @@ class Routing(Case):
             varnish.admin("vcl.use", "boot")
             varnish.admin("vcl.state", "spare", "cold")
             self.assertIn("spare.health:shop0", varnish.admin("backend.list", "spare.*"))
-        varnish.admin("stop")
-        varnish.admin("start")
+        wait_until("the access", lambda: varnish.status()["table"]["state"] == "fresh", 0.1)
         self.assert_used(1, 2)
 
         # Varnish unloads the VMOD and the reader library with the last VCL that imports them.

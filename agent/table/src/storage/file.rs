@@ -15,6 +15,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, Flock, FlockArg, OFlag, fallocate};
 use nix::sys::statfs::{Statfs, TMPFS_MAGIC, fstatfs, statfs};
 use nix::unistd::geteuid;
+use rustix::fs::{XattrFlags, fsetxattr, lgetxattr};
 
 use crate::storage::error::TableError;
 use crate::storage::home::Storage;
@@ -54,6 +55,13 @@ pub(crate) enum TrustPolicy {
 /// The file name suffix of a new table file that has not been renamed into place yet. Random digits
 /// follow the suffix.
 const TEMP_SUFFIX: &str = ".new";
+
+/// The extended attribute that holds a file's access control list (ACL).
+#[doc(hidden)]
+pub const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
+/// The maximum size of an extended attribute in Linux.
+#[doc(hidden)]
+pub const ACL_BYTES: usize = 64 << 10;
 
 /// The writer's exclusive lock, which is released on drop. The lock file is never removed, because
 /// two writers could then lock different files with the same name.
@@ -139,6 +147,18 @@ impl FileStorage {
         Ok(())
     }
 
+    /// Copies the ACL of the installed table to `file`, so that its readers can open the replacement
+    /// at once.
+    fn copy_acl(&self, file: &File) {
+        let mut acl = vec![0; ACL_BYTES];
+        if file_id_at_path(&self.path).is_ok_and(|id| id == self.installed)
+            && let Ok(length) = lgetxattr(&self.path, ACL_ATTRIBUTE, &mut acl[..])
+        {
+            // The other readers need the new table even if this fails.
+            let _ = fsetxattr(file, ACL_ATTRIBUTE, &acl[..length], XattrFlags::empty());
+        }
+    }
+
     /// Creates and maps a new file of `words` words at `path`, with all of its space preallocated.
     fn create_mapped_file(
         &self,
@@ -167,6 +187,7 @@ impl FileStorage {
             errno => TableError::from_errno(path, "reserve memory for", errno),
         })?;
         self.set_group_and_mode(&file, path)?;
+        self.copy_acl(&file);
         let mapping = Mapping::map_writable(&file, words)
             .map_err(|errno| TableError::from_errno(path, "map", errno))?;
         Ok((mapping, file_id(&file, path)?))
