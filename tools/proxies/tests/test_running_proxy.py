@@ -47,21 +47,25 @@ class Running(Case):
         return file
 
     def start(self, command: Sequence[str | Path], unit: str | None = "lb", port: int = 8000) -> int:
-        """Runs `command` in `home`, as the first process of the service `unit`."""
+        """Runs `command` in `home`, as the main process of the service `unit`."""
         self.started += 1
         service = self.edge.service(f"proxy-{self.started}", command)
         service.start()
         wait_until("the proxy", lambda: is_listening(port))
         self.move(service.process.pid, f"/system.slice/{unit}.service" if unit else "/user.slice/session-1.scope")
+        if unit:
+            self.imitate_systemd(service.process.pid, unit=unit)
         return service.process.pid
 
     def move(self, pid: int, cgroup: str) -> None:
         subprocess.run(["mount", "--bind", self.write(f"cgroup-{pid}", f"0::{cgroup}\n"), f"/proc/{pid}/cgroup"], check=True)
 
-    def imitate_systemd(self, pid: int, command_line: str) -> None:
+    def imitate_systemd(self, pid: int, command_line: str = "", unit: str = "lb") -> None:
+        """Defines the properties of `unit`. `tools/package/startup.sh` uses the real systemd."""
         Path("/run/systemd/system").mkdir(parents=True, exist_ok=True)
-        start = f"{{ path={command_line.split()[0]} ; argv[]={command_line} ; ignore_errors=no ; pid=0 }}"
-        self.write("shims/systemctl", f"#!/bin/sh\necho 'MainPID={pid}\nExecStart={start}'\n").chmod(0o755)
+        start = f"{{ path={command_line.split()[0]} ; argv[]={command_line} ; ignore_errors=no ; pid=0 }}" if command_line else ""
+        self.write(f"units/{unit}.service", f"MainPID={pid}\nExecStart={start}\n")
+        self.write("shims/systemctl", f'#!/bin/sh\nfor unit; do :; done\ncat "{self.home}/units/$unit"\n').chmod(0o755)
         self.enterContext(mock.patch.dict(os.environ, PATH=f"{self.home}/shims:{os.environ['PATH']}"))
 
     def cover(self, directory: str) -> None:
@@ -140,14 +144,22 @@ class HaproxyFiles(Running):
             for member in (older.pid, pid):
                 self.write(f"cgroup-{member}", f"0::/system.slice/{unit}.service\n")
             self.move(older.pid, f"/system.slice/{unit}.service")
+            self.imitate_systemd(older.pid, unit=unit)
             self.expect_lines("is not its main process", file, warns=False)
         self.write(f"cgroup-{pid}", "0::/system.slice/rc-local.service\n")
-        self.imitate_systemd(0, "/etc/rc.local start")
+        self.expect_lines("has not reported its main process", file, warns=False)
+        self.imitate_systemd(0, "/etc/rc.local start", "rc-local")
         self.expect_lines("is not its main process", file, warns=False)
-        self.imitate_systemd(pid, f"{Haproxy.find_program()} -Ws -f $CONFIG")
+        self.imitate_systemd(pid, f"{Haproxy.find_program()} -Ws -f $CONFIG", "rc-local")
         self.assertIn("systemctl reload rc-local", self.expect_commands(file))
-        self.imitate_systemd(pid, f"{Haproxy.find_program()} -Ws -f {file} -f /etc/more.cfg")
+        self.imitate_systemd(pid, f"{Haproxy.find_program()} -Ws -f {file} -f /etc/more.cfg", "rc-local")
         self.expect_lines("will next start with other files", file)
+
+    def test_the_main_process_counts_while_an_older_one_closes_its_connections(self) -> None:
+        file = self.write("haproxy.cfg", HAPROXY.replace("127.0.0.1:8000", '"127.0.0.1:${PORT}"') + SERVER)
+        for port in (8000, 8001):
+            self.start(["env", f"PORT={port}", Haproxy.find_program(), "-db", "-f", file], port=port)
+        self.assertIn("systemctl reload lb", self.expect_commands(file))
 
     def test_two_services_that_share_a_file_need_a_choice(self) -> None:
         file = self.write("haproxy.cfg", HAPROXY.replace("127.0.0.1:8000", '"127.0.0.1:${PORT}"') + SERVER)
@@ -221,6 +233,14 @@ class NginxFiles(Running):
         link.unlink()
         link.symlink_to(new)
         self.expect_lines(f"than {new}", self.file)
+
+    def test_systemd_searches_for_a_program_without_a_directory(self) -> None:
+        pid = self.start_nginx(Nginx.find_program())
+        for start in ("nginx", "sh -c exec nginx", "env A=1 nginx"):
+            self.imitate_systemd(pid, f"{start} -p lb -c nginx.conf")
+            self.assertIn("systemctl reload lb", self.expect_commands(self.file))
+            self.imitate_systemd(pid, f"{start} -p lb -c other.conf")
+            self.expect_lines("will next start with other files", self.file)
 
     def test_another_link_to_the_file_must_have_the_same_includes(self) -> None:
         self.start_nginx()

@@ -115,7 +115,7 @@ class Steps(Setup):
         self.assertIn(command, list_commands(self.edge.init(*options)))
         script = f'systemctl() {{ echo "$@"; }}; rm() {{ :; }}\n{command}'
         result = subprocess.run(["bash", "-c", script], cwd=own, capture_output=True, text=True, check=False)
-        self.assertEqual(result.stdout, "restart lb\n", result.stderr)
+        self.assertEqual(result.stdout, "reload lb\n", result.stderr)
         self.assertEqual(((own / "temp").stat().st_uid, (own / "marker").exists()), (TENANT_USER, False))
 
     def test_another_users_process_counts_only_on_request_and_its_program_is_never_used(self):

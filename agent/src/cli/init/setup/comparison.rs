@@ -13,6 +13,18 @@ use crate::credentials::service_user::HIDDEN_DIRS;
 /// The remedy if `init` cannot tell which files the proxy uses.
 const DESCRIBE: &str = "check the files, and add both --proxy-program and --proxy-unit";
 
+/// Returns the files that were `converted`, without the directories and the symlinks that have led to them.
+pub(super) fn list_read_files(converted: &Converted) -> Vec<&Path> {
+    let all = &converted.dependencies;
+    let links = Vec::from_iter(
+        all.iter()
+            .filter_map(|file| Some(&file.included_at.as_ref()?.0)),
+    );
+    let paths = all.iter().map(|file| &file.path);
+    let paths = paths.filter(|path| path.is_file() && !links.contains(path));
+    paths.map(PathBuf::as_path).collect()
+}
+
 /// Returns a gap if the command line of `instance` has other files than `given`, or another order.
 pub(super) fn compare_arguments(instance: &Instance, given: &[&Path]) -> Option<Gap> {
     let (arguments, process, pid) = (&instance.arguments, &instance.process, instance.process.pid);
@@ -163,10 +175,10 @@ pub(super) fn check_pid_file(instance: &Instance, converted: &Converted) -> Opti
     (!file.is_file() || read_file(&file).trim() != pid.to_string()).then(|| {
         Gap::new(
             format!(
-                "no systemd service controls process {pid}, and {} does not contain its ID",
+                "no systemd service can reload process {pid}, and {} does not contain its ID",
                 file.display()
             ),
-            "restart nginx, or add --proxy-unit",
+            "restart nginx, or add --proxy-unit with a service that has ExecReload=",
         )
     })
 }

@@ -84,6 +84,12 @@ impl Instance {
         self.paths.iter().flat_map(expand).collect()
     }
 
+    /// Returns whether `parent` is a wrapper, such as a shell, whose command line has started this proxy.
+    pub(super) fn is_wrapped_by(&self, parent: &Process) -> bool {
+        let command_line = parent.command_line().join(" ");
+        self.arguments.find_in_wrapper(&command_line).is_some()
+    }
+
     /// Returns whether the process finds `file` at its own `path`.
     pub(super) fn finds(&self, path: &Path, file: &Path) -> bool {
         is_same_file(&self.process.enter(path), file)

@@ -138,6 +138,28 @@ impl Arguments {
         format!("{} {}", self.program, self.words.join(" "))
     }
 
+    /// Returns the program and the further arguments with which the `command_line` of a wrapper, such as a
+    /// shell, starts this proxy. The words have no quotes.
+    pub(super) fn find_in_wrapper<'a>(&self, command_line: &'a str) -> Option<Vec<&'a str>> {
+        let words = command_line.split(' ').skip(1);
+        let words = Vec::from_iter(words.map(|word| word.trim_matches(['"', '\'', ';'])));
+        // The proxy's name alone could also be that of a user or a directory.
+        let is_own_option = |word: &str| {
+            let mut options = self
+                .words
+                .iter()
+                .filter(|own| own.starts_with('-') && *own != "--");
+            word.starts_with('$') || options.any(|option| word.starts_with(option.as_str()))
+        };
+        let is_start = |index: &usize| {
+            Path::new(words[*index]).file_name() == Path::new(&self.program).file_name()
+                && words
+                    .get(index + 1)
+                    .map_or(self.words.is_empty(), |next| is_own_option(next))
+        };
+        Some(words[(0..words.len()).rfind(is_start)?..].to_vec())
+    }
+
     /// Returns each value of the option `name`.
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         let words = self.words.iter().enumerate();
@@ -251,6 +273,33 @@ mod tests {
             assert_eq!(list(Program::Nginx, &title, configured).unwrap(), file);
         }
         assert_eq!(list(Program::Nginx, "nginx: worker process", ""), None);
+    }
+
+    #[test]
+    fn a_wrapper_names_the_proxy_with_one_of_its_options() {
+        let running =
+            Arguments::new(&[format!("{NGINX_TITLE}nginx -c /a -g daemon off;")]).unwrap();
+        for (line, start) in [
+            ("sh -c nginx -c '/a'", Some("nginx -c /a")),
+            (
+                "sh -c nginx -t; exec /opt/nginx -c/b",
+                Some("/opt/nginx -c/b"),
+            ),
+            (
+                "runuser -u nginx -- /opt/nginx $ARGS",
+                Some("/opt/nginx $ARGS"),
+            ),
+            ("supervisord -u nginx -n", None),
+            ("runsv /etc/sv/nginx", None),
+            ("nginx -c /a", None),
+        ] {
+            let words = running.find_in_wrapper(line);
+            assert_eq!(
+                words.map(|words| words.join(" ")).as_deref(),
+                start,
+                "{line}"
+            );
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod gap;
 mod identity;
 mod instance;
 mod invocation;
+mod mounts;
 mod package;
 mod process;
 mod program;
@@ -36,21 +37,6 @@ use self::unit::Unit;
 use crate::cli::transcript::escape_for_terminal;
 use crate::links::users::look_up_user;
 use crate::sources::follow::conversion::proxy_of;
-
-/// The paths in a container, and on its host, that hold no configuration of a proxy.
-const RUNTIME_PATHS: [&str; 11] = [
-    "/dev",
-    "/etc/group",
-    "/etc/hostname",
-    "/etc/hosts",
-    "/etc/localtime",
-    "/etc/passwd",
-    "/etc/resolv.conf",
-    "/proc",
-    "/run",
-    "/sys",
-    "/var/run",
-];
 
 /// The options that describe a proxy that is not running, or correct what its process shows.
 #[derive(Args, Default)]
@@ -122,6 +108,12 @@ pub(super) struct Setup {
     /// The credentials of the master process, unless it runs as root.
     #[serde(skip)]
     pub(super) master: Option<Identity>,
+    /// The credentials of a running worker, unless it runs as root.
+    #[serde(skip)]
+    pub(super) worker: Option<Identity>,
+    /// Whether systemd cannot reload the unit.
+    #[serde(skip)]
+    pub(super) lacks_reload: bool,
     /// The user that reports the proxy's loads, unless the agent trusts it by default.
     #[serde(skip)]
     pub(super) reporter: Option<String>,
@@ -156,7 +148,7 @@ impl Setup {
         let users = Vec::from_iter(users.into_iter().flatten().filter_map(look_up_user));
         let (trusted, untrusted): (Vec<_>, Vec<_>) = (all.iter())
             .filter_map(|process| Instance::read(proxy, process))
-            .partition(|it| users.contains(&it.process.uid) || is_trusted(&it.process, &all));
+            .partition(|it| users.contains(&it.process.uid) || is_trusted(it, &all));
         let loaders = trusted.iter();
         let mut loaders =
             Vec::from_iter(loaders.filter(|it| it.loads_any(files) || it.subscribes_to(files[0])));
@@ -168,9 +160,16 @@ impl Setup {
         if loaders.iter().any(is_selected) {
             loaders.retain(is_selected);
         }
+        // An older process of the same service can still be closing its connections.
+        if let [oldest, _, ..] = &*loaders
+            && let Some(main) = Unit::query(&oldest.process).and_then(|unit| unit.main_pid)
+            && let Some(index) = loaders.iter().position(|other| other.process.pid == main)
+        {
+            loaders.swap(0, index);
+        }
         let mut setup = Self::default();
         if let Some((first, others)) = loaders.split_first() {
-            setup = Self::examine(first, files[0], &all);
+            setup = Self::examine(first, files, &all);
             if !setup.is_in_container {
                 setup.find_program_and_unit(first, flags, &all, warnings);
                 let rival = others
@@ -218,6 +217,14 @@ impl Setup {
         match unit {
             Ok(unit) => {
                 self.doubt_files(unit.compare_files(instance), flags, warnings);
+                self.lacks_reload =
+                    unit.lacks_reload && flags.unit().is_none_or(|name| name == unit.name);
+                // nginx and Varnish have their own commands for that.
+                if self.lacks_reload && instance.proxy == Program::Haproxy {
+                    let cause = format!("systemd cannot reload the service {}", unit.name);
+                    self.gaps
+                        .push(Gap::new(cause, "add ExecReload= to that service"));
+                }
                 self.unit = Some(unit.name);
             }
             // nginx can reload itself.
@@ -239,12 +246,17 @@ impl Setup {
         let Some(instance) = &self.instance else {
             return;
         };
-        let (mut gap, mut signal_gap) = (comparison::compare_arguments(instance, given), None);
+        // The mounts can add files to a directory of HAProxy's.
+        let read = match instance.proxy {
+            Program::Haproxy if self.is_in_container => comparison::list_read_files(converted),
+            _ => given.to_vec(),
+        };
+        let (mut gap, mut signal_gap) = (comparison::compare_arguments(instance, &read), None);
         if !self.is_in_container {
             gap = gap
                 .or_else(|| comparison::compare_namespaces(instance, converted))
                 .or_else(|| comparison::compare_includes(instance, given[0], converted, settings));
-            if instance.proxy == Program::Nginx && self.unit.is_none() {
+            if instance.proxy == Program::Nginx && (self.unit.is_none() || self.lacks_reload) {
                 signal_gap = comparison::check_pid_file(instance, converted);
             }
         }
@@ -262,6 +274,20 @@ impl Setup {
             self.has_other_files = true;
             self.gaps.push(gap);
         }
+    }
+
+    /// Returns the path on this server of a container's `path`, if it leads to a mount.
+    pub(super) fn find_mounted(&self, path: &Path) -> Option<PathBuf> {
+        let Some(instance) = &self.instance else {
+            return self.all_mounts.find(path);
+        };
+        // Only the process shows the symlinks in its image, such as /var/run.
+        let path = instance.process.resolve(path);
+        let names = [&instance.process.canonicalize(&path), &path];
+        let mut found = names
+            .into_iter()
+            .filter_map(|name| self.all_mounts.find(name));
+        found.find(|outer| instance.finds(&path, outer))
     }
 
     /// Returns the executable for the steps' commands, or `None` if they might not address the running proxy.
@@ -283,24 +309,24 @@ impl Setup {
             .modules_dir(&self.nginx_prefix().unwrap_or_default())
     }
 
-    /// Returns the users and the mounts of `instance`, which has loaded `file`.
-    fn examine(instance: &Instance, file: &Path, all: &[Process]) -> Self {
+    /// Returns the users and the mounts of `instance`, which has loaded `files`.
+    fn examine(instance: &Instance, files: &[&Path], all: &[Process]) -> Self {
         let (proxy, process) = (instance.proxy, &instance.process);
         let is_in_container = !process.shares_namespace("pid")
             || !is_same_file(&process.entry("root"), Path::new("/"));
-        let all_mounts = if is_in_container {
-            process.find_mounts()
-        } else {
-            Mounts::default()
-        };
+        let (mut all_mounts, mut mounts) = Default::default();
+        if is_in_container {
+            all_mounts = process.find_mounts();
+            mounts = mounts::select(&all_mounts, instance, files);
+        }
         let worker = all
             .iter()
             .rfind(|child| child.parent == process.pid && child.program() == process.program());
-        let worker = worker.unwrap_or(process).effective_uid;
+        let worker = worker.unwrap_or(process);
         let reporter = match proxy {
             Program::Haproxy => 0,
             Program::Nginx | Program::Envoy => process.effective_uid,
-            Program::Varnish => worker,
+            Program::Varnish => worker.effective_uid,
         };
         let is_usual =
             reporter == 0 || look_up_user(proxy_of(proxy).usual_user()) == Some(reporter);
@@ -311,11 +337,12 @@ impl Setup {
         };
         Self {
             pid: Some(process.pid),
-            user: Some(name_user(worker)),
+            user: Some(name_user(worker.effective_uid)),
             is_in_container,
-            mounts: select_mounts(&all_mounts, file),
+            mounts,
             all_mounts,
             master: (process.uid != 0).then(|| Identity::of_process(process)),
+            worker: (worker.effective_uid != 0).then(|| Identity::of_process(worker)),
             reporter: (!is_usual).then(|| name_user(reporter)),
             files: instance.paths.clone(),
             directory: instance.find_directory(),
@@ -372,16 +399,20 @@ impl Setup {
     }
 }
 
-/// Returns whether root or the current user has started `process`, directly, as a service, or as a
+/// Returns whether root or the current user has started `instance`, directly, as a service, or as a
 /// container. Without a user namespace, only root can create a namespace of processes.
-fn is_trusted(process: &Process, all: &[Process]) -> bool {
+fn is_trusted(instance: &Instance, all: &[Process]) -> bool {
+    let process = &instance.process;
+    let is_start = |leader: &Process| {
+        leader.pid == process.pid
+            || leader.pid == process.parent
+                && leader.uid == process.uid
+                && instance.is_wrapped_by(leader)
+    };
     process.shares_namespace("user")
         && (process.uid == 0
             || process.uid == geteuid().as_raw()
-            || process.service().is_some()
-                && process
-                    .find_leader(all)
-                    .is_some_and(|it| it.pid == process.pid)
+            || process.service().is_some() && process.find_leader(all).is_some_and(is_start)
             || !process.shares_namespace("pid") && !process.is_in_session())
 }
 
@@ -400,24 +431,4 @@ fn describe_rival(first: &Instance, other: &Instance, all: &[Process]) -> Option
             "select one with --proxy-unit; an edit of the file affects both",
         )
     })
-}
-
-/// Returns the mounts for `agent.toml`, which every server of the POP uses: the one that contains
-/// `file`, and those that the operator has probably chosen.
-fn select_mounts(all: &Mounts, file: &Path) -> Mounts {
-    let file = file.canonicalize().unwrap_or_default();
-    let is_chosen = |inner: &Path, outer: &Path| {
-        !RUNTIME_PATHS.iter().any(|path| inner.starts_with(path))
-            && !["/var/lib/docker", "/var/lib/containers", "/run"]
-                .iter()
-                .any(|path| outer.starts_with(path))
-    };
-    let selected = all.iter().filter(|&(inner, outer)| {
-        inner != outer
-            && inner.parent().is_some()
-            && (file.starts_with(outer) || is_chosen(inner, outer))
-    });
-    selected
-        .map(|(inner, outer)| (inner.to_owned(), outer.to_owned()))
-        .collect()
 }

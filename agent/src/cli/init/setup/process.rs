@@ -1,12 +1,9 @@
 //! Reads the facts about running processes from /proc.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use watchfire_config::followed::Mounts;
-
-/// The maximum number of symlinks in one path, as in Linux.
-const SYMLINKS: usize = 40;
 
 #[derive(Clone, Debug)]
 pub(super) struct Process {
@@ -121,27 +118,8 @@ impl Process {
     /// Returns the process's absolute `path` without symlinks. Below /proc/PID/root, the kernel would
     /// follow an absolute symlink back to the root of this process.
     pub(super) fn canonicalize(&self, path: &Path) -> PathBuf {
-        let (root, mut links) = (self.entry("root"), 0);
-        let (mut resolved, mut rest) = (PathBuf::new(), path.to_owned());
-        loop {
-            let mut components = rest.components();
-            let Some(first) = components.next() else {
-                return Path::new("/").join(resolved);
-            };
-            let mut next = components.as_path().to_owned();
-            match first {
-                Component::RootDir => resolved.clear(),
-                Component::ParentDir => _ = resolved.pop(),
-                Component::Normal(name) => match root.join(&resolved).join(name).read_link() {
-                    Ok(target) if links < SYMLINKS => {
-                        (next, links) = (target.join(next), links + 1)
-                    }
-                    _ => resolved.push(name),
-                },
-                Component::CurDir | Component::Prefix(_) => {}
-            }
-            rest = next;
-        }
+        let root = Mounts::from_iter([("/".into(), self.entry("root"))]);
+        root.canonicalize(&Path::new("/").join(path))
     }
 
     /// Returns a path at which this process sees the other's absolute `path`.
@@ -178,6 +156,8 @@ impl Process {
     pub(super) fn service(&self) -> Option<&str> {
         let mut groups = self.cgroup.split('/');
         let unit = groups.find(|group| !group.is_empty() && !group.ends_with(".slice"))?;
+        // systemd prefixes a name that the kernel might use for a file of the control group.
+        let unit = unit.strip_prefix('_').unwrap_or(unit);
         unit.strip_suffix(".service")
             .filter(|_| !self.is_in_session())
     }
@@ -205,10 +185,11 @@ impl Process {
             let outer = outer_paths.find(|outer| is_same_file(outer, &self.enter(&inner.point)))?;
             Some((inner.point, outer))
         };
-        read(&self.pid.to_string())
-            .into_iter()
-            .filter_map(locate)
-            .collect()
+        // The root of a chroot need not be a mount point.
+        let root = self.entry("root").read_link().ok();
+        let root = root.filter(|path| is_same_file(path, &self.entry("root")));
+        let mounts = read(&self.pid.to_string()).into_iter().filter_map(locate);
+        mounts.chain(root.map(|path| ("/".into(), path))).collect()
     }
 }
 
@@ -298,6 +279,7 @@ mod tests {
                 "/user.slice/user-1000.slice/user@1000.service/nginx.service",
                 None,
             ),
+            ("/system.slice/_cpu.service", Some("cpu")),
             ("", None),
         ] {
             let mut process = Process::read(std::process::id()).unwrap();

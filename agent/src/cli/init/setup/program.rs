@@ -14,27 +14,28 @@ use watchfire_convert::Program;
 use super::gap::Gap;
 use super::instance::Instance;
 use super::invocation::has_name_of;
-use super::process::is_same_file;
+use super::process::{Process, is_same_file};
 use super::unit::Unit;
 
 /// Returns the executable that both runs now and will start next. HAProxy has no module, and a reload
 /// starts its new executable, so that one may differ.
 pub(super) fn find_next(instance: &Instance, unit: Option<&Unit>) -> Result<PathBuf, Gap> {
     let (proxy, process, pid) = (instance.proxy, &instance.process, instance.process.pid);
-    // A script can start the proxy under its own name.
-    let follow = |path: PathBuf| {
-        let path = process.canonicalize(&path);
-        let file = process.enter(&path);
-        let is_proxy = has_name_of(proxy, path.file_name()?.to_str()?) && is_executable(&file);
-        (is_proxy || !file.exists()).then_some(path)
-    };
     let installed = process.program().map(|path| match path.extension() {
         Some(extension) if extension == "old" => path.with_extension(""),
         _ => path,
     });
-    let own = (find_by_name(instance).and_then(follow)).or(installed);
-    let own = own.unwrap_or_default();
-    let of_unit = unit.and_then(|unit| follow(unit.program.clone()?));
+    let start = unit
+        .map(|unit| unit.find_start(instance))
+        .transpose()?
+        .flatten();
+    let own = match &start {
+        // systemd does not use the first argument or the service's PATH, but a reload of HAProxy does.
+        Some(start) if start.is_direct && proxy != Program::Haproxy => start.program.clone(),
+        _ => find_by_name(instance).and_then(|path| identify(instance, &path)),
+    };
+    let own = own.or(installed).unwrap_or_default();
+    let of_unit = start.and_then(|start| start.program);
     for next in [Some(&own), of_unit.as_ref()].into_iter().flatten() {
         let (path, file) = (next.display(), process.enter(next));
         if !file.is_file() {
@@ -65,6 +66,28 @@ pub(super) fn find_next(instance: &Instance, unit: Option<&Unit>) -> Result<Path
     Ok(own)
 }
 
+/// Returns the proxy's `path` without symlinks, unless it is another program than the proxy. A script can
+/// start the proxy under its own name.
+pub(super) fn identify(instance: &Instance, path: &Path) -> Option<PathBuf> {
+    let path = instance.process.canonicalize(path);
+    let file = instance.process.enter(&path);
+    let is_proxy = has_name_of(instance.proxy, path.file_name()?.to_str()?) && is_executable(&file);
+    (is_proxy || !file.exists()).then_some(path)
+}
+
+/// Returns the first program with this `name` in the `directories` of `process`.
+pub(super) fn search<'a>(
+    process: &Process,
+    directories: impl Iterator<Item = &'a str>,
+    name: &Path,
+) -> Option<PathBuf> {
+    let mut paths = directories.map(|directory| process.resolve(&Path::new(directory).join(name)));
+    paths.find(|path| {
+        let file = process.enter(path).metadata();
+        file.is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0)
+    })
+}
+
 /// Returns the path for which the first word of the command line stands, if that is known.
 fn find_by_name(instance: &Instance) -> Option<PathBuf> {
     let (name, process) = (Path::new(instance.arguments.program()), &instance.process);
@@ -75,8 +98,7 @@ fn find_by_name(instance: &Instance) -> Option<PathBuf> {
     if name.components().count() > 1 {
         candidates.push(process.resolve(name));
     } else if let Some(directories) = process.find_variable("PATH") {
-        let directories = directories.split(':');
-        candidates.extend(directories.map(|it| process.resolve(&Path::new(it).join(name))));
+        candidates.extend(search(process, directories.split(':'), name));
     }
     // The process may have changed its directory, and nginx overwrites its environment.
     candidates.push(process.program()?.with_file_name(name.file_name()?));
@@ -84,7 +106,7 @@ fn find_by_name(instance: &Instance) -> Option<PathBuf> {
 }
 
 /// Returns whether `path` is a regular file in the ELF format.
-pub(super) fn is_executable(path: &Path) -> bool {
+fn is_executable(path: &Path) -> bool {
     let mut magic = [0; 4];
     path.is_file()
         && File::open(path).is_ok_and(|mut file| file.read_exact(&mut magic).is_ok())

@@ -104,7 +104,7 @@ pub(super) fn plan(
 fn locate(socket: &AdminSocket, setup: &Setup) -> Option<AdminSocket> {
     let mut located = socket.clone();
     if setup.is_in_container {
-        let path = setup.all_mounts.find(socket.path.as_ref())?;
+        let path = setup.find_mounted(socket.path.as_ref())?;
         // The container has other names for its groups.
         located.group = Some(path.metadata().ok()?.gid().to_string());
         path.to_str()?.clone_into(&mut located.path);

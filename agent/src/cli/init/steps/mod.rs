@@ -24,6 +24,7 @@ use super::setup::{Identity, Setup, explain_gaps};
 use super::{Import, Options, PACKAGED_DIR};
 use crate::cli::text::{MANUAL_DIR, shell_quote};
 use crate::cli::transcript::{escape_controls, is_unsafe_for_terminal};
+use crate::daemon::access;
 
 /// The comment at the end of each line that a step adds, by which the line can be removed again.
 const MARK: &str = "# Watchfire";
@@ -98,6 +99,8 @@ trait Host {
     fn is_reader(&self, user: &str) -> bool;
     /// Returns the ID of that group, if it exists.
     fn readers_group(&self) -> Option<u32>;
+    /// Returns whether the agent can give a running process access to the table.
+    fn supports_acl(&self) -> bool;
 }
 
 struct ThisHost;
@@ -114,6 +117,10 @@ impl Host for ThisHost {
 
     fn readers_group(&self) -> Option<u32> {
         Some(Group::from_name(READERS_GROUP).ok()??.gid.as_raw())
+    }
+
+    fn supports_acl(&self) -> bool {
+        access::supports_acl(watchfire_config::TABLE.as_ref())
     }
 }
 
@@ -303,6 +310,21 @@ fn grant_access(user: &str, host: &dyn Host) -> Option<String> {
         "usermod --append --groups {READERS_GROUP} {}",
         shell_quote(user)
     ))
+}
+
+/// Returns the commands that let `user` read the table. If the `running` process with that identity relies
+/// on the table's ACL, they wait for the agent to update it.
+fn grant_access_now(user: &str, running: Option<&Identity>, host: &dyn Host) -> Vec<String> {
+    let mut commands = Vec::from_iter(grant_access(user, host));
+    if !commands.is_empty() && lacks_group(running, host) && host.supports_acl() {
+        commands.push(format!("sleep {}", 2 * access::REFRESH_INTERVAL.as_secs()));
+    }
+    commands
+}
+
+/// Returns whether there is a `running` process, and it has started without the table's group.
+fn lacks_group(running: Option<&Identity>, host: &dyn Host) -> bool {
+    running.is_some_and(|process| host.readers_group().is_none_or(|id| !process.has_group(id)))
 }
 
 /// Returns the commands that add `settings` to the section `[Service]` of `unit`.

@@ -9,7 +9,8 @@ use watchfire_convert::{Converted, NginxBlock, NginxLayout, Program};
 use super::change::{Change, Load};
 use super::modules::{build_with_kit, install_packages};
 use super::{
-    Host, Identity, MARK, Phase, Setup, Step, explain_manual_step, format_command, grant_access,
+    Host, Identity, MARK, Phase, Setup, Step, explain_manual_step, format_command,
+    grant_access_now, lacks_group,
 };
 
 pub(super) const HTTP_DIRECTIVES: [&str; 3] = [
@@ -64,8 +65,9 @@ pub(super) fn plan(
     let configured_user = layout.user.as_deref().or(setup.nginx.option("--user"));
     let configured_user = configured_user.unwrap_or(DEFAULT_USER);
     let user = setup.user.as_deref().unwrap_or(configured_user);
-    let grant = grant_access(user, host);
-    let warning = match grant.is_some() && user == DEFAULT_USER {
+    // Only a master that runs as root gives new workers the groups that their user has gained.
+    let grant = grant_access_now(user, setup.master.as_ref(), host);
+    let warning = match !grant.is_empty() && user == DEFAULT_USER {
         true => {
             " Every other service that runs as `nobody` gains the same access, so consider giving nginx its own `user`."
         }
@@ -113,9 +115,7 @@ pub(super) fn plan(
 /// Returns the way to make `nginx` load the edit, and its description.
 fn plan_load(nginx: &str, setup: &Setup, host: &dyn Host) -> (Load, &'static str) {
     let is_running = setup.pid.is_some();
-    // Only a master that runs as root gives new workers the groups that their user has gained.
-    let is_reader = |master: &Identity| host.readers_group().is_some_and(|id| master.has_group(id));
-    let needs_restart = is_running && !setup.master.as_ref().is_none_or(is_reader);
+    let needs_restart = lacks_group(setup.master.as_ref(), host) && !host.supports_acl();
     let without_unit = |command: String| Load {
         command,
         recovery: None,
@@ -123,15 +123,15 @@ fn plan_load(nginx: &str, setup: &Setup, host: &dyn Host) -> (Load, &'static str
     match &setup.unit {
         Some(unit) if needs_restart => (
             Load::restart(unit, is_running),
-            "restart nginx, which closes its connections, because a master without root cannot join the table's group",
+            "restart nginx, which closes its connections, because the table's file system has no ACLs",
         ),
-        Some(unit) => (Load::reload(unit, is_running), "reload nginx"),
+        Some(unit) if !setup.lacks_reload => (Load::reload(unit, is_running), "reload nginx"),
         None if needs_restart => (
             without_unit("true".to_owned()),
-            "then restart nginx yourself, because a master without root cannot join the table's group",
+            "then restart nginx yourself, because the table's file system has no ACLs",
         ),
-        None if is_running => (without_unit(format!("{nginx} -s reload")), "reload nginx"),
-        None => (without_unit("true".to_owned()), "reload nginx"),
+        _ if is_running => (without_unit(format!("{nginx} -s reload")), "reload nginx"),
+        _ => (without_unit("true".to_owned()), "reload nginx"),
     }
 }
 

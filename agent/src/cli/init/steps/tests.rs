@@ -4,6 +4,9 @@ use watchfire_config::Source;
 
 use super::*;
 
+/// A file that stands for a file system without ACLs.
+const NO_ACL: &str = "/no-acl";
+
 /// A server that has these files, and on which no user can read the table yet.
 struct Files(&'static [&'static str]);
 
@@ -18,6 +21,10 @@ impl Host for Files {
 
     fn readers_group(&self) -> Option<u32> {
         Some(991)
+    }
+
+    fn supports_acl(&self) -> bool {
+        !self.has_file(NO_ACL)
     }
 }
 
@@ -62,12 +69,31 @@ fn a_varnish_without_a_package_gets_the_kit_and_the_distributions_headers() {
     for part in [
         "dnf install -y gcc make pkgconf-pkg-config python3 varnish-devel\n",
         "/build-module varnish --program /usr/sbin/varnishd\n",
-        "&& systemctl restart cache; then",
-        "/etc/a.vcl; systemctl start cache; false; fi",
+        "&& systemctl reload cache; then",
+        "/etc/a.vcl; false; fi",
     ] {
         assert!(commands.contains(part), "{part}\n{commands}");
     }
     assert_eq!(plan(&Setup::default(), &Files(&["/usr/bin/dnf"])), "");
+}
+
+#[test]
+fn varnish_restarts_only_if_neither_its_groups_nor_an_acl_can_give_it_access() {
+    let text = r#"vcl 4.1; backend a { .host = "192.0.2.1"; .probe = {} }"#;
+    let vcl = import(Program::Varnish, text).converted;
+    for (groups, host, restarts) in [
+        ("4", Files(&[]), false),
+        ("4 991", Files(&[NO_ACL]), false),
+        ("4", Files(&[NO_ACL]), true),
+    ] {
+        let mut setup = running("/usr/sbin/varnishd", "cache");
+        setup.worker = Some(Identity::parse(105, &format!("Groups:\t{groups}")));
+        let trial = &varnish::plan(&vcl, Some("/etc/a.vcl".as_ref()), &setup, &host)[0];
+        let last = trial.commands.last().unwrap();
+        assert_eq!(last.contains("systemctl restart cache"), restarts, "{last}");
+        assert_eq!(last.contains("systemctl start cache; false"), restarts);
+        assert_eq!(trial.text.contains("empties its cache"), restarts);
+    }
 }
 
 fn haproxy_commands(global: &str, host: &Files) -> String {

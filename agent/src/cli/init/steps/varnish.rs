@@ -7,7 +7,8 @@ use watchfire_convert::{Converted, Program};
 use super::change::{Change, Load};
 use super::modules::{build_with_kit, install_packages};
 use super::{
-    Host, MARK, Phase, Setup, Step, explain_manual_step, format_command, grant_access, quote_path,
+    Host, MARK, Phase, READERS_GROUP, Setup, Step, explain_manual_step, format_command,
+    grant_access_now, lacks_group, quote_path,
 };
 use crate::cli::init::setup::is_same_file;
 
@@ -36,8 +37,8 @@ pub(super) fn plan(
     let (Some(file), Some(program), Some(unit)) = (main, setup.verified_program(), &setup.unit)
     else {
         let text = format!(
-            "Install the VMOD, and add these lines before your own `vcl_init`. Test the VCL with `varnishd -C` \
-             before you restart Varnish, which empties its cache. For a trial, pass `{DRY_RUN}` to `attach()`. {}",
+            "Install the VMOD, and add the user of Varnish's worker to the group {READERS_GROUP}. Add these lines \
+             before your own `vcl_init`, and reload Varnish. For a trial, pass `{DRY_RUN}` to `attach()`. {}",
             explain_manual_step(setup, main.is_some())
         );
         return vec![Step::manual(
@@ -47,7 +48,7 @@ pub(super) fn plan(
             lines("").join("\n"),
         )];
     };
-    let (test, is_running) = (format_test(program, file, setup), setup.pid.is_some());
+    let (test, reload) = plan_load(program, file, unit, setup);
     let mut steps = Vec::new();
     if !converted.uses_module {
         let mut commands = Vec::new();
@@ -56,7 +57,8 @@ pub(super) fn plan(
         } else if !host.has_file("/var/lib/dpkg/info/varnish-vmod-watchfire.list") {
             commands.push(install_packages(&["varnish-vmod-watchfire"]));
         }
-        commands.extend(grant_access(setup.user.as_deref().unwrap_or(USER), host));
+        let (user, worker) = (setup.user.as_deref().unwrap_or(USER), setup.worker.as_ref());
+        commands.extend(grant_access_now(user, worker, host));
         // Directly after the version, the call precedes any `return` in the operator's `vcl_init`.
         let marked = String::from_iter(lines(DRY_RUN).map(|line| format!("\\n{line} {MARK}")));
         let mut change = Change::default();
@@ -64,9 +66,19 @@ pub(super) fn plan(
             file,
             &[format!("0,/^\\s*vcl [0-9.]*\\s*;/s//&{marked}\\n/")],
         );
-        commands.extend(change.finish(&test, &Load::restart(unit, is_running)));
-        let text = "Compare the verdicts with Varnish's probes. Varnish must restart to join the table's group, \
-                    which empties its cache. After a failure, the last command undoes the change.";
+        let restart = Load::restart(unit, true);
+        let (load, effect) = if lacks_group(worker, host) && !host.supports_acl() {
+            (
+                &restart,
+                "The table's file system has no ACLs, so Varnish must restart, which empties its cache.",
+            )
+        } else {
+            (&reload, "Varnish keeps its cache.")
+        };
+        commands.extend(change.finish(&test, load));
+        let text = format!(
+            "Compare the verdicts with Varnish's probes. {effect} After a failure, the last command undoes the change."
+        );
         steps.push(Step::new(Phase::Trial, text, commands));
     }
     let mut change = Change::default();
@@ -77,19 +89,20 @@ pub(super) fn plan(
     steps.push(Step::new(
         Phase::Steering,
         "Let the verdicts decide. Keep the probes, because they define the checks.",
-        change.finish(&test, &Load::reload(unit, is_running)),
+        change.finish(&test, &reload),
     ));
     steps
 }
 
-/// Returns the command that compiles `file`.
-fn format_test(program: &Path, file: &Path, setup: &Setup) -> String {
+/// Returns the command that compiles `file`, and the way to load it without a restart.
+fn plan_load(program: &Path, file: &Path, unit: &str, setup: &Setup) -> (String, Load) {
+    let mut load = Load::reload(unit, setup.pid.is_some());
     // Relative paths start from the directory in which the running Varnish finds the file.
     let own = setup.files.last().filter(|it| is_same_file(it, file));
     let file = quote_path(own.map_or(file, |it| it));
     if setup.pid.is_none() {
         let compiler = format_command(program, &["-C", "-f"], setup.master.as_ref());
-        return format!("{compiler} {file} 2> /dev/null");
+        return (format!("{compiler} {file} 2> /dev/null"), load);
     }
     // The running Varnish compiles the file with its own search paths, and does not use it.
     let name = if program.ends_with("vinyld") {
@@ -109,7 +122,13 @@ fn format_test(program: &Path, file: &Path, setup: &Setup) -> String {
         &setup.arguments.select(&["-n"]),
         setup.master.as_ref(),
     );
-    format!(
+    if setup.lacks_reload {
+        load.command = format!(
+            "vcl=watchfire-$(date +%s%N) && {client} -t 120 vcl.load $vcl {file} && {client} vcl.use $vcl"
+        );
+    }
+    let test = format!(
         "{client} -t 120 vcl.load watchfire-test {file} cold && {client} vcl.discard watchfire-test"
-    )
+    );
+    (test, load)
 }
