@@ -79,6 +79,10 @@ pub struct LocalStatus {
     /// The followed proxies, if there are any. Only the status has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followed: Vec<crate::FollowedProxy>,
+    /// The hosts whose check Envoy's module has replaced although no shared verdict can be right for them, if there
+    /// are any. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unchecked_hosts: Vec<crate::UncoveredServer>,
     /// The totals of the running trials, if there are any. Only the status has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<crate::TrialSummary>,

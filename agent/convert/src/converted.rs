@@ -84,6 +84,9 @@ pub struct Uncovered {
     pub server: String,
     /// The reason, worded to follow "because".
     pub cause: String,
+    /// The Envoy cluster whose own check covers the server, or an empty string.
+    #[serde(skip)]
+    pub checked_by: String,
 }
 
 impl Uncovered {
@@ -92,6 +95,7 @@ impl Uncovered {
         Self {
             server: server.into(),
             cause: cause.into(),
+            checked_by: String::new(),
         }
     }
 }
@@ -169,6 +173,14 @@ impl Converted {
 
     pub(super) fn skip(&mut self, server: impl Into<String>, cause: &str) {
         self.uncovered.push(Uncovered::new(server, cause));
+    }
+
+    /// Records that `server` gets no origin, although Envoy checks it as a host of `cluster`.
+    pub(super) fn skip_checked_host(&mut self, cluster: &str, server: String, cause: &str) {
+        self.uncovered.push(Uncovered {
+            checked_by: cluster.to_owned(),
+            ..Uncovered::new(server, cause)
+        });
     }
 
     pub(super) fn keep_own_check(&mut self, origin: &str, cause: OwnCheckCause) {

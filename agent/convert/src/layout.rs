@@ -12,6 +12,8 @@ pub struct Layout {
     pub nginx: NginxLayout,
     /// Envoy's clusters that have a health check.
     pub clusters: Vec<EnvoyCluster>,
+    /// Whether the input is the output of Envoy's `/config_dump`.
+    pub is_envoy_dump: bool,
     /// Whether the VCL passes `dry_run` to `watchfire.attach()`.
     pub has_dry_run: bool,
 }

@@ -82,7 +82,8 @@ impl Handles {
     /// followed proxy, which the metrics do not need.
     pub(crate) async fn collect_status_with_coverage(&self) -> Option<Box<Snapshot>> {
         let mut snapshot = self.collect_status().await?;
-        if snapshot.status.local.followed.is_empty() {
+        let envoy_hosts = self.config.borrow().snapshots.envoy_hosts.clone();
+        if snapshot.status.local.followed.is_empty() && envoy_hosts.is_empty() {
             return Some(snapshot);
         }
         let generated = self.config.borrow().generated.clone();
@@ -113,6 +114,9 @@ impl Handles {
             probed.retain(|(check, _)| matches!(last_status(*check), Some(300..400)));
             let redirected = probed.iter().map(|(_, name)| &**name).collect();
             generated.add_coverage(&inspector.table, &redirected, &mut snapshot.status);
+            for hosts in &envoy_hosts {
+                hosts.add_unchecked_hosts(&inspector.table, &mut snapshot.status);
+            }
             snapshot
         };
         tokio::task::spawn_blocking(evaluate).await.ok()

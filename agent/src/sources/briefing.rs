@@ -45,6 +45,8 @@ const VERDICT_DELAY: Duration = Duration::from_secs(2);
 pub(crate) struct ConvertedFile {
     pub(super) path: PathBuf,
     pub(super) checks: Vec<(Arc<str>, ConvertedCheck)>,
+    /// The servers whose check may have changed since this file was converted, if it is a snapshot.
+    pub(super) changed: Vec<Arc<str>>,
     /// The servers that have their own check, but no origin in this file.
     pub(super) skipped: Vec<Arc<str>>,
     /// The servers that have HAProxy's `init-state`.
@@ -166,6 +168,14 @@ impl Briefing {
     pub(crate) fn list_skipped(&self) -> BTreeSet<Arc<str>> {
         let skipped = self.files.iter().flat_map(|file| &file.skipped);
         skipped.cloned().collect()
+    }
+
+    /// Returns each server that is left to the proxy's own check because that check may have changed since the
+    /// server's snapshot, with the path of that snapshot.
+    pub(crate) fn list_changed_servers(&self) -> impl Iterator<Item = (&Path, &str)> {
+        self.files
+            .iter()
+            .flat_map(|file| file.changed.iter().map(|name| (&*file.path, &**name)))
     }
 
     /// Records the outcome of reading the origins files.

@@ -13,7 +13,7 @@ use watchfire_probe::TrustedRoots;
 
 use super::briefing::Briefing;
 use super::files::{HeldFile, OriginsFileReader, Read, ReadMode};
-use super::follow::snapshot::Snapshots;
+use super::follow::snapshot::{Comparison, Snapshots};
 use super::registry::all_sources;
 use super::source::{OriginSources, Refreshed};
 use crate::credentials::gossip_key;
@@ -34,8 +34,7 @@ pub(crate) struct Reading {
     pub(crate) held: Vec<HeldFile>,
     /// The changes of followed files that a dry run has left out of `read`.
     pub(crate) unwritten: Diff,
-    /// One warning for each snapshot whose source has changed.
-    pub(crate) outdated_snapshots: Vec<String>,
+    pub(crate) snapshots: Comparison,
     pub(crate) briefing: Briefing,
 }
 
@@ -139,7 +138,7 @@ impl Sources {
             trust,
             held: refreshed.held,
             unwritten: refreshed.unwritten,
-            outdated_snapshots: Vec::new(),
+            snapshots: sources.snapshots.comparison(),
         };
         Ok((sources, reading))
     }
@@ -150,6 +149,7 @@ impl Sources {
                 .set_files(self.files.converted_files(), &agent.defaults);
             self.briefing.record_read(&read.held, &read.origins);
         }
+        self.snapshots.compare_with_sources();
         self.briefing.files = self
             .snapshots
             .unedited()
@@ -200,7 +200,7 @@ impl Sources {
             let state = |it: &Self| {
                 let followed = (
                     it.held_followed.clone(),
-                    it.snapshots.warnings(),
+                    it.snapshots.comparison(),
                     it.briefing.clone(),
                 );
                 (it.refused, it.key.seen, it.roots.seen, followed)
@@ -316,11 +316,10 @@ impl Sources {
                 trust: None,
                 held,
                 unwritten,
-                outdated_snapshots: Vec::new(),
+                snapshots: Comparison::default(),
             });
         }
         self.held_followed.clone_from(&held);
-        self.snapshots.compare_with_sources();
         let keys = self.key.reload_if_changed(key_file, is_requested, || {
             gossip_key::load_key_file(key_file)
         });
@@ -339,7 +338,7 @@ impl Sources {
             trust,
             held,
             unwritten,
-            outdated_snapshots: self.snapshots.warnings(),
+            snapshots: self.snapshots.comparison(),
             briefing: self.briefing.clone(),
         })
     }

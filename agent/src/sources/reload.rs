@@ -20,6 +20,7 @@ use super::active::ActiveOrigins;
 use super::briefing::Briefing;
 use super::diff::compute_diff;
 use super::files::{HeldFile, ReadMode};
+use super::follow::snapshot::Comparison;
 use super::loader::{Reading, Sources};
 use super::read_scheduler::{FinishedRead, ReadScheduler};
 use super::request::{DiffReply, ReloadScope, Reply};
@@ -73,7 +74,7 @@ pub(crate) struct ConfigState {
     pub(crate) table: String,
     /// The active content of the origins files that the agent generates.
     pub(crate) generated: Generated,
-    outdated_snapshots: Vec<String>,
+    pub(crate) snapshots: Comparison,
 }
 
 impl ConfigState {
@@ -85,7 +86,7 @@ impl ConfigState {
         status.files_held = self.held.iter().map(Into::into).collect();
         status
             .outdated_snapshots
-            .clone_from(&self.outdated_snapshots);
+            .clone_from(&self.snapshots.warnings);
         self.generated.add_to_status(status);
     }
 }
@@ -133,7 +134,7 @@ impl Configuration {
             error: format_file_errors(&all_held),
             table: agent.table.path.display().to_string(),
             held: all_held,
-            outdated_snapshots: Vec::new(),
+            snapshots: reading.snapshots,
             generated,
         };
         Self {
@@ -390,7 +391,7 @@ impl Configuration {
             }
             state.error = format_file_errors(&held);
             state.held = held;
-            state.outdated_snapshots = reading.outdated_snapshots;
+            state.snapshots = reading.snapshots;
             if let Some(generated) = generated {
                 state.generated = generated;
             }

@@ -78,7 +78,9 @@ fn config(session: &mut Session) {
     // Without a socket, the steps would depend on this host's directories.
     let socket = "global\n  stats socket /run/haproxy/admin.sock mode 660 level admin\n";
     write("haproxy.cfg", &format!("{socket}{backend}"));
-    session.run("init --dir etc --join pop.example --interface 127.0.0.0/8 --from haproxy.cfg");
+    session.run(
+        "init --dir etc --join pop.example --interface 127.0.0.0/8 --snapshot --from haproxy.cfg",
+    );
     session.run("config check etc/origins.d/haproxy.toml");
     session.run("key new --id 2");
     session.run("key new other.key");

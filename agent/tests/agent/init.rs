@@ -1,5 +1,6 @@
 //! `watchfire init`, and `watchfire config check` with an origins file.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -35,7 +36,7 @@ fn existing_files_are_never_overwritten() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path();
     fs::write(dir.join("haproxy.cfg"), HAPROXY).unwrap();
-    let init = "init --dir etc --from haproxy.cfg --json --join";
+    let init = "init --dir etc --snapshot --from haproxy.cfg --json --join";
     let outcomes = |join: &str| {
         let (_, output) = run(dir, &format!("{init} {join}"));
         let report: serde_json::Value = serde_json::from_str(&output).expect(&output);
@@ -68,6 +69,85 @@ fn existing_files_are_never_overwritten() {
     assert_eq!(other, "kept kept kept kept");
     assert_eq!(warnings.matches("already exists").count(), 2, "{warnings}");
     assert_eq!(contents(), first);
+}
+
+/// Runs `init --json` with `options`. Returns the report, and the warnings that do not depend on this host.
+fn init_new(dir: &Path, options: &str) -> (serde_json::Value, String) {
+    let (_, output) = run(dir, &format!("init --json {options}"));
+    let report: serde_json::Value = serde_json::from_str(&output).expect(&output);
+    let warnings = report["warnings"].as_array().unwrap().iter();
+    let warnings = warnings.map(|warning| warning.as_str().unwrap());
+    let relevant = warnings.filter(|text| text.contains("snapshot") || text.contains("origins"));
+    let relevant = relevant.collect();
+    (report, relevant)
+}
+
+#[test]
+fn a_file_is_followed_unless_it_is_a_dump_or_has_a_snapshot() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    fs::write(dir.join("haproxy.cfg"), HAPROXY).unwrap();
+    let dump =
+        "# configuration file /etc/nginx/nginx.conf:\nhttp { upstream a { server 192.0.2.1; } }\n";
+    fs::write(dir.join("dump.conf"), dump).unwrap();
+    for (name, options, follows) in [
+        ("a", "--from haproxy.cfg", true),
+        ("a", "--from haproxy.cfg", true),
+        ("b", "--follow --from haproxy.cfg", true),
+        ("c", "--snapshot --from haproxy.cfg", false),
+        ("c", "--from haproxy.cfg", false),
+        ("d", "--from dump.conf", false),
+    ] {
+        let (report, warnings) = init_new(dir, &format!("--dir {name} {options}"));
+        let snapshots = names_in(&dir.join(name).join("origins.d"));
+        assert_eq!(
+            (&report["follows"], snapshots.is_empty(), &*warnings),
+            (&follows.into(), follows, ""),
+            "{options}"
+        );
+        assert_eq!(coverage(&report), (1, vec![]), "{options}");
+    }
+    let (_, warnings) = init_new(dir, "--dir c --follow --from haproxy.cfg");
+    assert!(warnings.contains("[[origins.follow]]"), "{warnings}");
+    for options in ["--follow --from haproxy.cfg", "--from http://127.0.0.1:9/"] {
+        let (status, output) = run(dir, &format!("init --dir e --snapshot {options}"));
+        assert!(status == 2 && output.contains("--snapshot"), "{output}");
+    }
+}
+
+#[test]
+fn an_existing_snapshot_and_a_pipe_stay_snapshots_with_status_0() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    fs::write(dir.join("haproxy.cfg"), HAPROXY).unwrap();
+    let (status, report) = init_from(dir, "haproxy.cfg");
+    assert_eq!((status, &report["follows"]), (0, &false.into()), "{report}");
+
+    // Neither the operator's edit nor another line number makes the snapshot outdated.
+    let snapshot = dir.join("etc/origins.d/haproxy.toml");
+    let text = fs::read_to_string(&snapshot).unwrap();
+    let edited = text.replace("rise = 2", "rise = 5");
+    assert_ne!(text, edited);
+    fs::write(&snapshot, &edited).unwrap();
+    fs::write(dir.join("haproxy.cfg"), format!("# A comment.\n{HAPROXY}")).unwrap();
+    let (status, output) = run(dir, "init --dir etc --from haproxy.cfg");
+    assert!(
+        status == 0 && output.contains("uses a snapshot"),
+        "{output}"
+    );
+    assert_eq!(fs::read_to_string(&snapshot).unwrap(), edited);
+
+    fs::remove_file(&snapshot).unwrap();
+    for (options, expected) in [("", 0), (" --follow", 1)] {
+        let output = Command::new(WATCHFIRE)
+            .current_dir(dir)
+            .args(format!("init --dir etc --from -{options}").split(' '))
+            .stdin(fs::File::open(dir.join("haproxy.cfg")).unwrap())
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(expected), "{output:?}");
+        assert!(snapshot.exists());
+    }
 }
 
 #[test]
@@ -103,7 +183,7 @@ fn the_group_of_a_packaged_directory_can_read_the_files() {
         fs::write(dir.join("haproxy.cfg"), HAPROXY).unwrap();
         fs::set_permissions(dir, fs::Permissions::from_mode(0o750)).unwrap();
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
-        run(dir, "init --dir . --from haproxy.cfg");
+        run(dir, "init --dir . --snapshot --from haproxy.cfg");
         let files = [
             "agent.toml",
             "pop.key",
@@ -148,7 +228,7 @@ fn the_servers_that_keep_their_own_check_are_listed() {
                    server passive 192.0.2.1:80 check observe layer7\n \
                    server covered 192.0.2.1:80 check port 81 addr 198.51.100.2\n";
     fs::write(dir.path().join("haproxy.cfg"), haproxy).unwrap();
-    let (_, text) = run(dir.path(), "init --dir new --from haproxy.cfg");
+    let (_, text) = run(dir.path(), "init --dir new --snapshot --from haproxy.cfg");
     for expected in [
         "another port or address:\n    a/rule\n  help: add the same `port`",
         "`observe` needs it:\n    b/passive\n",
@@ -158,9 +238,13 @@ fn the_servers_that_keep_their_own_check_are_listed() {
     assert!(!text.contains("b/covered"), "{text}");
     assert!(!text.contains("b/name"), "{text}");
     assert!(text.contains("covers 2 of 4 servers"), "{text}");
+
+    let (_, text) = run(dir.path(), "init --dir followed --from haproxy.cfg");
+    assert!(!text.contains("a/rule"), "{text}");
+    assert!(text.contains("covers 3 of 4 servers"), "{text}");
 }
 
-/// Runs `init --json` on `from`. Returns the exit status and the report.
+/// Runs `init --json` on `from`, beside an `agent.toml` that does not follow it. Returns the exit status and the report.
 fn init_from(dir: &Path, from: &str) -> (i32, serde_json::Value) {
     let _ = fs::remove_dir_all(dir.join("etc"));
     fs::create_dir(dir.join("etc")).unwrap();
@@ -272,6 +356,11 @@ fn coverage_follows_the_origins_that_are_on_disk() {
             "192.0.2.2:81 #",
             "a/two: the origin probes another port",
         ),
+        (
+            haproxy,
+            "192.0.2.2:80 check rise 9 #",
+            "a/two: the check has changed since the snapshot",
+        ),
         (varnish, "192.0.2.3", "b: the origin probes another address"),
         (varnish, "192.0.2.2:81", "b: the origin probes another port"),
         (nginx, "192.0.2.3", "a/192.0.2.3:80: no origin"),
@@ -287,8 +376,10 @@ fn coverage_follows_the_origins_that_are_on_disk() {
         fs::write(dir.join("input"), edited).unwrap();
         let (status, output) = run(dir, "init --dir etc --json --from input");
         let report = serde_json::from_str(&output).expect(&output);
-        assert_eq!((status, coverage(&report).0), (1, 1), "{output}");
-        assert!(causes(&report).starts_with(cause), "{output}");
+        // Envoy keeps its own check of the whole cluster.
+        let covered = u64::from(text != envoy);
+        assert_eq!((status, coverage(&report).0), (1, covered), "{output}");
+        assert!(causes(&report).contains(cause), "{output}");
     }
 }
 
@@ -325,6 +416,85 @@ fn a_dns_cluster_of_envoy_is_covered_only_with_an_entry_per_address() {
         assert!(
             causes(&report).replace('\\', "").contains(cause),
             "{output}"
+        );
+    }
+}
+
+#[test]
+fn an_envoy_cluster_is_edited_only_if_every_host_can_have_a_verdict() {
+    let endpoint = |host: &str, fields: &str| {
+        format!(
+            "{{endpoint: {{address: {{socket_address: {{address: {host}, port_value: 80}}}}, {fields}}}}}"
+        )
+    };
+    let good = endpoint("192.0.2.1", "");
+    let with = |other: &str| format!("{good}, {other}");
+    let unchecked = "health_check_config: {disable_active_health_check: true}";
+    let sidecar =
+        "health_check_config: {address: {socket_address: {address: 127.0.0.1, port_value: 81}}}";
+    let drained = endpoint("192.0.2.2", "").replacen('{', "{health_status: DRAINING, ", 1);
+    let tcp = "tcp_health_check: {}";
+    let clusters = [
+        ("plain", "", tcp, good.clone()),
+        ("drained", "", tcp, with(&drained)),
+        ("exempt", "", tcp, with(&endpoint("127.0.0.1", unchecked))),
+        ("named", "type: STRICT_DNS", tcp, endpoint("a.test", "")),
+        ("loopback", "", tcp, endpoint("127.0.0.1", "")),
+        ("mixed", "", tcp, with(&endpoint("127.0.0.1", ""))),
+        (
+            "localhost",
+            "type: STRICT_DNS",
+            tcp,
+            endpoint("localhost", ""),
+        ),
+        ("sidecar", "", tcp, with(&endpoint("192.0.2.2", sidecar))),
+        (
+            "pipe",
+            "",
+            tcp,
+            with("{endpoint: {address: {pipe: {path: /a}}}}"),
+        ),
+        (
+            "custom",
+            "",
+            "custom_health_check: {name: other}",
+            good.clone(),
+        ),
+        (
+            "discovered",
+            "cluster_type: {name: envoy.clusters.redis}",
+            tcp,
+            good.clone(),
+        ),
+    ];
+    let clusters = clusters.map(|(name, fields, check, endpoints)| {
+        format!(
+            "  - name: {name}\n    {fields}\n    \
+             health_checks: [{{timeout: 1s, interval: 1s, healthy_threshold: 1, unhealthy_threshold: 1, {check}}}]\n    \
+             load_assignment: {{endpoints: [{{lb_endpoints: [{endpoints}]}}]}}\n"
+        )
+    });
+    let home = tempfile::tempdir().unwrap();
+    let text = format!("static_resources:\n  clusters:\n{}", clusters.concat());
+    fs::write(home.path().join("envoy.yaml"), text).unwrap();
+    for option in ["follow", "snapshot"] {
+        let options = format!("--dir {option} --{option} --avoid --from envoy.yaml");
+        let (report, _) = init_new(home.path(), &options);
+        assert_eq!(report["follows"], option == "follow", "{report}");
+        let steps = report["steps"].as_array().unwrap().iter();
+        let edits = steps.flat_map(|step| step["edits"].as_array().unwrap());
+        let edits = edits.filter(|edit| edit["target"] != "router");
+        let edited = BTreeSet::from_iter(edits.map(|edit| edit["name"].as_str().unwrap()));
+        let causes = causes(&report);
+        assert_eq!(
+            Vec::from_iter(edited),
+            ["drained", "exempt", "named", "plain"],
+            "{causes}"
+        );
+        assert_eq!(coverage(&report).0, 4, "{causes}");
+        assert!(
+            causes.contains("mixed/192.0.2.1:80: another host"),
+            "{causes}"
         );
     }
 }
@@ -438,6 +608,8 @@ fn a_vcl_file_is_recognised_by_its_name_or_its_version() {
         fs::write(dir.path().join("rules"), "sub vcl_recv {}\n").unwrap();
         fs::write(dir.path().join(name), format!("{version}{includes}")).unwrap();
         let (_, output) = run(dir.path(), &format!("init --dir etc --from {name}"));
-        assert!(output.contains("origins.d/varnish.toml"), "{output}");
+        assert!(output.contains("with 1 origin"), "{output}");
+        let agent = fs::read_to_string(dir.path().join("etc/agent.toml")).unwrap();
+        assert!(agent.contains("kind = \"varnish\""), "{agent}");
     }
 }

@@ -73,6 +73,7 @@ mod run_urls;
 mod service_discovery;
 mod several;
 mod slow_disk;
+mod snapshots;
 mod spans;
 mod supervised;
 mod tenants;

@@ -112,7 +112,10 @@ class Installation:
             self.server.run(f"cp -p {peers[0].server.path('/etc/watchfire/pop.key')} /etc/watchfire")
 
     def init(self, line: str) -> Any:
-        unwanted = ["--avoid"] * (not self.site.avoids) + ["--follow"] * (self.site.source != "followed")
+        # Releases before 0.8.0 follow only on request, and write a snapshot without an option.
+        source = "--follow" if self.site.source == "followed" else "--snapshot"
+        line = line.replace(" --follow", "").replace(" --from", f" {source} --from")
+        unwanted = ["--avoid"] * (not self.site.avoids)
         # An earlier release lacks some of the options.
         usage = self.server.run("watchfire init --help")
         unwanted += [option for option in re.findall(r"--[\w-]+", line) if option not in usage]
@@ -125,7 +128,7 @@ class Installation:
         if program := EDITED_PROGRAMS.get(self.site.proxy):
             setup += f" --proxy-program {program}"
         report = json.loads(self.server.run(line + setup * ("--proxy-unit" in usage), (0, 1)))
-        assert report.get("follows") or "--follow" in unwanted, report["warnings"]
+        assert report.get("follows") or "--follow" not in line, report["warnings"]
         if "steps" not in report:
             # Releases before 0.5.0 print their steps only for people.
             current = f"'{THIS.program}' {line.partition(' ')[2]}{setup} --dir /run/steps"

@@ -188,7 +188,7 @@ class WrongConversions(Case):
         return sum(server.check == "disabled" for server in self.proxy.driver.servers().values())
 
     def test_no_request_fails_when_watchfire_starts_with_a_wrong_snapshot(self):
-        self.start([(202, 404)] * 2)
+        self.start([(202, 404)] * 2, "--snapshot")
         clients = [self.enterContext(traffic.clients(port, 20)) for port in self.ports]
         self.edge.start_agent()
         # A snapshot's verdict of another port never applies, so three backends remain.

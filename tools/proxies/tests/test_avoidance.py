@@ -97,16 +97,16 @@ class Avoidance(unittest.TestCase):
         pools = {"plain": "", "hashed": " balance uri\n", "counted": " acl few nbsrv lt 2\n"}
         servers = " server a 10.20.0.1:80 check\n server b 10.20.0.2:80 check\n"
         text = "".join(f"backend {name}\n{lines}{servers}" for name, lines in pools.items())
-        for follow in ([], ["--follow"]):
+        for options in (["--snapshot"], []):
             with contextlib.ExitStack() as stack:
                 edge = Edge(stack)
                 file = edge.home / "haproxy.cfg"
                 file.write_text(text + "backend single\n server a 10.20.0.1:80 check\n")
-                report = edge.init("--avoid", *follow, "--from", file)
+                report = edge.init("--avoid", *options, "--from", file)
                 edge.start_agent()
                 wait_until("the origins", lambda edge=edge: edge.status()["origins"] == 7, 0.1)
                 texts = {name: edge.command("why", f"{name}/a") for name in (*pools, "single")}
                 self.assertEqual([name for name, text in texts.items() if re.search("avoidance +on", text)], ["plain"])
                 self.assertEqual([pool["pool"] for pool in report["avoidance"] if pool["enabled"]], ["plain"])
-                self.assertEqual("`nbsrv`" in texts["counted"], bool(follow))
+                self.assertEqual("`nbsrv`" in texts["counted"], not options)
                 self.assertEqual(json.loads(edge.command("status", "--json"))["outdated_snapshots"], [])

@@ -1,4 +1,4 @@
-"""After `watchfire init --follow`, an edit of the proxy's configuration applies at its reload."""
+"""After `watchfire init`, an edit of the proxy's configuration applies at its reload."""
 
 import subprocess
 import tempfile

@@ -78,6 +78,18 @@ const HEALTH_STATUSES: &[&str] = &[
     "DEGRADED",
 ];
 
+/// The way in which Envoy finds the hosts of a cluster.
+#[derive(Clone, Copy, PartialEq)]
+enum Discovery {
+    /// Each endpoint in the file is one host.
+    Listed,
+    /// Each address of an endpoint's host name is a host.
+    EachAddress,
+    Eds,
+    /// An extension finds them.
+    Custom,
+}
+
 /// The settings that all endpoints of a cluster share.
 struct Cluster<'a> {
     name: &'a str,
@@ -121,7 +133,9 @@ pub(super) fn convert(
     out.uses_module |= uses_module;
     field.ignore(UNRELATED);
     report_unsupported(field);
-    let (checks_each_address, is_eds) = read_discovery(field, cluster);
+    let discovery = read_discovery(field, cluster);
+    let checks_each_address = discovery == Discovery::EachAddress;
+    let is_eds = discovery == Discovery::Eds;
     let service = field.get("eds_cluster_config").and_then(|_| {
         // The untracked field is used, because the source of the endpoints is irrelevant.
         cluster.get("eds_cluster_config")?.text("service_name")
@@ -141,6 +155,9 @@ pub(super) fn convert(
             format!("the endpoints of cluster {name} are not in this file"),
             "convert the output of /config_dump?include_eds from Envoy's admin interface instead",
         );
+    } else if discovery == Discovery::Custom || is_eds && discovered.is_none() {
+        let cause = "Envoy discovers further endpoints at run time";
+        out.skip_checked_host(name, format!("{name}/*"), cause);
     }
     let bind_config = field.get("upstream_bind_config").or(resources.bind_config);
     let is_unchecked = mode == Checks::Replaced
@@ -261,22 +278,27 @@ fn report_unsupported(cluster: Field<'_>) {
     cluster.report_unconverted("typed_dns_resolver_config", Severity::Warning, RESOLVER);
 }
 
-/// Returns whether each address of a host name is an endpoint, and whether the cluster uses EDS.
-fn read_discovery(cluster: Field<'_>, untracked: Field<'_>) -> (bool, bool) {
+fn read_discovery(cluster: Field<'_>, untracked: Field<'_>) -> Discovery {
     let kind = cluster.choice("type", TYPES);
     let Some(custom) = cluster.get("cluster_type") else {
-        return (kind == Some("STRICT_DNS"), kind == Some("EDS"));
+        return match kind {
+            Some("STRICT_DNS") => Discovery::EachAddress,
+            Some("EDS") => Discovery::Eds,
+            _ => Discovery::Listed,
+        };
     };
     let config = untracked.at(&["cluster_type", "typed_config"]);
-    let dns = config.filter(|config| config.type_name() == Some("DnsCluster"));
-    if dns.is_none() {
+    let Some(dns) = config.filter(|config| config.type_name() == Some("DnsCluster")) else {
         custom.remark(
             "cluster_type is not converted, so only the endpoints in this file become origins",
             "add origins for the endpoints that Envoy discovers at run time",
         );
+        return Discovery::Custom;
+    };
+    match dns.flag("all_addresses_in_single_endpoint") {
+        Some(_) => Discovery::Listed,
+        None => Discovery::EachAddress,
     }
-    let each = dns.is_some_and(|dns| dns.flag("all_addresses_in_single_endpoint").is_none());
-    (each, false)
 }
 
 /// Returns the family in which Envoy resolves the host names of the `untracked` cluster.
@@ -354,8 +376,13 @@ impl Cluster<'_> {
         let origin = self.read_endpoint(member.within(&scope), locality);
         let off = scope.finish(Unknown::Disables, out);
         let Some(mut origin) = origin else {
-            let cause = "the endpoint has no TCP address, or its health checks are disabled";
-            out.skip(format!("{} (line {})", self.name, member.line), cause);
+            let server = format!("{} (line {})", self.name, member.line);
+            let config = member.at(&["endpoint", "health_check_config"]);
+            if config.is_some_and(|config| config.flag("disable_active_health_check").is_some()) {
+                out.skip(server, "the endpoint's health checks are disabled");
+            } else {
+                out.skip_checked_host(self.name, server, "the endpoint has no TCP address");
+            }
             return Ok(());
         };
         origin.off = self.off.clone().or(origin.off).or(off);

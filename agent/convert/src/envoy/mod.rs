@@ -38,6 +38,7 @@ pub(super) fn read(text: &str, checks: Checks) -> Result<Converted, ConvertError
     let untracked = Scope::new(&budget);
     let resources = Resources::find(untracked.root(&document.root), &mut out);
     budget.check(document.root.line)?;
+    out.layout.is_envoy_dump = resources.is_dump;
     if resources.clusters.is_empty() {
         return Err(ConvertError::new(
             document.root.line,

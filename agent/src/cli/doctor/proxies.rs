@@ -1,6 +1,6 @@
 //! The findings of `watchfire doctor` about the integrations that read the agent's table.
 
-use watchfire_api::{FollowedProxy, IntegrationStatus, Status};
+use watchfire_api::{Coverage, FollowedProxy, IntegrationStatus, Status};
 
 use super::finding::Finding;
 use crate::cli::text::{MANUAL_DIR, count_with_noun, runbook_reference};
@@ -28,9 +28,28 @@ pub(super) fn diagnose_modules(status: &Status) -> impl Iterator<Item = Finding>
         })
 }
 
+/// Returns a problem if Envoy's module has replaced a check that a host of the cluster needs.
+fn diagnose_unchecked_hosts(status: &Status) -> Option<Finding> {
+    if status.local.unchecked_hosts.is_empty() {
+        return None;
+    }
+    let mut hosts = Coverage::default();
+    hosts.uncovered.clone_from(&status.local.unchecked_hosts);
+    let found = format!(
+        "the module has replaced Envoy's check of {} without a usable verdict: {}",
+        count_with_noun(hosts.uncovered.len(), "host"),
+        coverage::describe_causes(&hosts, LISTED).join("; ")
+    );
+    Some(Finding::problem(
+        "proxy",
+        escape_for_terminal(found.as_bytes()),
+        "remove the cause, or restore the original `health_checks` of those hosts' clusters",
+    ))
+}
+
 /// Returns the servers of each followed proxy that are steered, and the causes for the others.
 pub(super) fn diagnose_coverage(status: &Status) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(diagnose_unchecked_hosts(status));
     for proxy in &status.local.followed {
         if let Some(file) = &proxy.ignored_file {
             let found = format!(

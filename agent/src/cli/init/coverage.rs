@@ -1,6 +1,6 @@
 //! Predicts which of a proxy's servers will have a verdict, and prints the summary.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
@@ -20,7 +20,7 @@ use crate::cli::transcript::escape_for_terminal;
 use crate::daemon::check_config;
 use crate::overview::coverage::{format_count, group_by_cause};
 use crate::sources::follow::conversion::proxy_of;
-use crate::sources::follow::coverage::{Agent, Inventory, placeholder_address};
+use crate::sources::follow::coverage::{Agent, Forecast, Inventory, placeholder_address};
 use crate::sources::loader::Sources;
 use crate::sources::remote::list::ListedOrigin;
 
@@ -33,14 +33,16 @@ pub(super) struct Coverage {
     servers: watchfire_api::Coverage,
     /// The nginx upstreams that ignore verdicts until the configuration enables the module.
     pools_without_module: Vec<String>,
+    #[serde(skip)]
+    replaceable_clusters: HashSet<String>,
 }
 
 /// The origins that an agent with the written configuration loads.
 pub(super) struct Loaded {
     /// The agent's table, in which each host name has its [placeholder](placeholder_address).
     table: HeapReader,
-    /// The origins that the agent does not probe.
-    denied: HashSet<String>,
+    /// The reasons why verdicts will not apply, by the name of their origin.
+    forecasts: HashMap<String, Forecast>,
 }
 
 impl Coverage {
@@ -53,6 +55,7 @@ impl Coverage {
         pools: &[PoolTemplate],
         warnings: &mut Vec<String>,
     ) -> Self {
+        let no_forecasts = HashMap::new();
         let agent = Agent {
             match_server: &|server| loaded?.table.match_server(server, 0),
             list_entries: &|| {
@@ -60,7 +63,7 @@ impl Coverage {
                     .map(|loaded| loaded.table.view().entries())
                     .unwrap_or_default()
             },
-            will_deny: &|origin| loaded.is_some_and(|loaded| loaded.denied.contains(origin)),
+            forecasts: loaded.map_or(&no_forecasts, |loaded| &loaded.forecasts),
             is_redirected: &|_| false,
             pools,
             // The steps add any missing socket.
@@ -85,6 +88,7 @@ impl Coverage {
         Self {
             servers: evaluation.coverage,
             pools_without_module: converted.pools_without_module.clone(),
+            replaceable_clusters: evaluation.replaceable_clusters,
         }
     }
 
@@ -117,7 +121,7 @@ impl Coverage {
             let server = Server::new(pool.as_bytes(), &[], origin.target.as_bytes());
             if loaded.table.match_server(&server, 0).is_none() {
                 Some("the agent has no origin of that name")
-            } else if loaded.denied.contains(&origin.name) {
+            } else if loaded.forecasts.get(&origin.name) == Some(&Forecast::Denied) {
                 Some("the agent may not probe the address")
             } else {
                 None
@@ -141,7 +145,13 @@ impl Coverage {
         Self {
             servers,
             pools_without_module: Vec::new(),
+            replaceable_clusters: HashSet::new(),
         }
+    }
+
+    /// Returns whether a shared verdict can be right for every host of the Envoy cluster `name`.
+    pub(super) fn covers_cluster(&self, name: &str) -> bool {
+        self.replaceable_clusters.contains(name)
     }
 
     pub(super) fn uncovered(&self) -> &[UncoveredServer] {
@@ -192,6 +202,10 @@ pub(super) fn check_written_config(
         },
         Some,
     )?;
+    let changed = reading.briefing.list_changed_servers();
+    let mut forecasts: HashMap<_, _> = changed
+        .map(|(_, name)| (name.to_owned(), Forecast::Changed))
+        .collect();
     let (agent, mut set) = (reading.agent, OriginSet::default());
     if let Some(read) = reading.read {
         for error in read.held.iter().flat_map(|held| &held.errors) {
@@ -217,16 +231,18 @@ pub(super) fn check_written_config(
         set.replace_part(&Origins::default(), part);
     }
     set.log_denied(None, |line| warnings.push(line));
-    let by_name = find_denied_host_names(&agent, &set);
-    let shown = by_name.iter().take(NAMES_SHOWN);
-    warnings.extend(shown.map(|(name, why)| format!("origin {name:?} is not probed: {why}")));
-    let by_address = set.denied.iter().map(|denied| denied.name.to_string());
-    let denied = by_address
-        .chain(by_name.into_iter().map(|(name, _)| name))
-        .collect();
-
     let mut origins = set.origins;
-    let on_bridge = bridges::describe(&Bridges::current().find_origins(&origins));
+    let bridges = Bridges::current();
+    let on_bridge = bridges.find_origins(&origins);
+    forecasts.extend(
+        on_bridge
+            .iter()
+            .map(|&name| (name.to_owned(), Forecast::OnBridge)),
+    );
+    forecasts.extend(forecast_host_names(&agent, &origins, &bridges, warnings));
+    let denied = set.denied.iter();
+    forecasts.extend(denied.map(|denied| (denied.name.to_string(), Forecast::Denied)));
+    let on_bridge = bridges::describe(&on_bridge);
     warnings.extend(on_bridge.map(|found| format!("{found}\n  help: {}", bridges::REMEDY)));
     let placeholders = Vec::from_iter(origins.templates().map(|(id, spec)| {
         let address = |name: &str| placeholder_address(name, spec.target.port());
@@ -240,34 +256,50 @@ pub(super) fn check_written_config(
     }));
     origins.alternates.extend(placeholders);
     let table = watchfire_host::preview_table(&origins).ok()?;
-    Some(Loaded { table, denied })
+    Some(Loaded { table, forecasts })
 }
 
-/// Returns the origins whose host name has only denied addresses, each with the reason. Only names
-/// that need no DNS query are examined: those in the hosts file, and those under `localhost`.
-fn find_denied_host_names(agent: &AgentConfig, set: &OriginSet) -> Vec<(String, String)> {
+/// Returns the origins whose host name has a denied address or one on `bridges`, and appends a warning for those that
+/// are not probed at all. Only names that need no DNS query are examined: those in the hosts file, and those under
+/// `localhost`.
+fn forecast_host_names(
+    agent: &AgentConfig,
+    origins: &Origins,
+    bridges: &Bridges,
+    warnings: &mut Vec<String>,
+) -> Vec<(String, Forecast)> {
     let text = std::fs::read(&agent.resolver.hosts_file).unwrap_or_default();
     let hosts = Hosts::parse(&String::from_utf8_lossy(&text));
-    let denial = |spec: &CheckSpec| {
+    let mut unprobed = Vec::new();
+    let mut forecast = |origin: &str, spec: &CheckSpec| {
         let name = spec.name.as_ref()?.as_str();
         let is_local = name.trim_end_matches('.').rsplit('.').next() == Some("localhost");
         let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST)];
         let addresses = hosts.get(name).or(is_local.then_some(&loopback))?;
-        let verify_address = |ip: &IpAddr| {
+        let find_denial = |ip: &IpAddr| {
             agent
                 .policy
                 .verify_for(SocketAddr::new(*ip, spec.target.port()), spec.tenant_uid())
+                .err()
         };
-        let denials: Option<Vec<_>> = addresses
-            .iter()
-            .map(|it| verify_address(it).err())
-            .collect();
-        Some(denials?.first()?.to_string())
+        let denials = Vec::from_iter(addresses.iter().filter_map(find_denial));
+        match denials.first() {
+            Some(why) if denials.len() == addresses.len() => {
+                unprobed.push(format!("origin {origin:?} is not probed: {why}"));
+                Some(Forecast::Denied)
+            }
+            _ if addresses.iter().any(|ip| bridges.contain(*ip)) => Some(Forecast::OnBridge),
+            Some(_) => Some(Forecast::PartlyDenied),
+            None => None,
+        }
     };
-    let origins = &set.origins;
-    let denied = origins.names.iter().filter_map(|(name, checks)| {
+    let forecasts = Vec::from_iter(origins.names.iter().filter_map(|(name, checks)| {
         let mut specs = checks.ids().iter().filter_map(|id| origins.checks.get(id));
-        Some((name.to_string(), specs.find_map(|it| denial(it))?))
-    });
-    denied.collect()
+        Some((
+            name.to_string(),
+            specs.find_map(|spec| forecast(name, spec))?,
+        ))
+    }));
+    warnings.extend(unprobed.into_iter().take(NAMES_SHOWN));
+    forecasts
 }

@@ -1,4 +1,4 @@
-//! `watchfire init --follow`: verifies that the agent can follow a proxy's configuration.
+//! Decides whether the agent follows a proxy's configuration, and verifies that it can.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
 use watchfire_convert::{Checks, Converted};
 
-use super::{Import, Options, PACKAGED_DIR};
+use super::{Import, Options, PACKAGED_DIR, Report, snapshot_path};
 use crate::credentials::service_user::{self, HIDDEN_DIRS};
 use crate::sources::follow::conversion::{Conversion, convert, proxy_of};
 use crate::sources::follow::{self, origins};
@@ -25,13 +25,63 @@ pub(super) struct Plan {
     pub(super) section: String,
 }
 
+/// Returns the plan for following the configuration in `import`, or `None` to write a snapshot. Adds the cause of a
+/// snapshot that the operator has not requested to `report`.
+pub(super) fn choose(
+    options: &Options,
+    import: &Import,
+    config: &Path,
+    report: &mut Report<'_>,
+) -> Option<Plan> {
+    if options.snapshot {
+        return None;
+    }
+    let snapshot = snapshot_path(import.program, &options.dir.join("origins.d"));
+    if snapshot.exists() && !options.follow {
+        report.snapshot_cause = Some(format!("{} already exists", snapshot.display()));
+        return None;
+    }
+    let files = ProxyFiles::new(proxy_of(import.program), &options.from, BTreeMap::new()).files;
+    let is_requested = options.follow
+        || AgentConfig::load(config).is_ok_and(|agent| {
+            agent
+                .followed
+                .iter()
+                .any(|section| section.proxy.files == files)
+        });
+    let layout = &import.converted.layout;
+    let cause = match Plan::new(options, import, config) {
+        Ok(plan) if is_requested => return Some(plan),
+        Err(cause) if is_requested => {
+            report.warnings.push(format!(
+                "the checks are written as a snapshot, because {cause}\n  \
+                 help: convert the file again after each change; `watchfire doctor` warns if you forget"
+            ));
+            return None;
+        }
+        Err(cause) => cause,
+        Ok(_) if layout.nginx.is_dump || layout.is_envoy_dump => {
+            "the input is a dump, which the proxy does not load".to_owned()
+        }
+        Ok(_) if config.symlink_metadata().is_ok() => {
+            format!(
+                "{} already exists, and does not follow the input",
+                config.display()
+            )
+        }
+        Ok(plan) => return Some(plan),
+    };
+    report.snapshot_cause = Some(cause);
+    None
+}
+
 impl Plan {
     /// Converts the input again, as the agent will.
     ///
     /// # Errors
     ///
     /// Returns the reason why the agent could not follow the input.
-    pub(super) fn new(options: &Options, import: &Import, config: &Path) -> Result<Self, String> {
+    fn new(options: &Options, import: &Import, config: &Path) -> Result<Self, String> {
         let variables = import.converted.variables.clone();
         let mut proxy = ProxyFiles::new(proxy_of(import.program), &options.from, variables);
         proxy.health_path.clone_from(&options.health_path);

@@ -12,6 +12,7 @@ mod setup;
 mod signals;
 mod steps;
 
+use std::collections::HashSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -29,13 +30,14 @@ use super::convert::print_remarks;
 use super::output::{Failure, Format, print_json};
 use super::target_list;
 use super::text::count_with_noun;
+use super::transcript::escape_for_terminal;
 use crate::credentials::service_user::PACKAGED_DIR;
 use crate::sources::follow::snapshot;
 use crate::sources::remote::list::TargetList;
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
-                        watchfire init --join watchfire.pop1.example.net --follow --from \
+                        watchfire init --join watchfire.pop1.example.net --from \
                         /etc/haproxy/haproxy.cfg\n  \
                         watchfire init --join watchfire.pop1.example.net --from \
                         https://control.example/pops/ams1\n\n\
@@ -64,9 +66,13 @@ pub(super) struct Options {
     /// origins from a URL, or from JSON or YAML files, in the format of Prometheus service discovery
     #[arg(long, value_name = "FILE", num_args = 1..)]
     from: Vec<PathBuf>,
-    /// Make the agent follow the file given with --from, instead of writing a snapshot of its checks
+    /// Warn if the agent cannot follow the file given with --from, or if a snapshot of its checks exists; by
+    /// default, the agent follows that file if it can, and otherwise uses a snapshot
     #[arg(long, requires = "from")]
     follow: bool,
+    /// Write a snapshot of the checks in the file given with --from, instead of making the agent follow that file
+    #[arg(long, requires = "from", conflicts_with = "follow")]
+    snapshot: bool,
     /// Program that the file given with --from belongs to; by default, the suffix .vcl or the file's content decides
     #[arg(long, requires = "from")]
     proxy: Option<Program>,
@@ -101,6 +107,9 @@ struct Report<'a> {
     origins: usize,
     /// Whether the agent follows the proxy's configuration.
     follows: bool,
+    /// The reason why the agent uses a snapshot, if no option has decided that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    snapshot_cause: Option<String>,
     remarks: &'a [Remark],
     warnings: Vec<String>,
     /// The lines to add to the proxy's configuration.
@@ -136,6 +145,9 @@ struct Import {
 
 pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     if let Some(url) = discovery::find_url(&options.from)? {
+        if options.snapshot {
+            return Err("--snapshot does not apply to a URL\n  help: omit it, or save the list and give --from that file".into());
+        }
         return discovery::init_from_url(options, url);
     }
     if options.headers_file.is_some() {
@@ -164,18 +176,9 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
     );
     files::create_dir(&options.dir)?;
 
-    let plan = import.as_ref().filter(|_| options.follow);
-    let plan = plan
-        .map(|it| follow::Plan::new(options, it, &config))
-        .transpose();
-    let plan = plan.unwrap_or_else(|cause| {
-        report.warnings.push(format!(
-            "the checks are written as a snapshot, because {cause}\n  \
-             help: convert the file again after each change of its servers or checks; \
-             `watchfire doctor` warns if you forget"
-        ));
-        None
-    });
+    let plan = import
+        .as_ref()
+        .and_then(|import| follow::choose(options, import, &config, &mut report));
     let text = render_agent_toml(options, options.avoid, None)
         + plan.as_ref().map_or("", |it| &it.section);
     let is_key_new = write_common_files(options, &text, Access::Usual, &mut report)?;
@@ -215,7 +218,7 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
         import.converted.enable_avoidance();
     }
     if let Some(import) = &import {
-        write_converted_origins(options, import, &origins_dir, &mut report)?;
+        write_snapshot(options, import, &origins_dir, &mut report)?;
     }
     let warnings = &mut report.warnings;
     let loaded = coverage::check_written_config(&config, followed.as_deref(), warnings);
@@ -229,7 +232,21 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
             warnings,
         )
     });
+    if let Some((import, coverage)) = import.as_mut().zip(report.coverage.as_ref()) {
+        // The steps edit only the clusters that remain.
+        let clusters = &mut import.converted.layout.clusters;
+        clusters.retain(|cluster| coverage.covers_cluster(&cluster.name));
+        // Unlike a snapshot's, a followed origin also applies to a server that is checked at another port.
+        let uncovered =
+            HashSet::<_>::from_iter(coverage.uncovered().iter().map(|server| &server.server));
+        let own_checks = &mut import.converted.own_checks;
+        own_checks.retain(|check| import.is_snapshot || uncovered.contains(&check.origin));
+    }
     if let Some((import, coverage)) = import.as_ref().zip(report.coverage.as_ref()) {
+        report.proxy = Some(&import.setup);
+        report.remarks = &import.converted.findings;
+        report.own_checks = &import.converted.own_checks;
+        report.proxy_lines = Some(steps::proxy_lines(import));
         if options.avoid {
             report.avoidance = avoidance::list_pools(import, coverage.uncovered());
         }
@@ -402,17 +419,13 @@ fn snapshot_path(program: Program, dir: &Path) -> PathBuf {
     dir.join(format!("{}.toml", program.name().to_lowercase()))
 }
 
-fn write_converted_origins<'a>(
+fn write_snapshot(
     options: &Options,
-    import: &'a Import,
+    import: &Import,
     dir: &Path,
-    report: &mut Report<'a>,
+    report: &mut Report<'_>,
 ) -> Result<(), Failure> {
     let (program, converted) = (import.program, &import.converted);
-    report.proxy = Some(&import.setup);
-    report.remarks = &converted.findings;
-    report.own_checks = &converted.own_checks;
-    report.proxy_lines = Some(steps::proxy_lines(import));
     // An empty file would prevent a second run from writing the origins.
     let active = converted.origins.iter().filter(|it| it.off.is_none());
     if converted.origins.is_empty() || !import.is_snapshot {
@@ -424,7 +437,10 @@ fn write_converted_origins<'a>(
         files::create_validated_file(&snapshot_path(program, dir), &text, Access::Usual, |_| {
             Ok(())
         })?;
-    if file.outcome == Outcome::Kept {
+    let has_same_source = || {
+        std::fs::read_to_string(&file.path).is_ok_and(|old| snapshot::has_same_source(&old, &text))
+    };
+    if file.outcome == Outcome::Kept && !has_same_source() {
         report.warnings.push(format!(
             "{} already exists, so the converted origins were not written\n  \
              help: compare that file with the output of `watchfire config convert {name}`",
@@ -456,6 +472,13 @@ fn print_report(options: &Options, report: &Report<'_>, import: Option<&Import>)
                 true => outln!("the agent will follow {}, with {origins}", paths.join(", ")),
                 false => outln!("converted {origins} from {}", paths.join(", ")),
             }
+        }
+        if let Some(cause) = &report.snapshot_cause {
+            outln!(
+                "the agent uses a snapshot of the checks, because {}\n  \
+                 help: convert the file again after each change",
+                escape_for_terminal(cause.as_bytes())
+            );
         }
         print_remarks(&import.from, report.remarks);
         for line in proxy::describe_own_checks(import.program, report.own_checks) {

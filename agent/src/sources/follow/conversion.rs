@@ -238,7 +238,8 @@ impl Server {
         let is_on_bridge =
             |keys: toml::Table| Some(bridges.contain_address(keys.get("address")?.as_str()?));
         !bridges.is_empty()
-            && self.can_keep_own_check(proxy)
+            && self.has_check
+            && proxy != Proxy::Nginx
             && is_on_bridge(self.keys.to_table()) == Some(true)
     }
 

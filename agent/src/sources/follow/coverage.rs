@@ -4,14 +4,16 @@
 //! table, so all displays give the same answer.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use watchfire_api::{Coverage, UncoveredServer};
+use watchfire_api::{Coverage, Status, UncoveredServer};
 use watchfire_config::followed::Proxy;
 use watchfire_config::proxy_source::PoolTemplate;
-use watchfire_table::{AddressMatch, Entry, EntryName, Flags, Server, ServerMatch, TableVerdict};
+use watchfire_table::{
+    AddressMatch, Entry, EntryName, Flags, Reader, Server, ServerMatch, TableVerdict, monotonic_ns,
+};
 use watchfire_wire::Unmeasured;
 
 pub(crate) use super::inventory::Inventory;
@@ -23,14 +25,27 @@ use crate::bridges::Bridges;
 const PLACEHOLDER_PORT: u16 = 80;
 
 const ON_BRIDGE: &str =
-    "the address is on a local container bridge, so the proxy keeps its own check";
+    "the address is on a local container bridge, so only the proxy's own check can be right";
+
+const IN_KEPT_CLUSTER: &str = "another host of the cluster needs Envoy's own check";
+
+/// A reason why an origin's verdict will not apply, which its entry does not show yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Forecast {
+    Denied,
+    /// The agent may not probe some of the addresses of the origin's host name.
+    PartlyDenied,
+    OnBridge,
+    /// The proxy's check has changed since the origin's snapshot.
+    Changed,
+}
 
 /// An agent's table, and the settings that decide which servers have an entry in it.
 pub(crate) struct Agent<'a> {
     pub(crate) match_server: &'a dyn Fn(&Server<'_>) -> Option<ServerMatch>,
     pub(crate) list_entries: &'a dyn Fn() -> Vec<(Vec<u8>, Entry)>,
-    /// Returns whether the agent will refuse to probe an origin, although its entry does not show that yet.
-    pub(crate) will_deny: &'a dyn Fn(&str) -> bool,
+    /// The forecasts by the name of their origin, if the agent is not running.
+    pub(crate) forecasts: &'a HashMap<String, Forecast>,
     /// Returns whether an origin's last probe is known to have got a 3xx status.
     pub(crate) is_redirected: &'a dyn Fn(&str) -> bool,
     pub(crate) pools: &'a [PoolTemplate],
@@ -46,6 +61,20 @@ pub(crate) struct Evaluation {
     pub(crate) coverage: Coverage,
     /// The number of servers whose converted check has no effect.
     pub(crate) wasted: usize,
+    /// The Envoy clusters in which a shared verdict can be right for every host. The module replaces the check of a
+    /// whole cluster, so the other clusters must keep their own.
+    pub(crate) replaceable_clusters: HashSet<String>,
+    /// The hosts that need Envoy's own check, in the clusters that no longer have it.
+    unchecked_hosts: Vec<(UncoveredServer, Obstacle)>,
+}
+
+/// The kind of reason why a server needs the proxy's own check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    /// No origin matches the server.
+    Unmatched,
+    /// The server's address is not probed, or is another origin on each server of the POP.
+    Address,
 }
 
 /// The reason why a server is not steered.
@@ -54,6 +83,19 @@ enum Cause {
     Expected(String),
     /// The server's check was converted, but no verdict applies.
     Wasted(String),
+    /// The server's check was converted, but the agent does not probe its address.
+    Refused(Unmeasured),
+    OnBridge,
+}
+
+impl Cause {
+    fn words(&self) -> &str {
+        match self {
+            Self::Expected(words) | Self::Wasted(words) => words,
+            Self::Refused(reason) => reason.words(),
+            Self::OnBridge => ON_BRIDGE,
+        }
+    }
 }
 
 impl Inventory {
@@ -62,7 +104,13 @@ impl Inventory {
     pub(crate) fn evaluate(&self, proxy: Proxy, agent: &Agent<'_>) -> Evaluation {
         let mut coverage = Coverage::default();
         let mut wasted = 0;
-        for [server, cause] in self.servers_without_origin() {
+        // The hosts that need Envoy's own check, each with its cluster.
+        let mut dependent = Vec::new();
+        for [server, cause, cluster] in self.servers_without_origin() {
+            if !cluster.is_empty() {
+                let host = UncoveredServer::new(server, cause);
+                dependent.push((cluster, host, Obstacle::Unmatched));
+            }
             // The sync process also steers a server without `check` if the operator defines its origin.
             let by_name = Server::new(b"", b"", b"").with_origin(server.as_bytes());
             if proxy == Proxy::Haproxy && (agent.match_server)(&by_name).is_some() {
@@ -71,10 +119,11 @@ impl Inventory {
                 coverage.uncovered.push(UncoveredServer::new(server, cause));
             }
         }
-        let addresses = LazyCell::new(|| find_one_address_per_origin(&(agent.list_entries)()));
+        let addresses = LazyCell::new(|| find_one_address_per_origin(proxy, agent));
         let pools = PoolIndex::new(agent.pools);
         let mut failing_pools = BTreeSet::new();
         let mut passing_pools = BTreeSet::new();
+        let mut causes = Vec::new();
         for server in self.servers() {
             let resolve = |host: &str, port| match host.parse() {
                 Ok(ip) => SocketAddr::new(ip, port),
@@ -86,17 +135,20 @@ impl Inventory {
                     _ => placeholder_address(host, port),
                 },
             };
-            let is_on_bridge = agent
-                .bridges
-                .contain_address(server.check.map_or(server.host, |(host, _)| host));
-            if is_on_bridge
-                && !server.details.is_unchecked
-                && matches!(proxy, Proxy::Haproxy | Proxy::Varnish)
-            {
-                coverage
-                    .uncovered
-                    .push(UncoveredServer::new(server.origin, ON_BRIDGE));
-                continue;
+            // nginx has no check of its own, and neither has a Varnish backend without a probe.
+            let needs_local_check = match proxy {
+                Proxy::Envoy => !server.details.is_disabled,
+                _ => proxy != Proxy::Nginx && !server.details.is_unchecked,
+            };
+            if needs_local_check && !agent.bridges.is_empty() {
+                let (host, port) = server.check.unwrap_or((server.host, 0));
+                if agent.bridges.contain_address(host)
+                    || agent.bridges.contain(resolve(host, port).ip())
+                    || agent.forecasts.get(server.origin) == Some(&Forecast::OnBridge)
+                {
+                    causes.push((server, Some(Cause::OnBridge)));
+                    continue;
+                }
             }
             let found = server.find_origin(agent, &resolve);
             let entry = found.as_ref().and_then(|found| found.lookup.entry());
@@ -120,33 +172,105 @@ impl Inventory {
                 }
             }
             let cause = match found {
-                Some(found) => server
-                    .find_obstacle(proxy, agent, &found)
-                    .or_else(|| self.find_missing_step(proxy, agent, &server)),
+                Some(found) => server.find_obstacle(proxy, agent, &found),
                 None => {
                     Some(server.explain_missing_origin(proxy, server.is_skipped(&pools, agent)))
                 }
             };
-            let cause = match cause {
-                None => {
-                    coverage.covered += 1;
+            causes.push((server, cause));
+        }
+
+        let mut replaceable = HashSet::new();
+        if proxy == Proxy::Envoy {
+            // A host that the configuration takes out of service needs no check.
+            for (server, cause) in causes
+                .iter()
+                .filter(|(server, _)| !server.details.is_disabled)
+            {
+                let Some(cause) = cause else {
+                    replaceable.insert(server.pool);
                     continue;
-                }
-                Some(Cause::Expected(cause)) => cause,
-                Some(Cause::Wasted(cause)) => {
-                    wasted += 1;
-                    cause
-                }
+                };
+                let obstacle = match cause {
+                    Cause::Refused(_) | Cause::OnBridge => Obstacle::Address,
+                    Cause::Expected(_) | Cause::Wasted(_) => Obstacle::Unmatched,
+                };
+                let host = UncoveredServer::new(server.origin, cause.words());
+                dependent.push((server.pool, host, obstacle));
+            }
+            for (cluster, ..) in &dependent {
+                replaceable.remove(cluster);
+            }
+        }
+        for (server, cause) in causes {
+            let keeps_check = proxy == Proxy::Envoy
+                && server.details.lacks_module
+                && !replaceable.contains(server.pool);
+            let cause = match cause {
+                None if keeps_check => Some(Cause::Expected(IN_KEPT_CLUSTER.to_owned())),
+                None => self.find_missing_step(proxy, agent, &server),
+                cause => cause,
             };
+            let Some(cause) = cause else {
+                coverage.covered += 1;
+                continue;
+            };
+            if matches!(cause, Cause::Wasted(_) | Cause::Refused(_)) {
+                wasted += 1;
+            }
             coverage
                 .uncovered
-                .push(UncoveredServer::new(server.origin, &cause));
+                .push(UncoveredServer::new(server.origin, cause.words()));
         }
         coverage.without_success = failing_pools
             .difference(&passing_pools)
             .map(|pool| (*pool).to_owned())
             .collect();
-        Evaluation { coverage, wasted }
+        Evaluation {
+            coverage,
+            wasted,
+            replaceable_clusters: replaceable.into_iter().map(str::to_owned).collect(),
+            unchecked_hosts: dependent
+                .into_iter()
+                .filter(|(cluster, ..)| self.replaced_clusters.contains(*cluster))
+                .map(|(_, host, obstacle)| (host, obstacle))
+                .collect(),
+        }
+    }
+
+    /// Adds the hosts to `status` whose check Envoy's module has replaced, although `table` can have no right verdict
+    /// for them.
+    pub(crate) fn add_unchecked_hosts(&self, table: &Reader, status: &mut Status) {
+        if self.replaced_clusters.is_empty() {
+            return;
+        }
+        // A failure leaves the last table in use.
+        let _ = table.refresh();
+        let now_ns = monotonic_ns();
+        let agent = Agent {
+            match_server: &|server| table.match_server(server, now_ns),
+            list_entries: &|| table.entries(),
+            forecasts: &HashMap::new(),
+            is_redirected: &|_| false,
+            pools: &[],
+            has_integration: true,
+            is_module_inactive: false,
+            bridges: Bridges::current(),
+        };
+        // A running module knows better which hosts match, because its settings can name their origins, and a host
+        // name can have no address.
+        let mut modules = status
+            .integrations
+            .iter()
+            .filter(|integration| integration.kind.as_deref() == Some(Proxy::Envoy.key()))
+            .peekable();
+        let are_all_matched =
+            modules.peek().is_some() && modules.all(|module| module.matched >= module.servers);
+        for (host, obstacle) in self.evaluate(Proxy::Envoy, &agent).unchecked_hosts {
+            if obstacle == Obstacle::Address || !are_all_matched {
+                status.local.unchecked_hosts.push(host);
+            }
+        }
     }
 
     /// Returns the part of the proxy's setup that is missing for `server`, if there is one.
@@ -235,14 +359,15 @@ impl Listed<'_> {
     fn find_obstacle(&self, proxy: Proxy, agent: &Agent<'_>, found: &ServerMatch) -> Option<Cause> {
         let entry_name = String::from_utf8_lossy(found.origin.as_bytes());
         let per_address = EntryName::parse(&*entry_name);
-        let will_deny = (agent.will_deny)(&entry_name)
-            || per_address.is_some_and(|name| (agent.will_deny)(name.origin));
-        let refusal = match found.lookup.entry().and_then(|entry| find_refusal(&entry)) {
-            None if will_deny => Some(Unmeasured::Denied),
-            refusal => refusal,
-        };
-        let cause = match (refusal, found.address, proxy) {
-            (Some(reason), ..) => reason.words(),
+        let origin = per_address.map_or(&*entry_name, |name| name.origin);
+        let forecast = agent.forecasts.get(origin);
+        if let Some(reason) = found.lookup.entry().and_then(|entry| find_refusal(&entry)) {
+            return Some(Cause::Refused(reason));
+        }
+        let cause = match (forecast, found.address, proxy) {
+            (Some(Forecast::Denied), ..) | (Some(Forecast::PartlyDenied), _, Proxy::Envoy) => {
+                return Some(Cause::Refused(Unmeasured::Denied));
+            }
             (_, AddressMatch::Other, _) => "the origin probes another address",
             (_, AddressMatch::Unknown, Proxy::Haproxy | Proxy::Varnish)
                 if !self.details.is_unchecked =>
@@ -255,6 +380,7 @@ impl Listed<'_> {
             {
                 "the origin lacks addresses = \"each\""
             }
+            (Some(Forecast::Changed), ..) => "the check has changed since the snapshot",
             _ => self.obstacle?,
         };
         Some(Cause::Wasted(cause.to_owned()))
@@ -270,13 +396,21 @@ fn find_refusal(entry: &Entry) -> Option<Unmeasured> {
     refusals.into_iter().find(is_cause)
 }
 
-/// Returns one address for each origin that has an entry per address, if possible one that is probed.
-fn find_one_address_per_origin(entries: &[(Vec<u8>, Entry)]) -> HashMap<String, SocketAddr> {
+/// Returns one address for each origin that has an entry per address. If possible, that is an address which is probed.
+/// Envoy needs a verdict for every address, so it gets one that can have none, if there is such an address.
+fn find_one_address_per_origin(proxy: Proxy, agent: &Agent<'_>) -> HashMap<String, SocketAddr> {
     let mut addresses = HashMap::new();
-    for (name, entry) in entries {
-        if let Some(name) = EntryName::parse(name)
-            && (find_refusal(entry).is_none() || !addresses.contains_key(name.origin))
-        {
+    for (name, entry) in &(agent.list_entries)() {
+        let Some(name) = EntryName::parse(name) else {
+            continue;
+        };
+        let is_usable = find_refusal(entry).is_none() && !agent.bridges.contain(name.address.ip());
+        let is_preferred = if proxy == Proxy::Envoy {
+            !is_usable
+        } else {
+            is_usable
+        };
+        if is_preferred || !addresses.contains_key(name.origin) {
             addresses.insert(name.origin.to_owned(), name.address);
         }
     }

@@ -335,6 +335,7 @@ impl Follower {
         self.converted = Arc::new(ConvertedFile {
             path: self.origins_file.clone(),
             checks: checks.collect(),
+            changed: Vec::new(),
             skipped: rendered.skipped,
             with_init_state: conversion.list_with_init_state(),
             subscriptions: rendered.subscriptions.into(),

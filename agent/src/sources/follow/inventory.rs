@@ -1,6 +1,6 @@
 //! The servers of a proxy's configuration, in a compact form that a request can read without parsing.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_convert::Converted;
@@ -8,12 +8,14 @@ use watchfire_convert::Converted;
 use super::pools::PoolIndex;
 
 /// Every server of a configuration, with the names by which an integration matches it.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Inventory {
     /// Each distinct string of the servers.
     text: Box<str>,
     servers: Vec<([Span; 9], Details)>,
-    /// The name of each server that gets no origin, and the cause.
-    without_origin: Vec<[Span; 2]>,
+    without_origin: Vec<[Span; 3]>,
+    /// The Envoy clusters in which the module has replaced the check.
+    pub(super) replaced_clusters: HashSet<String>,
     pub(super) uses_module: bool,
 }
 
@@ -36,13 +38,14 @@ pub(super) struct Listed<'a> {
 }
 
 /// The fields of a server that are not text.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Details {
     pub(super) port: Option<u16>,
     check_port: Option<u16>,
     pub(super) has_health_path: bool,
     pub(super) needs_address_entries: bool,
     pub(super) is_unchecked: bool,
+    pub(super) is_disabled: bool,
     pub(super) lacks_module: bool,
     pub(super) lacks_socket: bool,
     omits_status_500: bool,
@@ -80,6 +83,7 @@ impl Inventory {
                 has_health_path: server.has_health_path,
                 needs_address_entries: server.needs_address_entries,
                 is_unchecked: server.is_unchecked,
+                is_disabled: server.is_disabled,
                 lacks_module: server.lacks_module,
                 lacks_socket: server.lacks_socket,
                 omits_status_500: server.omits_status_500,
@@ -87,10 +91,15 @@ impl Inventory {
             (strings.map(&mut intern), details)
         }));
         let uncovered = converted.uncovered.iter();
+        let clusters = converted.layout.clusters.iter();
         Self {
             servers,
+            replaced_clusters: clusters
+                .filter(|cluster| cluster.uses_module)
+                .map(|cluster| cluster.name.clone())
+                .collect(),
             without_origin: uncovered
-                .map(|server| [intern(&server.server), intern(&server.cause)])
+                .map(|server| [&*server.server, &server.cause, &server.checked_by].map(&mut intern))
                 .collect(),
             text: text.into(),
             uses_module: converted.uses_module,
@@ -129,8 +138,9 @@ impl Inventory {
         })
     }
 
-    /// Returns the name of each server that gets no origin, and the cause.
-    pub(super) fn servers_without_origin(&self) -> impl Iterator<Item = [&str; 2]> {
+    /// Returns the name of each server that gets no origin, the cause, and the Envoy cluster that checks it or an
+    /// empty string.
+    pub(super) fn servers_without_origin(&self) -> impl Iterator<Item = [&str; 3]> {
         self.without_origin.iter().map(|spans| self.resolve(*spans))
     }
 

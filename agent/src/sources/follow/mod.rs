@@ -331,6 +331,7 @@ impl OriginSource for FollowedFiles {
         let Some(inventory) = &described.inventory else {
             return;
         };
+        inventory.add_unchecked_hosts(table, status);
         let mut proxies = status.local.followed.iter_mut();
         let Some(proxy) = proxies.find(|proxy| proxy.source == described.proxy.source) else {
             return;
@@ -355,7 +356,7 @@ impl OriginSource for FollowedFiles {
         let agent = coverage::Agent {
             match_server: &|server| table.match_server(server, now_ns),
             list_entries: &|| table.entries(),
-            will_deny: &|_| false,
+            forecasts: &HashMap::new(),
             is_redirected: &|origin| redirected.contains(origin),
             pools: &described.followed.pools,
             has_integration: proxy.state != "absent",

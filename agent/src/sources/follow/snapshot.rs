@@ -1,23 +1,26 @@
-//! Warns when the proxy configuration from which an origins file was converted has changed.
+//! Compares each *snapshot*, an origins file that was converted once, with the configuration that it came from.
 //!
-//! A comment at the top of such a *snapshot* names the source and holds hashes of its checks.
+//! A comment at the top of a snapshot names that source and holds hashes of its checks. Any change of the source's
+//! checks causes a warning. In HAProxy and Varnish, each affected server also returns to the proxy's own check.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use toml::Table;
+use toml::{Table, Value};
 use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_config::generated::CONVERTED_FROM;
 use watchfire_config::{OriginDefaults, StoredOrigins};
 use watchfire_convert::{Checks, Converted, Program};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::conversion::{Conversion, convert, proxy_of};
+use super::conversion::{Conversion, Server, convert, proxy_of};
+use super::coverage::Inventory;
 use super::origins::parse_origins;
 use super::version::Stamps;
 use crate::bridges::Bridges;
+use crate::phrases::count_with_noun;
 use crate::sources::briefing::{ConvertedFile, describe_check, find_effective_defaults};
 
 /// The content of the comment.
@@ -30,6 +33,25 @@ struct Record {
     /// The hash of the file's origins, unless it equals `digest.checks`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     origins: Option<String>,
+    /// The hash of the file's named checks, if it has any. Releases before 0.8.0 do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    named_checks: Option<String>,
+    /// Whether the source is nginx's, and the converter makes probes verify its certificates, as it does from 0.8.0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    verifies_certificates: bool,
+}
+
+/// Returns the `[check.NAME]` tables of the origins file `text`.
+fn parse_named_checks(text: &str) -> Option<Value> {
+    // Few snapshots have any, and the others need not be parsed again.
+    if !text.contains("\n[check.") {
+        return None;
+    }
+    text.parse::<Table>().ok()?.remove("check")
+}
+
+fn hash_named_checks(checks: &Value) -> String {
+    format!("{:016x}", xxh3_64(checks.to_string().as_bytes()))
 }
 
 /// Returns a hash of `origins` that equals [`Digest::checks`] if they are all servers of the source.
@@ -41,31 +63,161 @@ fn hash_origins(origins: &BTreeMap<String, Table>) -> String {
     format!("{:016x}", hash.digest())
 }
 
+/// Removes the `keys` that do not describe the check in the configuration of `proxy`.
+fn remove_incidental_keys(keys: &mut Table, proxy: Proxy) {
+    // The owner of a file can differ between servers.
+    keys.remove("tenant");
+    // This key comes from an option, and not from the source.
+    keys.remove("avoid");
+    // The snapshots of release 0.3.0 lack this key, which follows from the address.
+    if proxy == Proxy::Varnish {
+        keys.remove("addresses");
+    }
+}
+
+/// Returns a hash of the check that `keys` define for a server of `proxy`.
+fn hash_check(mut keys: Table, proxy: Proxy) -> u64 {
+    remove_incidental_keys(&mut keys, proxy);
+    xxh3_64(keys.to_string().as_bytes())
+}
+
+/// The checks of a snapshot of HAProxy or Varnish that is still as the converter wrote it.
+struct Unedited {
+    file: Arc<ConvertedFile>,
+    /// The result of [`hash_check`] for each check in `file`.
+    hashes: Vec<u64>,
+}
+
+/// Returns `keys` together with those of the check in `named` that they use.
+fn expand_named_check(mut keys: Table, named: Option<&Value>) -> Table {
+    if let Some(Value::String(used)) = keys.remove("use")
+        && let Some(Value::Table(shared)) = named.and_then(|named| named.get(used))
+    {
+        keys.extend(shared.clone());
+    }
+    keys
+}
+
 impl Record {
+    /// Returns the origins and the named checks in the snapshot `text`, unless the operator has edited them.
+    fn parse_unedited(&self, text: &str) -> Option<(BTreeMap<String, Table>, Option<Value>)> {
+        let origins = parse_origins(text);
+        let named = parse_named_checks(text);
+        if hash_origins(&origins) != *self.origins.as_ref().unwrap_or(&self.digest.checks)
+            || self.named_checks.is_some()
+                && self.named_checks != named.as_ref().map(hash_named_checks)
+        {
+            return None;
+        }
+        Some((origins, named))
+    }
+
     /// Returns the checks of `content`, unless it was edited or its proxy keeps no checks of its own.
-    fn find_converted(
+    fn find_unedited(
         &self,
         content: &StoredOrigins,
         defaults: &OriginDefaults,
-    ) -> Option<Arc<ConvertedFile>> {
+    ) -> Option<Unedited> {
         // Only these proxies keep their own checks, with which a conversion can be compared.
         if !matches!(self.proxy.kind, Proxy::Haproxy | Proxy::Varnish) {
             return None;
         }
-        let origins = parse_origins(&content.text());
         // An edited snapshot may differ from the proxy's checks on purpose.
-        if hash_origins(&origins) != *self.origins.as_ref().unwrap_or(&self.digest.checks) {
-            return None;
-        }
-        let checks = origins.into_iter().map(|(name, keys)| {
-            let additions = find_effective_defaults(&keys, defaults, content.path());
-            (name.into(), describe_check(&keys, &additions))
-        });
-        Some(Arc::new(ConvertedFile {
+        let (origins, named) = self.parse_unedited(&content.text())?;
+        let mut file = ConvertedFile {
             path: content.path().to_owned(),
-            checks: checks.collect(),
             ..ConvertedFile::default()
-        }))
+        };
+        let mut hashes = Vec::new();
+        for (name, keys) in origins {
+            let additions = find_effective_defaults(&keys, defaults, content.path());
+            file.checks
+                .push((name.into(), describe_check(&keys, &additions)));
+            let keys = expand_named_check(keys, named.as_ref());
+            hashes.push(hash_check(keys, self.proxy.kind));
+        }
+        let file = Arc::new(file);
+        Some(Unedited { file, hashes })
+    }
+
+    /// Returns whether `source`, whose digest is `digest`, has changed since the snapshot `text` was converted from it.
+    fn is_outdated(&self, text: &str, source: &Conversion, digest: &Digest) -> bool {
+        let verifies = |server: &Server| server.keys.json().contains("\"verify\":true");
+        if !self.digest.differs_from(digest) {
+            return false;
+        } else if self.proxy.kind != Proxy::Nginx
+            || self.verifies_certificates
+            || self.digest.servers != digest.servers
+            || !source.servers.iter().any(verifies)
+        {
+            return true;
+        }
+        // The converter has gained verification since, so only an unedited file can still reveal a changed check.
+        let Some((mut origins, named)) = self.parse_unedited(text) else {
+            return false;
+        };
+        source.servers.iter().any(|server| {
+            let Some(old) = origins.remove(&server.name) else {
+                return false;
+            };
+            let mut old = expand_named_check(old, named.as_ref());
+            let mut new = server.keys.to_table();
+            for keys in [&mut old, &mut new] {
+                remove_incidental_keys(keys, Proxy::Nginx);
+                // The file has only the differences of each check from its origin.
+                keys.remove("check");
+            }
+            if verifies(server) {
+                let is_connection = old.get("kind") == Some(&"tcp".into());
+                old.retain(|key, _| !matches!(key, "verify" | "server_name"));
+                if is_connection && new.get("kind") == Some(&"tls".into()) {
+                    old.remove("kind");
+                }
+                new.retain(|key, _| old.contains_key(key));
+            }
+            old != new
+        })
+    }
+}
+
+impl Unedited {
+    /// Leaves a server to the proxy if `source` no longer has its check, if that check cannot be reproduced, which
+    /// an older release may have overlooked, or if the server is on a local container bridge. `has_changed` is
+    /// whether any check in `source` differs from the recorded ones.
+    fn compare(&mut self, source: &Conversion, proxy: Proxy, has_changed: bool) {
+        let bridges = Bridges::current();
+        let servers = source.servers.iter().map(|server| (&*server.name, server));
+        let servers: HashMap<&str, &Server> = servers.collect();
+        let file = Arc::make_mut(&mut self.file);
+        file.changed.clear();
+        for ((name, check), hash) in file.checks.iter_mut().zip(&self.hashes) {
+            let Some(server) = servers.get(&**name) else {
+                check.is_unconfirmed = has_changed;
+                continue;
+            };
+            // A backend whose probe was deleted relies on its origin.
+            let is_changed = has_changed
+                && server.has_check
+                && hash_check(server.keys.to_table(), proxy) != *hash;
+            if is_changed {
+                file.changed.push(Arc::clone(name));
+            }
+            check.is_unconfirmed =
+                is_changed || server.defect.is_some() || server.is_left_on(&bridges, proxy);
+        }
+        file.with_init_state = source.list_with_init_state();
+    }
+
+    /// Leaves all servers to the proxy if a source that cannot be compared `has_changed`, and otherwise none.
+    fn assume(&mut self, has_changed: bool) {
+        let file = Arc::make_mut(&mut self.file);
+        file.changed.clear();
+        for (name, check) in &mut file.checks {
+            check.is_unconfirmed = has_changed;
+            if has_changed {
+                file.changed.push(Arc::clone(name));
+            }
+        }
     }
 }
 
@@ -86,14 +238,7 @@ impl Digest {
         let (mut servers, mut checks) = (Xxh3::new(), Xxh3::new());
         for server in &sorted {
             let mut keys = server.keys.to_table();
-            // The owner of a file can differ between servers.
-            keys.remove("tenant");
-            // This key comes from an option, and not from the source.
-            keys.remove("avoid");
-            // The snapshots of release 0.3.0 lack this key, which follows from the address.
-            if proxy == Proxy::Varnish {
-                keys.remove("addresses");
-            }
+            remove_incidental_keys(&mut keys, proxy);
             let address = keys.get("address").map(ToString::to_string);
             servers
                 .update(format!("{}\n{}\n", server.name, address.unwrap_or_default()).as_bytes());
@@ -131,6 +276,7 @@ pub(crate) fn render(
             Proxy::Haproxy | Proxy::Nginx => Conversion::new(converted),
             _ => Conversion::new(&convert(&proxy, Checks::Optional).ok()?),
         };
+        let verifies_certificates = proxy.kind == Proxy::Nginx;
         let digest = Digest::new(&conversion.ok()?, proxy.kind);
         let origins =
             Some(hash_origins(&parse_origins(&text))).filter(|hash| *hash != digest.checks);
@@ -138,6 +284,8 @@ pub(crate) fn render(
             proxy,
             digest,
             origins,
+            named_checks: parse_named_checks(&text).as_ref().map(hash_named_checks),
+            verifies_certificates,
         })
         .ok()
     };
@@ -150,27 +298,91 @@ pub(crate) fn render(
     }
 }
 
-/// Leaves each server of `snapshot` to the proxy if its check in `source` cannot be reproduced, which
-/// an older release may have overlooked, or if it is on a local container bridge.
-fn withdraw_unfaithful_checks(snapshot: &mut ConvertedFile, source: &Conversion, proxy: Proxy) {
-    let bridges = Bridges::current();
-    let unfaithful = source
-        .servers
-        .iter()
-        .filter(|server| server.defect.is_some() || server.is_left_on(&bridges, proxy));
-    let names: HashSet<&str> = unfaithful.map(|server| &*server.name).collect();
-    for (name, check) in &mut snapshot.checks {
-        check.is_unconfirmed = names.contains(&**name);
-    }
-    snapshot.with_init_state = source.list_with_init_state();
+/// Returns whether the snapshots `old` and `new` were converted from the same source, and that source still has the
+/// checks from which `old` was converted. The operator may have edited `old`, and another release may have written it.
+pub(crate) fn has_same_source(old: &str, new: &str) -> bool {
+    let parse = |text: &str| {
+        let comment = text
+            .lines()
+            .find_map(|line| line.strip_prefix(CONVERTED_FROM))?;
+        serde_json::from_str::<Record>(comment).ok()
+    };
+    let (Some(record), Some(new)) = (parse(old), parse(new)) else {
+        return false;
+    };
+    record.proxy == new.proxy
+        && convert(&record.proxy, Checks::Optional)
+            .and_then(|converted| Conversion::new(&converted))
+            .is_ok_and(|source| {
+                !record.is_outdated(old, &source, &Digest::new(&source, record.proxy.kind))
+            })
 }
 
 struct Snapshot {
     content: Arc<StoredOrigins>,
-    converted: Option<Arc<ConvertedFile>>,
+    unedited: Option<Unedited>,
     record: Record,
     stamps: Stamps,
     warning: Option<String>,
+}
+
+impl Snapshot {
+    /// Converts the source, and leaves the servers whose checks have changed to the proxy. Returns a warning if the
+    /// snapshot is outdated.
+    fn compare_with_source(&mut self) -> Option<String> {
+        let proxy = &self.record.proxy;
+        let mut detail = String::new();
+        let is_outdated = match self.stamps.convert(proxy) {
+            Ok((source, _)) => {
+                let digest = Digest::new(&source, proxy.kind);
+                if let Some(unedited) = &mut self.unedited {
+                    let has_changed = digest.checks != self.record.digest.checks;
+                    unedited.compare(&source, proxy.kind, has_changed);
+                }
+                self.record
+                    .is_outdated(&self.content.text(), &source, &digest)
+            }
+            // A source that the agent's user cannot convert is compared by its modification time.
+            Err(error) => {
+                let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+                let written = modified(self.content.path());
+                let is_newer = self.stamps.paths().any(|path| modified(path) > written);
+                if let Some(unedited) = &mut self.unedited {
+                    unedited.assume(is_newer);
+                }
+                detail = format!(" and cannot be compared ({})", error.what);
+                is_newer
+            }
+        };
+        let changed = self
+            .unedited
+            .as_ref()
+            .map(|unedited| &*unedited.file.changed);
+        let effect = match changed.unwrap_or_default() {
+            [] if !is_outdated => return None,
+            [] => String::new(),
+            changed @ [first, ..] => format!(
+                "; the proxy's own check decides for {}, such as {first:?}",
+                count_with_noun(changed.len(), "server")
+            ),
+        };
+        Some(format!(
+            "the configuration of {proxy} has changed{detail}, so the checks in {} may be outdated{effect}\n  \
+             help: replace that file with the output of `watchfire config convert`, or follow the \
+             configuration with [[origins.follow]]; if the checks should differ, delete the file's \"{}\" line",
+            self.content.path().display(),
+            CONVERTED_FROM.trim_end()
+        ))
+    }
+}
+
+/// The results of comparing the snapshots with their sources, for the agent's status.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Comparison {
+    /// One warning for each snapshot whose source has changed.
+    pub(crate) warnings: Vec<String>,
+    /// The hosts of each source in which Envoy's module has replaced a check.
+    pub(crate) envoy_hosts: Vec<Arc<Inventory>>,
 }
 
 /// The active snapshots.
@@ -209,7 +421,7 @@ impl Snapshots {
             {
                 let (stamps, warning) = Default::default();
                 self.files.push(Snapshot {
-                    converted: record.find_converted(&content, defaults),
+                    unedited: record.find_unedited(&content, defaults),
                     content,
                     record,
                     stamps,
@@ -222,44 +434,17 @@ impl Snapshots {
     /// Examines each source that has changed, and logs the new warnings.
     pub(crate) fn compare_with_sources(&mut self) {
         let have_bridges_changed = self.bridges.update();
-        for it in &mut self.files {
-            let (proxy, path) = (&it.record.proxy, it.content.path().display());
-            let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
-            let is_newer = || {
-                proxy
-                    .files
-                    .iter()
-                    .any(|file| modified(file) > modified(it.content.path()))
-            };
-            if !it.stamps.have_changed() && !have_bridges_changed {
+        for snapshot in &mut self.files {
+            if !snapshot.stamps.have_changed() && !have_bridges_changed {
                 continue;
             }
-            // A source that the agent's user cannot read is compared by its modification time.
-            let change = match it.stamps.convert(proxy) {
-                Ok((now, _)) => {
-                    if let Some(converted) = &mut it.converted {
-                        withdraw_unfaithful_checks(Arc::make_mut(converted), &now, proxy.kind);
-                    }
-                    let digest = Digest::new(&now, proxy.kind);
-                    it.record.digest.differs_from(&digest).then(String::new)
-                }
-                Err(error) => {
-                    is_newer().then(|| format!(" and cannot be compared ({})", error.what))
-                }
-            };
-            let warning = change.map(|detail| {
-                format!(
-                    "the configuration of {proxy} has changed{detail}, so the checks in {path} may \
-                     be outdated\n  help: replace that file with the output of `watchfire config \
-                     convert`, or follow the configuration with [[origins.follow]]; if the checks \
-                     should differ, delete the file's \"{}\" line",
-                    CONVERTED_FROM.trim_end()
-                )
-            });
-            if let Some(warning) = warning.as_ref().filter(|_| warning != it.warning) {
+            let warning = snapshot.compare_with_source();
+            if warning != snapshot.warning
+                && let Some(warning) = &warning
+            {
                 tracing::warn!("{warning}");
             }
-            it.warning = warning;
+            snapshot.warning = warning;
         }
     }
 
@@ -267,13 +452,23 @@ impl Snapshots {
     pub(crate) fn unedited(&self) -> impl Iterator<Item = &Arc<ConvertedFile>> {
         self.files
             .iter()
-            .filter_map(|snapshot| snapshot.converted.as_ref())
+            .filter_map(|snapshot| Some(&snapshot.unedited.as_ref()?.file))
     }
 
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        self.files
-            .iter()
-            .filter_map(|it| it.warning.clone())
-            .collect()
+    pub(crate) fn comparison(&self) -> Comparison {
+        let mut comparison = Comparison::default();
+        for Snapshot {
+            record,
+            stamps,
+            warning,
+            ..
+        } in &self.files
+        {
+            comparison.warnings.extend(warning.clone());
+            if record.proxy.kind == Proxy::Envoy && stamps.uses_module {
+                comparison.envoy_hosts.extend(stamps.inventory.clone());
+            }
+        }
+        comparison
     }
 }

@@ -66,7 +66,7 @@ impl Stamps {
         Ok((conversion, remarks.collect()))
     }
 
-    fn paths(&self) -> impl Iterator<Item = &Path> {
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
         self.files.iter().map(|it| &*it.0)
     }
 }
