@@ -85,17 +85,21 @@ def make_module(build: Build, proxy: str, program: str | Path, prefix: Sequence[
     return Path(run(*prefix, *command, *linking, "--output", WORK / proxy, env=env).strip())
 
 
-def add_removal_warning(root: Path, proxy: str) -> None:
-    contents.copy(root, "DEBIAN/prerm", REPOSITORY, "agent/debian/module-references")
-    script = root / "DEBIAN/prerm"
-    script.write_text(script.read_text().replace("@PROXY@", proxy))
+def append_module_lines(root: Path, proxy: str, script: str) -> None:
+    """Appends the handling of the proxy's configuration to the maintainer `script`, or creates it."""
+    text = (REPOSITORY / "agent/debian/module-lines").read_text()
+    path = root / "DEBIAN" / script
+    path.parent.mkdir(exist_ok=True)
+    with path.open("a") as file:
+        file.write(text.replace("@PROXY@", proxy).replace("@PACKAGE@", root.name))
+    path.chmod(0o755)
 
 
 def envoy_deb(build: Build, output: Path) -> None:
     root = contents.create_root("envoy-mod-watchfire")
     module = make_module(build, "envoy", REPOSITORY / "target/tools/bin/envoy")
     contents.copy_stripped(build, module, root / "usr/lib/envoy" / module.name)
-    add_removal_warning(root, "envoy")
+    append_module_lines(root, "envoy", "postrm")
     text = "Watchfire health verdicts for Envoy\n A health checker, as a dynamic module."
     pack_deb(root, output, "httpd", [LIBC, LIBRARY, "libjansson4"], text)
 
@@ -106,7 +110,8 @@ def varnish_deb(build: Build, output: Path, prefix: Sequence[Path] = ()) -> None
     directory = run("pkg-config", "--variable=vmoddir", "varnishapi").strip().lstrip("/")
     contents.copy_stripped(build, module, root / directory / module.name)
     contents.copy(root, "DEBIAN/", REPOSITORY, "agent/proxies/varnish/postinst")
-    add_removal_warning(root, "varnish")
+    for script in ("postinst", "postrm"):
+        append_module_lines(root, "varnish", script)
     if prefix:
         provides = run(*prefix, "sh", "-c", 'dpkg-deb -f "$DEBIAN_ROOT"/apt/archives/varnish_*.deb Provides')
     else:

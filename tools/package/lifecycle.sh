@@ -135,7 +135,7 @@ verify_adoption() {
   fi
   local package
   package=$(there dpkg-query --show --showformat "\${Package}" "*$1*watchfire")
-  holds "an early removal names the lines" has "^/etc/$1/.*:[0-9]*:.*watchfire" there dpkg --no-triggers --remove "$package"
+  holds "an early removal names the files" has "^/etc/$1/" there dpkg --no-triggers --remove "$package"
   holds "the package installs again" there sh -c "dpkg --install /root/packages/${package}_*.deb"
   [ "$1" = envoy ] || return 0
   there sh -c 'gpasswd --delete envoy watchfire-readers; systemctl restart envoy' > /dev/null

@@ -44,7 +44,8 @@ build_package() {
     } >"$root/DEBIAN/$script"
     chmod 755 "$root/DEBIAN/$script"
   done
-  sed '1d; s/@PROXY@/nginx/' "$repository/agent/debian/module-references" >>"$root/DEBIAN/prerm"
+  sed "1d; s/@PROXY@/nginx/; s/@PACKAGE@/$package/" "$repository/agent/debian/module-lines" |
+    tee -a "$root/DEBIAN/postinst" >>"$root/DEBIAN/postrm"
 
   libc=$(objdump -T "$output/$library" | grep -o 'GLIBC_[0-9.]*' | sort -V | tail -n 1)
   cat >"$root/DEBIAN/control" <<CONTROL
