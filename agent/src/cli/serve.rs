@@ -1,16 +1,18 @@
 //! `watchfire serve`: answers HTTP health requests from the table.
 
 use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use listenfd::ListenFd;
+use nix::sys::socket::{Shutdown, shutdown};
 use watchfire_serve::Settings;
 
 use super::output::Failure;
 use super::routing::RoutingOptions;
-use crate::daemon::{JOURNAL_SOCKET, LogFormat, start_logging};
+use crate::daemon::{JOURNAL_SOCKET, LogFormat, Supervisor, start_logging};
 
 /// Answer a proxy's HTTP health requests from the table.
 ///
@@ -57,25 +59,53 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Returns the listener that the service manager has passed, if any. Call this function before any
-/// other thread starts, because it changes the environment.
-fn take_activated_listener() -> Result<Option<TcpListener>, Failure> {
-    let mut sockets = ListenFd::from_env();
-    let listener = match sockets.len() {
-        0 | 1 => sockets.take_tcp_listener(0).map_err(|it| it.to_string()),
-        count => Err(format!("there are {count} sockets")),
-    };
-    let explain = |cause| {
+/// The name under which the service manager keeps the listener of `--listen` between two processes.
+const STORED_NAME: &str = "listen";
+
+/// Returns the listener of a socket unit, or else the one for `address` that an earlier process has stored. Call this
+/// function before any other thread starts, because it changes the environment.
+fn take_inherited_listener(
+    address: SocketAddr,
+    manager: Option<&Supervisor>,
+) -> Result<Option<TcpListener>, Failure> {
+    let explain = |cause: String| {
         format!(
             "failed to use the socket from the service manager: {cause}\n  \
              help: give the socket unit exactly one ListenStream=, with a TCP address"
         )
     };
-    Ok(listener.map_err(explain)?)
+    let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
+    let stored_index = names.split(':').position(|name| name == STORED_NAME);
+    let mut sockets = ListenFd::from_env();
+    let unit_indexes =
+        Vec::from_iter((0..sockets.len()).filter(|index| Some(*index) != stored_index));
+    let mut take = |index| {
+        sockets
+            .take_tcp_listener(index)
+            .map_err(|error| explain(error.to_string()))
+    };
+    let activated = match unit_indexes[..] {
+        [] => None,
+        [index] => take(index)?,
+        _ => return Err(explain(format!("there are {} sockets", unit_indexes.len())).into()),
+    };
+    let Some(stored) = stored_index.map(take).transpose()?.flatten() else {
+        return Ok(activated);
+    };
+    if activated.is_none() && stored.local_addr().ok() == Some(address) {
+        return Ok(Some(stored));
+    }
+    if let Some(manager) = manager {
+        manager.remove_listener(STORED_NAME);
+    }
+    // This frees the port at once, although the service manager closes its copy later.
+    let _ = shutdown(stored.as_raw_fd(), Shutdown::Both);
+    Ok(activated)
 }
 
 pub(super) fn run_serve_command(options: &Options) -> Result<(), Failure> {
-    let listener = take_activated_listener()?;
+    let manager = Supervisor::from_environment();
+    let mut listener = take_inherited_listener(options.listen, manager.as_ref())?;
     let format = if options.json {
         LogFormat::Json
     } else {
@@ -90,5 +120,12 @@ pub(super) fn run_serve_command(options: &Options) -> Result<(), Failure> {
     });
     settings.tries_stale_down_last = !options.routing.is_stale_policy_explicit();
     settings.tls_files = options.tls_certificate.clone().zip(options.tls_key.clone());
+    if let (None, Some(manager)) = (&listener, manager) {
+        let bound = watchfire_serve::listen(options.listen)?;
+        if let Err(error) = manager.store_listener(STORED_NAME, &bound) {
+            tracing::warn!(%error, "failed to pass the port to the service manager, so a restart will close it");
+        }
+        listener = Some(bound);
+    }
     Ok(watchfire_serve::run_on(listener, settings)?)
 }

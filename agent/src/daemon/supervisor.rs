@@ -5,12 +5,15 @@
 //! the variable is not set, nothing is sent.
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, IoSlice};
+use std::net::TcpListener;
+use std::os::fd::AsRawFd as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use tokio::time::{Instant, sleep, timeout};
 use watchfire_config::AgentConfig;
 
@@ -75,6 +78,25 @@ impl Supervisor {
     fn send_notification(&self, state: &str) {
         // An error is ignored: the service manager either gets a later notification or times out.
         let _ = self.socket.send_to_addr(state.as_bytes(), &self.to);
+    }
+
+    /// Lets the service manager keep `listener` open, and pass it to the next process under `name`.
+    pub(crate) fn store_listener(&self, name: &str, listener: &TcpListener) -> io::Result<()> {
+        let state = format!("FDSTORE=1\nFDNAME={name}");
+        self.socket.connect_addr(&self.to)?;
+        sendmsg::<()>(
+            self.socket.as_raw_fd(),
+            &[IoSlice::new(state.as_bytes())],
+            &[ControlMessage::ScmRights(&[listener.as_raw_fd()])],
+            MsgFlags::empty(),
+            None,
+        )?;
+        Ok(())
+    }
+
+    /// Lets the service manager close the listener that it keeps under `name`.
+    pub(crate) fn remove_listener(&self, name: &str) {
+        self.send_notification(&format!("FDSTOREREMOVE=1\nFDNAME={name}"));
     }
 
     /// Restarts the service manager's watchdog timeout.

@@ -28,6 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
 use watchfire_table::PoolRule;
 
+pub use crate::connections::listen;
 use crate::limits::SERVE_MAINTENANCE_INTERVAL;
 use crate::responder::Responder;
 
@@ -87,7 +88,7 @@ pub fn run_with(options: Options) -> io::Result<()> {
     run_on(None, options)
 }
 
-/// Answers requests like [`run_with`]. If the service manager has passed a listener as `inherited`,
+/// Answers requests like [`run_with`]. If the service manager keeps the listener `inherited` open,
 /// it replaces [`Settings::listen`], and the open connections are drained before this returns.
 ///
 /// # Errors
@@ -101,9 +102,11 @@ pub fn run_on(inherited: Option<TcpListener>, options: Options) -> io::Result<()
         let mut interrupt = signal(SignalKind::interrupt())?;
         let is_activated = inherited.is_some();
         let listener = match inherited {
-            Some(it) => it.set_nonblocking(true).and_then(|()| it.try_into())?,
-            None => connections::listen(options.settings.listen)?,
+            Some(listener) => listener,
+            None => listen(options.settings.listen)?,
         };
+        listener.set_nonblocking(true)?;
+        let listener = tokio::net::TcpListener::from_std(listener)?;
         tracing::info!(address = %listener.local_addr()?, "listening for HTTP health requests");
         let responder = Rc::new(RefCell::new(Responder::new(options)));
         let slots = connections::Slots::new();
