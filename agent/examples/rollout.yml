@@ -4,7 +4,8 @@
 #   ansible-playbook -i INVENTORY rollout.yml -e packages=DIRECTORY -e config=DIRECTORY
 #
 # `packages` has the .deb or .rpm files of one release. `config` has the content of /etc/watchfire,
-# which that release must accept. A *.toml file that is not in `config` is deleted if root owns it.
+# which that release must accept. A *.toml file that root owns and `config` lacks moves to a new
+# directory in /var/backups/watchfire.
 - name: Roll out Watchfire
   hosts: all
   serial: 1
@@ -21,8 +22,9 @@
       {{ (['apt-get', '--allow-downgrades', '--no-remove'] if is_debian else ['dnf']) + ['install', '-y'] + paths }}
     cache: /var/cache/watchfire-rollout
     stage: "{{ cache }}/stage"
-    # Deletes and prints the obsolete files below the working directory. Tenants keep their files.
-    prune: find . -name '*.toml' ! -type d -user root ! -exec test -e {{ stage }}/config/{} \; -print -delete
+    backups: /var/backups/watchfire
+    # Selects the obsolete files below the working directory. Tenants keep their files.
+    find_obsolete: find . -name '*.toml' ! -type d -user root ! -exec test -e {{ stage }}/config/{} \;
   environment: { LC_ALL: C, DEBIAN_FRONTEND: noninteractive }
   tasks:
     - name: Check the packages
@@ -71,7 +73,7 @@
             cp -a /etc/watchfire/. {{ stage }}/etc
             cp -a --remove-destination {{ stage }}/config/* {{ stage }}/etc
             cd {{ stage }}/etc
-            {{ prune }}
+            {{ find_obsolete }} -delete
             systemd-run --quiet --wait --pipe --collect --uid=watchfire \
               -p "$(systemctl show watchfire -p SupplementaryGroups)" \
               -p "$(systemctl show watchfire -p AmbientCapabilities)" \
@@ -89,12 +91,23 @@
           diff: false
 
         # The reload keeps the origins that move to another source. It fails if the agent is stopped or too old.
-        - name: Delete the obsolete origins files
+        - name: Move the obsolete origins files aside
           ansible.builtin.shell:
             chdir: /etc/watchfire
-            cmd: watchfire reload --config agent.toml >&2; {{ prune }}
-          register: deletion
-          changed_when: deletion.stdout != ''
+            cmd: |
+              watchfire reload --config agent.toml >&2
+              set -e
+              [ -n "$({{ find_obsolete }} -print)" ] || exit 0
+              mkdir -p {{ backups }}
+              # Only root can enter this directory.
+              aside=$(mktemp -d {{ backups }}/$(date -u +%Y-%m-%dT%H%M%SZ).XXXX)
+              {{ find_obsolete }} -exec sh -ec 'for file; do mkdir -p "$0/${file%/*}"; mv -v "$file" "$0/$file"; done' "$aside" {} +
+          register: move
+          changed_when: move.stdout != ''
+
+        - name: List the moved files
+          ansible.builtin.debug: { var: move.stdout_lines }
+          when: move.changed
       always:
         - name: Delete the staged files
           ansible.builtin.file: { path: "{{ stage }}", state: absent }

@@ -66,6 +66,15 @@ roll_out() {
   holds "with the remedy" grep -q allow-removals "$work/recap"
   holds "it continues if the removal is allowed" play new config -e allow_removals=true
   holds "the origins are removed" within 5 on_each fails is_listed 'shop-[23]'
+
+  origin shop-4 | write a.toml
+  origin shop-5 | write "it's b.toml"
+  holds "the playbook meets further obsolete files" play new config -e allow_removals=true
+  holds "and lists them" grep -q "renamed.*/var/backups/watchfire/.*a.toml" "$work/recap"
+  holds "every version of each file is kept" \
+    test "$(there grep -rho 'shop-.' /var/backups/watchfire | sort | xargs)" = "shop-2 shop-3 shop-4 shop-5"
+  holds "where only root can read it" fails has shop- as watchfire grep -rh shop- /var/backups/watchfire
+  holds "and the agent does not load it" within 5 fails is_listed 'shop-[2-5]'
 }
 
 # Upgrades from the packages in $1, replaces the snapshots with followed files, and reverts both at once.
@@ -104,11 +113,11 @@ roll_back() {
   holds "every service runs that version" on_each runs new
   holds "nginx reloads" on_each there systemctl reload nginx
   holds "the playbook switches to followed files" play new followed -e "$services"
-  holds "the snapshots are deleted" on_each fails has toml there ls /etc/watchfire/origins.d
+  holds "the snapshots are moved aside" on_each fails has toml there ls /etc/watchfire/origins.d
   first=${hosts[0]} holds "a server switches to socket activation" \
     there sh -ec 'systemctl disable --now watchfire-serve; systemctl enable --now watchfire-serve.socket'
 
-  refuses "a rollback with the newer configuration" old followed '\(avoid\|follow\|health_path\|move_clients\|announcer\)'
+  refuses "a rollback with the newer configuration" old followed verify_depth
   holds "the playbook rolls back to $(version_of old)" play old config -e "$services" "${@:2}"
   holds "every service runs that version" on_each runs old
   holds "nginx reloads" on_each there systemctl reload nginx
@@ -137,7 +146,8 @@ configure_checks() {
 write_configurations() {
   local proxy source
   cp -r "$work/config" "$work/followed"
-  printf '[defaults]\navoid = true\n' >> "$work/followed/agent.toml"
+  # The rollback must meet a key that the previous release does not support.
+  printf '[defaults]\navoid = true\nverify_depth = 9\n' >> "$work/followed/agent.toml"
   dpkg-deb --extract "$work"/old/watchfire_*.deb "/proc/$first/root/root/old"
   for source in /etc/haproxy/haproxy.cfg /etc/nginx/nginx.conf; do
     proxy=$(basename "${source%.*}")
@@ -146,8 +156,6 @@ write_configurations() {
   done
   # These keys apply to nginx.
   printf '%s\n' 'health_path = "/"' 'pool = [{ match = "shop", move_clients = true }]' >> "$work/followed/agent.toml"
-  # The rollback must meet a key that the previous release does not support.
-  printf '[reports]\nsocket = "/run/watchfire/reports.sock"\nannouncer = "www-data"\n' >> "$work/followed/agent.toml"
 }
 
 start_client() {
