@@ -138,7 +138,7 @@ verify_adoption() {
   holds "an early removal names the files" has "^/etc/$1/" there dpkg --no-triggers --remove "$package"
   holds "the package installs again" there sh -c "dpkg --install /root/packages/${package}_*.deb"
   [ "$1" = envoy ] || return 0
-  there sh -c 'gpasswd --delete envoy watchfire-readers; systemctl restart envoy' > /dev/null
+  there sh -c 'gpasswd --delete envoy watchfire-readers; sleep 2; systemctl restart envoy' > /dev/null
   holds "doctor notices an Envoy without access" within 30 has 'module does not report' there watchfire doctor
   there sh -c 'gpasswd --add envoy watchfire-readers; systemctl restart envoy' > /dev/null
   holds "and Envoy recovers" within 20 avoids 6081
@@ -158,7 +158,7 @@ lifecycle() {
     for step in begin_trial end_trial remove_watchfire; do
       count_failures "$step $proxy" "$step" "$proxy"
       case $step:$proxy in
-        begin_trial:varnish | end_trial:envoy | remove_watchfire:envoy) echo "    This step restarts $proxy." ;;
+        end_trial:envoy | remove_watchfire:envoy) echo "    This step restarts $proxy." ;;
         *) holds "  no request has failed" test "$failures" = 0 ;;
       esac
       [ "$step" != end_trial ] || verify_adoption "$proxy"

@@ -166,7 +166,7 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
     }
     let [added, by_url, by_proxy] =
         ["added", "remote", "proxy"].map(|source| read.generated.origin_count_for_source(source));
-    let changes = upgrade::list_changes(&config, &read);
+    let changes = upgrade::list_changes(&config, &read, &reading.briefing);
     let origins = read.origins;
     let cost = Cost::estimate(&origins.origins, config.gossip.period);
     if options.format.json {

@@ -6,6 +6,7 @@ use serde::Serialize;
 use watchfire_api::AdminCall;
 use watchfire_config::{AgentConfig, Redacted};
 
+use crate::sources::briefing::Briefing;
 use crate::sources::files::Read;
 
 /// The release from which a POP upgrades.
@@ -22,13 +23,14 @@ pub(super) struct Change {
 
 /// Returns the changes for `agent`, whose origins are `read`. There are none once the agent runs this
 /// release.
-pub(super) fn list_changes(agent: &AgentConfig, read: &Read) -> Vec<Change> {
+pub(super) fn list_changes(agent: &AgentConfig, read: &Read, briefing: &Briefing) -> Vec<Change> {
     let mut changes = Vec::from_iter(read.origins.new_timeouts.iter().map(|file| Change {
         key: file.key,
         what: format!("{}:{}: {}", file.file, file.line, file.what),
         help: file.help,
     }));
     changes.extend(find_private_addresses(agent, read));
+    changes.extend(find_changed_servers(briefing));
     changes.extend(find_renamed_targets(read));
     changes.extend(find_control_plane_changes(agent));
     if !changes.is_empty() && runs_this_release(agent) {
@@ -90,6 +92,20 @@ fn find_private_addresses(agent: &AgentConfig, read: &Read) -> Option<Change> {
             describe_origins(names.filter(may_be_denied))?
         ),
         help: "run `chown root` on a file that belongs to no tenant, or add its networks to probe.allow",
+    })
+}
+
+fn find_changed_servers(briefing: &Briefing) -> Option<Change> {
+    let (file, _) = briefing.list_changed_servers().next()?;
+    let servers = describe_origins(briefing.list_changed_servers().map(|(_, server)| server))?;
+    Some(Change {
+        key: "outdated_snapshot",
+        what: format!(
+            "{}: the proxy's own check takes over for {servers}, because that check has changed since \
+             the snapshot",
+            file.display()
+        ),
+        help: "convert the proxy's configuration again, or follow it",
     })
 }
 

@@ -8,7 +8,7 @@
 
 mod active;
 pub(crate) mod added;
-mod briefing;
+pub(crate) mod briefing;
 mod diff;
 pub(crate) mod files;
 pub(crate) mod follow;

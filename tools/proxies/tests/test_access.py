@@ -124,3 +124,25 @@ class Access(Case):
         self.start_agent()
         wait_until("the access", lambda: self.list_usable(TENANT_USER) == list(FILES), 0.1)
         self.assertEqual(self.list_usable(TENANT_USER + 1), list(FILES))
+
+    def test_the_steps_do_not_outdate_the_snapshot_of_a_source_that_the_agent_cannot_read(self):
+        self.run_script(f"echo watchfire:x:{AGENT_USER}:{AGENT_USER}::/:/bin/false >> /etc/passwd; echo watchfire:x:{AGENT_USER}: >> /etc/group")
+        self.edge.config.parent.mkdir(mode=0o750)
+        os.chown(self.edge.config.parent, 0, AGENT_USER)
+        self.stack.enter_context(contextlib.closing(Origin("10.20.0.1")))
+        file = self.edge.home / "default.vcl"
+        replace_file(file, VCL, mode=0o600)
+        varnish = Varnish(home=self.edge.home, port=8000, file=file, jail="unix,user=vcache", vmod_dir=Varnish.build())
+        self.stack.enter_context(varnish.run())
+        report = self.edge.init("--proxy-unit", "cache", "--from", file)
+        snapshot = self.edge.config.parent / "origins.d/varnish.toml"
+        self.assertEqual((report["follows"], snapshot.stat().st_mode & 0o777), (False, 0o640))
+        self.edge.start_agent()
+        for step in report["steps"][1:3]:
+            edits = [line for line in step["commands"] if "watchfire-undo" in line]
+            self.run_script("systemctl() { :; }\n" + "\n".join(edits))
+        self.assertIn("watchfire.attach()", file.read_text())
+        self.edge.command("reload")
+        self.wait_for('"outdated_snapshots":[]', "status", "--json")
+        file.write_text(file.read_text().replace("/health", "/ready"))
+        self.wait_for("the proxy's own check decides for 1 server", "status", "--json")

@@ -246,8 +246,8 @@ class Bridges(Setup):
         servers = "".join(f" server {name} {host}:8080 check inter 500ms\n" for name, host in (hosts | {"named": "app.test"}).items())
         file = self.files / "haproxy.cfg"
         file.write_text(HAPROXY.format(" stats socket /run/admin level admin\n", servers))
-        [uncovered] = self.edge.init("--follow", "--from", file)["coverage"]["uncovered"]
-        self.assertEqual((uncovered["server"], "container bridge" in uncovered["cause"]), ("shop/docker", True))
+        uncovered = self.edge.init("--follow", "--from", file)["coverage"]["uncovered"]
+        self.assertEqual({server["server"]: "container bridge" in server["cause"] for server in uncovered}, {"shop/docker": True, "shop/named": True})
         self.edge.start_agent()
         self.start([self.haproxy, "-db", "-f", file])
         self.edge.service("sync", [self.edge.program, "sync", "haproxy", "/run/admin"]).start()

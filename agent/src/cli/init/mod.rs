@@ -17,6 +17,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use nix::unistd::{AccessFlags, eaccess};
 use serde::Serialize;
 use watchfire_config::{AgentConfig, ConfigErrors};
 use watchfire_convert::remark::{Remark, Severity};
@@ -31,7 +32,7 @@ use super::output::{Failure, Format, print_json};
 use super::target_list;
 use super::text::count_with_noun;
 use super::transcript::escape_for_terminal;
-use crate::credentials::service_user::PACKAGED_DIR;
+use crate::credentials::service_user::{self, PACKAGED_DIR};
 use crate::sources::follow::snapshot;
 use crate::sources::remote::list::TargetList;
 
@@ -143,6 +144,31 @@ struct Import {
     is_snapshot: bool,
 }
 
+impl Import {
+    fn files(&self) -> impl Iterator<Item = &PathBuf> {
+        let included = self.converted.dependencies.iter().map(|file| &file.path);
+        included.filter(|path| path.exists()).chain([&self.from])
+    }
+
+    /// Returns the access for a file with settings from this configuration.
+    fn access(&self) -> Access {
+        // Other users cannot read the proxy's environment.
+        if self.converted.variables.is_empty() {
+            Access::of_sources(self.files())
+        } else {
+            Access::Private
+        }
+    }
+
+    /// Returns whether the agent with the file `config` can read all files of this configuration.
+    fn is_readable_by_agent(&self, config: &Path) -> Result<bool, String> {
+        let is_readable = |path: &PathBuf| eaccess(path, AccessFlags::R_OK).is_ok();
+        service_user::run_as(service_user::find(config).as_ref(), || {
+            self.files().all(is_readable)
+        })
+    }
+}
+
 pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
     if let Some(url) = discovery::find_url(&options.from)? {
         if options.snapshot {
@@ -181,7 +207,11 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
         .and_then(|import| follow::choose(options, import, &config, &mut report));
     let text = render_agent_toml(options, options.avoid, None)
         + plan.as_ref().map_or("", |it| &it.section);
-    let is_key_new = write_common_files(options, &text, Access::Usual, &mut report)?;
+    let access = match (&plan, &import) {
+        (Some(_), Some(import)) => import.access(),
+        _ => Access::Usual,
+    };
+    let is_key_new = write_common_files(options, &text, access, &mut report)?;
     let (followed, pools) = plan.as_ref().and_then(|it| it.preview(&config)).unzip();
     report.follows = followed.is_some();
     report.origins = followed
@@ -211,13 +241,11 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
             pools.as_deref().unwrap_or_default(),
         );
     }
-    if let Some(import) = &mut import
-        && options.avoid
-        && import.is_snapshot
-    {
-        import.converted.enable_avoidance();
-    }
-    if let Some(import) = &import {
+    if let Some(import) = import.as_mut().filter(|import| import.is_snapshot) {
+        if options.avoid {
+            import.converted.enable_avoidance();
+        }
+        import.setup.keeps_times = !import.is_readable_by_agent(&config)?;
         write_snapshot(options, import, &origins_dir, &mut report)?;
     }
     let warnings = &mut report.warnings;
@@ -428,13 +456,13 @@ fn write_snapshot(
     let (program, converted) = (import.program, &import.converted);
     // An empty file would prevent a second run from writing the origins.
     let active = converted.origins.iter().filter(|it| it.off.is_none());
-    if converted.origins.is_empty() || !import.is_snapshot {
+    if converted.origins.is_empty() {
         return Ok(());
     }
     let name = program.name().to_lowercase();
     let text = snapshot::render(converted, program, &options.from, &import.from);
     let file =
-        files::create_validated_file(&snapshot_path(program, dir), &text, Access::Usual, |_| {
+        files::create_validated_file(&snapshot_path(program, dir), &text, import.access(), |_| {
             Ok(())
         })?;
     let has_same_source = || {

@@ -114,6 +114,10 @@ pub(super) struct Setup {
     /// Whether systemd cannot reload the unit.
     #[serde(skip)]
     pub(super) lacks_reload: bool,
+    /// Whether the agent cannot read the files of a snapshot, and notices an edit only by their
+    /// modification times. The steps must then keep those times.
+    #[serde(skip)]
+    pub(super) keeps_times: bool,
     /// The user that reports the proxy's loads, unless the agent trusts it by default.
     #[serde(skip)]
     pub(super) reporter: Option<String>,

@@ -5,25 +5,36 @@
 
 use std::path::Path;
 
-use super::{quote_path, shell_quote};
+use super::{Setup, quote_path, shell_quote};
 
 /// The start of the paths of the original contents. An `include` pattern could match a copy beside its file.
 const COPY: &str = "/run/watchfire-undo";
 
-#[derive(Default)]
 pub(super) struct Change {
+    keeps_times: bool,
     edits: Vec<String>,
     undo: Vec<String>,
-    copies: Vec<String>,
+    /// Each edited file, after the copy of its original content.
+    copies: Vec<(String, String)>,
 }
 
 impl Change {
+    pub(super) const fn new(setup: &Setup) -> Self {
+        Self {
+            keeps_times: setup.keeps_times,
+            edits: Vec::new(),
+            undo: Vec::new(),
+            copies: Vec::new(),
+        }
+    }
+
     /// Returns the path of a copy of `file`, and the command that makes it.
     fn copy(&mut self, file: &str) -> (String, String) {
         let copy = format!("{COPY}.{}", self.copies.len() + 1);
         self.undo.push(format!("cp {copy} {file}"));
-        self.copies.push(copy.clone());
-        let command = format!("install -m 600 {file} {copy}");
+        self.copies.push((copy.clone(), file.to_owned()));
+        let preserve = if self.keeps_times { " -p" } else { "" };
+        let command = format!("install{preserve} -m 600 {file} {copy}");
         (copy, command)
     }
 
@@ -66,12 +77,23 @@ impl Change {
 
     /// Returns the edits, and a last command that undoes them unless both `test` and `load` succeed.
     pub(super) fn finish(mut self, test: &str, load: &Load) -> Vec<String> {
-        self.undo.extend(load.recovery.clone());
-        let (command, undo) = (&load.command, self.undo.join("; "));
-        let clean_up = match &*self.copies {
+        let mut clean_up = Vec::new();
+        if self.keeps_times {
+            clean_up.extend(
+                self.copies
+                    .iter()
+                    .map(|(copy, file)| format!("touch -r {copy} {file}")),
+            );
+            self.undo.extend(clean_up.clone());
+        }
+        let copies = Vec::from_iter(self.copies.iter().map(|(copy, _)| copy.as_str()));
+        clean_up.push(match *copies {
             [] => ":".to_owned(),
-            copies => format!("rm {}", copies.join(" ")),
-        };
+            _ => format!("rm {}", copies.join(" ")),
+        });
+        self.undo.extend(load.recovery.clone());
+        let command = &load.command;
+        let [clean_up, undo] = [clean_up, self.undo].map(|commands| commands.join("; "));
         self.edits.push(format!(
             "if {test} && {command}; then {clean_up}; else {undo}; false; fi"
         ));

@@ -109,7 +109,7 @@ pub(super) fn plan(
                 setup.master.as_ref()
             )
         );
-        let mut change = Change::default();
+        let mut change = Change::new(setup);
         change.add_undo(format!(
             "cp {file} {file}.rejected; cp {file}.before-watchfire {file}"
         ));

@@ -158,7 +158,7 @@ fn add_socket(path: &str, files: &[PathBuf], setup: &Setup) -> Step {
         return Step::manual(Phase::Trial, text, "global", lines);
     };
     let marked = Vec::from_iter(lines.lines().map(|line| format!("{line} {MARK}")));
-    let mut change = Change::default();
+    let mut change = Change::new(setup);
     change.append(&file, marked.iter().map(String::as_str));
     let loaded = if setup.files.is_empty() {
         files

@@ -184,7 +184,7 @@ fn enable(layout: &NginxLayout, blocks: &[&NginxBlock], loaders: &[String]) -> C
     };
     let mark = |line: &str| format!("\\n{} {comment}", escape(line));
     let mut scripts = BTreeMap::<&Path, Vec<String>>::new();
-    let mut change = Change::default();
+    let mut change = Change::new(setup);
     // nginx accepts `load_module` only before the first block.
     if !loaders.is_empty()
         && let Some(first) = layout.blocks.first()

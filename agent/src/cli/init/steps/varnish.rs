@@ -61,7 +61,7 @@ pub(super) fn plan(
         commands.extend(grant_access_now(user, worker, host));
         // Directly after the version, the call precedes any `return` in the operator's `vcl_init`.
         let marked = String::from_iter(lines(DRY_RUN).map(|line| format!("\\n{line} {MARK}")));
-        let mut change = Change::default();
+        let mut change = Change::new(setup);
         change.substitute(
             file,
             &[format!("0,/^\\s*vcl [0-9.]*\\s*;/s//&{marked}\\n/")],
@@ -81,7 +81,7 @@ pub(super) fn plan(
         );
         steps.push(Step::new(Phase::Trial, text, commands));
     }
-    let mut change = Change::default();
+    let mut change = Change::new(setup);
     change.substitute(
         file,
         &[format!("s/watchfire.attach({DRY_RUN})/watchfire.attach()/")],
