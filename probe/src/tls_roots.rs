@@ -57,11 +57,16 @@ impl TrustedRoots {
     /// Fails if `options.tls_roots` cannot be read or contains no usable certificate.
     pub fn read(options: &Options) -> Result<Self, StartError> {
         let certificates: Arc<[_]> = trusted(options.tls_roots.as_deref())?.into();
+        let system_roots = match options.tls_roots {
+            Some(_) => trusted(None)?.into(),
+            None => Arc::clone(&certificates),
+        };
         let context = TlsContext::new(
             Arc::clone(&certificates),
             clock::wall_clock_us() / 1_000_000,
         )
         .map_err(|error| StartError::Tls(error.to_string()))?
+        .with_system_roots(system_roots)
         .resuming_by(tls_session::resume_session)
         .verifying_by(tls_verify::install_verify_callback);
         Ok(Self {

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use toml::{Spanned, Value as Toml};
 use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
-use watchfire_probe_core::stream::tls::FILE_KEYS;
+use watchfire_probe_core::stream::tls::{FILE_KEYS, VERIFY_AS};
 
 use super::keyed::bloom_bit;
 pub(super) use super::keyed::{ConsumedKeys, KeyTable};
@@ -563,7 +563,10 @@ impl Layers<'_> {
         written: &Spanned<Toml>,
     ) -> Option<KeyValue> {
         self.taken.take(key);
+        let is_nginx_ca = key == "ca_file" && self.find_value(VERIFY_AS).is_some();
         let found = match to_key_value(written.get_ref()) {
+            // nginx does not trust the agent's default.
+            _ if is_nginx_ca && level == KeyLevel::Agent => return None,
             KeyValue::Text(path) if key == HEADERS_FILE || FILE_KEYS.contains(&key) => {
                 let agents = self.agent_file.filter(|_| level == KeyLevel::Agent);
                 let by = agents.unwrap_or(self.source.path());
@@ -571,6 +574,8 @@ impl Layers<'_> {
                 self.source.record_referenced_file(&path);
                 match read_referenced_value(key, &path, by) {
                     Ok(value) => value,
+                    // nginx reads the file as root.
+                    Err(_) if is_nginx_ca => KeyValue::Text(String::new()),
                     Err(error) => {
                         self.failed.get_or_insert(error);
                         return None;

@@ -4,12 +4,21 @@ use serde_json::Value as Json;
 use toml::{Table, Value as Toml};
 
 /// The origin keys whose value is an integer.
-const NUMBERS: [&str; 6] = ["dscp", "fall", "mark", "rise", "threshold", "window"];
+const NUMBERS: [&str; 7] = [
+    "dscp",
+    "fall",
+    "mark",
+    "rise",
+    "threshold",
+    "verify_depth",
+    "window",
+];
 
 /// The origin keys whose value is a boolean.
-const FLAGS: [&str; 6] = [
+const FLAGS: [&str; 7] = [
     "avoid",
     "half_open",
+    "sni",
     "starttls",
     "tls_resumption",
     "verify",

@@ -31,7 +31,7 @@ const DELIBERATE_KEYS: &str = "body ca_file check combine degraded_status down_a
     down_at_once_status expect expect_answer expect_body expect_body_regex expect_headers expect_json \
     fall headers headers_file host initial kind method path query query_type rcode recipe rise \
     server_name service silence starttls steps threshold timeout tls_min_version use user verify \
-    verify_name window";
+    verify_as verify_depth verify_name window";
 
 fn is_deliberate(key: &str) -> bool {
     DELIBERATE_KEYS.split(' ').any(|known| known == key)
@@ -270,7 +270,7 @@ mod tests {
     fn every_key_is_classified() {
         const INCIDENTAL: &str = "address addresses alpn client_certificate client_key close \
             connect_timeout connection degraded_after degraded_headers dscp half_open interface mark \
-            name proxy_protocol source_address tls_resumption url version";
+            name proxy_protocol sni source_address tls_resumption url version";
         let mut classified = Vec::from(NEUTRAL_KEYS);
         classified.extend(DELIBERATE_KEYS.split(' ').chain(INCIDENTAL.split(' ')));
         classified.sort_unstable();

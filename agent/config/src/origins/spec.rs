@@ -92,7 +92,10 @@ fn reject_ineffective_keys(layers: &mut Layers<'_>, spec: &CheckSpec) -> Result<
             .filter(|_| layers.is_consumed(key));
         layer.is_some_and(|layer| by.is_none_or(|by| layer <= by))
     };
-    if spec.tls.as_ref().is_some_and(|tls| !tls.verify) && is_silenced(layers, "ca_file", "verify")
+    // A pool's `verify = false` joins the keys that were converted from nginx.
+    if spec.tls.as_ref().is_some_and(|tls| !tls.verify)
+        && is_silenced(layers, "ca_file", "verify")
+        && !layers.is_consumed("verify_as")
     {
         return Err(KeyError::new(
             "ca_file",

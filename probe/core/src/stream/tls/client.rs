@@ -22,7 +22,7 @@ use crate::outcome::Outcome;
 pub(crate) struct TlsClient {
     pub(super) context: Arc<TlsContext>,
     pub(super) chains: Arc<ChainCache>,
-    /// The trust stores of checks that set `ca_file`.
+    /// The trust stores of checks that set `ca_file` or other rules.
     stores: Registry<Digest, TrustStore>,
     /// The TLS configurations that checks share, keyed by the `verify` setting and the digest of
     /// the TLS options.
@@ -126,11 +126,10 @@ impl TlsClient {
         &mut self,
         options: Option<&TlsOptions>,
     ) -> Result<Arc<TrustStore>, Outcome> {
-        let Some(options) = options.filter(|options| options.has_ca()) else {
+        let Some(store) = self.context.create_own_store(options) else {
             let roots = self.context.roots.clone();
             return roots.ok_or(Outcome::NotMeasured(Unmeasured::Unsupported));
         };
-        let store = TrustStore::new(Arc::clone(&options.ca));
         if let Some(prepared) = self.context.prepared.get()
             && prepared.digest == store.digest
         {

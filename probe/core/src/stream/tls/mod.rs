@@ -44,10 +44,10 @@ pub(crate) use self::handshake::{StreamState, TlsLibrary};
 pub(crate) use self::memory::TlsMemory;
 pub use self::openssl_backend::{ResumableSession, Resume};
 pub(crate) use self::opportunistic::OpportunisticTls;
-pub use self::options::{CLIENT_KEY, FILE_KEYS, TlsOptions};
+pub use self::options::{CLIENT_KEY, FILE_KEYS, TlsOptions, VERIFY_AS};
 pub use self::session_info::{Certificate, SessionInfo};
 pub use self::spec::TlsSpec;
-use self::trust::{TrustStore, WallClock};
+use self::trust::{Rules, TrustStore, WallClock};
 pub use self::verify_hook::{InstallVerifier, verify_chain};
 use crate::outcome::Outcome;
 
@@ -57,6 +57,8 @@ pub struct TlsContext {
     /// The default trusted roots. If there is no usable root, this is `None`, and only checks with
     /// `ca_file` can verify.
     roots: Option<Arc<TrustStore>>,
+    /// The system's roots, which nginx trusts even if the default roots are others.
+    system_roots: Arc<[CertificateDer<'static>]>,
     /// The certificates of the `ca_file` that [`Self::prepare`] has parsed.
     prepared: OnceLock<Arc<TrustStore>>,
     provider: Arc<CryptoProvider>,
@@ -79,13 +81,21 @@ impl TlsContext {
     pub fn new(roots: Arc<[CertificateDer<'static>]>, wall_s: u64) -> Result<Self, TlsError> {
         let is_usable = roots.iter().any(|root| X509::from_der(root).is_ok());
         Ok(Self {
-            roots: is_usable.then(|| Arc::new(TrustStore::new(roots))),
+            system_roots: Arc::clone(&roots),
+            roots: is_usable.then(|| Arc::new(TrustStore::new(roots, Rules::default()))),
             prepared: OnceLock::new(),
             provider: rustls_backend::crypto_provider()
                 .map_err(|error| TlsError(error.to_string()))?,
             openssl: openssl_backend::OpensslContext::default(),
             clock: Arc::new(WallClock::new(wall_s)),
         })
+    }
+
+    /// Sets the system's roots, if they differ from the default roots.
+    #[must_use]
+    pub fn with_system_roots(mut self, roots: Arc<[CertificateDer<'static>]>) -> Self {
+        self.system_roots = roots;
+        self
     }
 
     /// Enables session resumption for OpenSSL handshakes, through the function `resume`.
@@ -110,16 +120,29 @@ impl TlsContext {
         if !spec.verify {
             return;
         }
-        let store = match spec.options.as_deref().filter(|options| options.has_ca()) {
-            Some(options) => {
-                let create = || Arc::new(TrustStore::new(Arc::clone(&options.ca)));
-                Some(self.prepared.get_or_init(create))
-            }
+        let store = match self.create_own_store(spec.options.as_deref()) {
+            Some(store) => Some(self.prepared.get_or_init(|| Arc::new(store))),
             None => self.roots.as_ref(),
         };
         if let Some(store) = store {
             store.parse();
         }
+    }
+
+    /// Creates the store for a check with `options`. Returns `None` if the check needs the default
+    /// store, or has no roots.
+    fn create_own_store(&self, options: Option<&TlsOptions>) -> Option<TrustStore> {
+        let options = options?;
+        let roots = if options.has_ca() {
+            &options.ca
+        } else if options.rules.is_like_nginx && !self.system_roots.is_empty() {
+            &self.system_roots
+        } else if options.rules != Rules::default() {
+            self.roots.as_ref()?.roots()
+        } else {
+            return None;
+        };
+        Some(TrustStore::new(Arc::clone(roots), options.rules))
     }
 
     /// Sets the time at which certificates must be valid, in seconds since the Unix epoch.

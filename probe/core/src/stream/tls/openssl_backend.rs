@@ -22,7 +22,7 @@ use super::errors;
 use super::handshake::{HandshakeStart, StreamState};
 use super::options::{ClientIdentity, MinVersion, alpn_offer};
 use super::session_info::{Certificate, SessionInfo};
-use super::trust::{is_valid_for_name, store_builder_for};
+use super::trust::{Rules, TrustStore};
 use super::validity::not_after_s;
 use super::verify_hook::{CachedVerification, InstallVerifier};
 use crate::limits::TLS_OUT_BYTES;
@@ -111,7 +111,7 @@ impl OpensslContext {
         });
         let context = match &profile.trust {
             Some(trust) => {
-                let create = || verifying_context(trust.parse(), self.install_verifier).ok();
+                let create = || verifying_context(trust, self.install_verifier).ok();
                 trust.openssl.get_or_init(create)
             }
             None => self.unverified.get_or_init(|| unverified_context().ok()),
@@ -165,11 +165,11 @@ fn unverified_context() -> Result<SslContext, ErrorStack> {
 }
 
 fn verifying_context(
-    roots: &[X509],
+    trust: &TrustStore,
     install_verifier: Option<InstallVerifier>,
 ) -> Result<SslContext, ErrorStack> {
     let mut builder = context_builder()?;
-    builder.set_cert_store(store_builder_for(roots)?.build());
+    builder.set_cert_store(trust.create_builder()?.build());
     builder.set_verify(SslVerifyMode::PEER);
     if let Some(install) = install_verifier {
         install(&mut builder);
@@ -211,7 +211,11 @@ fn start_connection(
     if !alpn.is_empty() {
         ssl.set_alpn_protos(alpn)?;
     }
-    if spec.server_name.parse::<IpAddr>().is_err() {
+    let sends_sni = spec
+        .options
+        .as_ref()
+        .is_none_or(|options| options.sends_sni);
+    if sends_sni && spec.server_name.parse::<IpAddr>().is_err() {
         let name = &spec.server_name;
         // SNI has no trailing dot (RFC 6066, section 3).
         ssl.set_hostname(name.strip_suffix('.').unwrap_or(name))?;
@@ -245,6 +249,11 @@ fn start_connection(
         tls: SslStream::new(ssl, Pipe::default())?,
         name: spec.verify.then(|| spec.server_name.clone()),
         any_name: (spec.options.as_ref()).is_some_and(|options| options.any_name),
+        rules: spec
+            .options
+            .as_ref()
+            .map(|options| options.rules)
+            .unwrap_or_default(),
         is_established: false,
         offered,
         rejected_chain: own.rejected_chain.clone(),
@@ -259,6 +268,7 @@ pub(super) struct OpensslConnection {
     name: Option<String>,
     /// Whether a certificate for another name is accepted.
     any_name: bool,
+    rules: Rules,
     is_established: bool,
     offered: bool,
     rejected_chain: Option<Arc<ThreadCell<Vec<Certificate>>>>,
@@ -340,7 +350,7 @@ impl OpensslConnection {
             return true;
         };
         let own = self.tls.ssl().peer_certificate();
-        own.is_some_and(|own| is_valid_for_name(&own, name))
+        own.is_some_and(|own| self.rules.accepts_name(&own, name))
     }
 
     /// Returns the error message if the connection has failed.

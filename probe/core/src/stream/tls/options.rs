@@ -13,6 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use watchfire_wire::CheckId;
 
+use super::trust::Rules;
 use crate::keys::{self, KeyError, KeyValue, Keys};
 use crate::limits::{ALPN_BYTES, ALPN_NAMES, TLS_CERTIFICATES};
 
@@ -22,6 +23,10 @@ pub const FILE_KEYS: &[&str] = &["ca_file", "client_certificate", CLIENT_KEY];
 
 /// The key that names the client's private key file, whose content is a secret.
 pub const CLIENT_KEY: &str = "client_key";
+
+/// The key that selects nginx's verification. If it is set, the configuration parser must supply an
+/// empty text for a `ca_file` that it cannot read.
+pub const VERIFY_AS: &str = "verify_as";
 
 /// The minimum TLS version of a check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -65,7 +70,11 @@ pub struct TlsOptions {
     resumption: bool,
     /// Whether a valid certificate is accepted regardless of its names.
     pub(super) any_name: bool,
-    /// The digest of all other fields.
+    pub(super) sends_sni: bool,
+    pub(super) rules: Rules,
+    /// Whether nginx trusts a `ca_file` that this agent cannot use, so that it verifies nothing.
+    pub(super) lacks_ca: bool,
+    /// The digest of the settings above.
     digest: [u8; 16],
 }
 
@@ -85,6 +94,9 @@ impl TlsOptions {
         "alpn",
         "tls_resumption",
         "verify_name",
+        "verify_depth",
+        VERIFY_AS,
+        "sni",
     ];
 
     /// Parses the options from `keys`. Returns `None` if all have their defaults.
@@ -94,8 +106,15 @@ impl TlsOptions {
     /// Fails if a value or a PEM file is invalid, or if the client certificate and key do not
     /// match.
     pub fn read(keys: &mut dyn Keys) -> Result<Option<Self>, KeyError> {
-        let ca: Arc<[_]> = match keys::text(keys, "ca_file")? {
-            Some(pem) => parse_certificates("ca_file", &pem)?.into(),
+        let depth = keys::number(keys, "verify_depth", 0, 100)?;
+        let rules = Rules {
+            is_like_nginx: keys::word(keys, VERIFY_AS, &[("nginx", true)])?.is_some(),
+            depth: depth.and_then(|depth| depth.try_into().ok()),
+        };
+        let ca_file = keys::text(keys, "ca_file")?;
+        let ca: Arc<[_]> = match &ca_file {
+            Some(pem) if rules.is_like_nginx => parse_whole_bundle(pem).unwrap_or_default().into(),
+            Some(pem) => parse_certificates("ca_file", pem)?.into(),
             None => Arc::default(),
         };
         let chain = keys::text(keys, "client_certificate")?;
@@ -124,10 +143,15 @@ impl TlsOptions {
         let resumption = keys::flag(keys, "tls_resumption")?.unwrap_or(true);
         let any_name = !keys::flag(keys, "verify_name")?.unwrap_or(true);
         let is_default = alpn.is_none() && min_version == MinVersion::default() && resumption;
-        if is_default && !any_name && ca.is_empty() && client.is_none() {
+        let sends_sni = keys::flag(keys, "sni")?.unwrap_or(true);
+        let has_default_trust = !any_name && ca.is_empty() && rules == Rules::default();
+        if is_default && has_default_trust && sends_sni && client.is_none() {
             return Ok(None);
         }
         let mut options = Self {
+            lacks_ca: ca_file.is_some() && ca.is_empty(),
+            sends_sni,
+            rules,
             ca,
             client,
             min_version,
@@ -170,6 +194,12 @@ impl TlsOptions {
         }
         if self.any_name {
             put(b"any name");
+        }
+        if !self.sends_sni {
+            put(b"no SNI");
+        }
+        if self.rules != Rules::default() {
+            put(&self.rules.encode());
         }
         bytes
     }
@@ -228,8 +258,23 @@ impl fmt::Debug for TlsOptions {
             .field("alpn", &self.alpn)
             .field("resumption", &self.resumption)
             .field("any_name", &self.any_name)
+            .field("sends_sni", &self.sends_sni)
+            .field("rules", &self.rules)
             .finish_non_exhaustive()
     }
+}
+
+/// Parses the `ca_file` with the content `pem`, unless OpenSSL would find further certificates in it.
+fn parse_whole_bundle(pem: &str) -> Option<Vec<CertificateDer<'static>>> {
+    let found = parse_certificates("ca_file", pem).ok()?;
+    // OpenSSL also accepts the labels `TRUSTED CERTIFICATE` and `X509 CERTIFICATE`.
+    let starts = pem
+        .lines()
+        .filter(|line| line.starts_with("-----BEGIN ") && line.contains("CERTIFICATE-"));
+    if starts.count() > found.len() {
+        return None;
+    }
+    Some(found)
 }
 
 /// Parses the certificates in `pem`, the content of the file that `key` names. At least one is

@@ -214,6 +214,7 @@ pub(super) fn build_config(
         None => builder.with_no_client_auth(),
     };
     config.resumption = Resumption::disabled();
+    config.enable_sni = options.is_none_or(|options| options.sends_sni);
     Ok(config)
 }
 

@@ -34,13 +34,16 @@ impl TlsSpec {
     ///
     /// Fails if the value of a key is invalid.
     pub fn read(keys: &mut dyn Keys, name: Option<&str>, target: IpAddr) -> Result<Self, KeyError> {
+        let server_name = match keys::text(keys, "server_name")? {
+            Some(name) => name,
+            None => name.map_or_else(|| target.to_string(), str::to_owned),
+        };
+        let verify = keys::flag(keys, "verify")?.unwrap_or(true);
+        let options = TlsOptions::read(keys)?;
         Ok(Self {
-            server_name: match keys::text(keys, "server_name")? {
-                Some(name) => name,
-                None => name.map_or_else(|| target.to_string(), str::to_owned),
-            },
-            verify: keys::flag(keys, "verify")?.unwrap_or(true),
-            options: TlsOptions::read(keys)?.map(Arc::new),
+            server_name,
+            verify: verify && !options.as_ref().is_some_and(|options| options.lacks_ca),
+            options: options.map(Arc::new),
         })
     }
 

@@ -261,7 +261,8 @@ fn openssl_accepts(
     chain: &[&Issued],
     offset_s: i64,
 ) -> bool {
-    let mut store = trust::store_builder_for(core::slice::from_ref(&root.certificate)).unwrap();
+    let trust = TrustStore::new([root.to_der()].into(), Rules::default());
+    let mut store = trust.create_builder().unwrap();
     let mut parameters = X509VerifyParam::new().unwrap();
     parameters.set_time(NOW_S + offset_s);
     store.set_param(&parameters).unwrap();
@@ -271,7 +272,7 @@ fn openssl_accepts(
     }
     let cached = CachedVerification {
         chains: Arc::clone(chains),
-        trust: Arc::new(TrustStore::new([root.to_der()].into())),
+        trust: Arc::new(trust),
         now_s: (NOW_S + offset_s) as u64,
     };
     let ders: Vec<_> = chain

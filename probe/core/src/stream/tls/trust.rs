@@ -1,7 +1,7 @@
 //! Verifies certificates for both TLS libraries.
 //!
 //! Chains follow OpenSSL's rules, as in the proxies. Names follow curl's rules, which are stricter
-//! than HAProxy's. The verifier of rustls is not used, because it ignores key usage and the expiry
+//! than HAProxy's, unless a check selects nginx's. The verifier of rustls is not used, because it ignores key usage and the expiry
 //! of a trusted root.
 
 use core::fmt;
@@ -23,12 +23,37 @@ use rustls::time_provider::TimeProvider;
 use super::cache::{ChainCache, Digest, digest_parts};
 use super::validity::Validity;
 
+/// The rules of a verification that a check can change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Rules {
+    /// Whether a chain must end at a root, and names follow OpenSSL's rules, as in nginx.
+    pub(super) is_like_nginx: bool,
+    /// The maximum number of intermediate certificates.
+    pub(super) depth: Option<u8>,
+}
+
+impl Rules {
+    /// Returns the input of a digest.
+    pub(super) fn encode(self) -> [u8; 2] {
+        [self.is_like_nginx.into(), self.depth.unwrap_or(u8::MAX)]
+    }
+
+    /// Returns `true` if `certificate` is valid for the host name or IP address `name`.
+    pub(super) fn accepts_name(self, certificate: &X509Ref, name: &str) -> bool {
+        match self.is_like_nginx {
+            true => has_host_by_openssl(certificate, name).unwrap_or(false),
+            false => is_valid_for_name(certificate, name),
+        }
+    }
+}
+
 /// A set of trusted certificates. They are not parsed until the first verification, because a
 /// system store takes up to 100 ms to parse and many servers have no check that verifies
 /// certificates.
 pub(super) struct TrustStore {
     roots: Arc<[CertificateDer<'static>]>,
-    /// Identifies `roots` in the cache of verified chains.
+    rules: Rules,
+    /// Identifies `roots` and `rules` in the cache of verified chains.
     pub(super) digest: Digest,
     /// The roots that OpenSSL can parse. The two stores below share them.
     pub(super) parsed: OnceLock<Vec<X509>>,
@@ -48,17 +73,19 @@ impl fmt::Debug for TrustStore {
 }
 
 impl TrustStore {
-    pub(super) fn new(roots: Arc<[CertificateDer<'static>]>) -> Self {
+    pub(super) fn new(roots: Arc<[CertificateDer<'static>]>, rules: Rules) -> Self {
+        let encoded = rules.encode();
         Self {
-            digest: digest_parts(roots.iter().map(AsRef::as_ref)),
+            digest: digest_parts(roots.iter().map(AsRef::as_ref).chain([&encoded[..]])),
             roots,
+            rules,
             parsed: OnceLock::new(),
             store: OnceLock::new(),
             openssl: OnceLock::new(),
         }
     }
 
-    pub(super) fn roots(&self) -> &[CertificateDer<'static>] {
+    pub(super) fn roots(&self) -> &Arc<[CertificateDer<'static>]> {
         &self.roots
     }
 
@@ -80,11 +107,9 @@ impl TrustStore {
         name: Option<&str>,
         cache: &ChainCache,
     ) -> Option<Validity> {
-        let store = self
-            .store
-            .get_or_init(|| build_verify_store(self.parse()).ok());
+        let store = self.store.get_or_init(|| build_verify_store(self).ok());
         let leaf = X509::from_der(leaf).ok()?;
-        if name.is_some_and(|name| !is_valid_for_name(&leaf, name)) {
+        if name.is_some_and(|name| !self.rules.accepts_name(&leaf, name)) {
             return None;
         }
         let mut untrusted = Stack::new().ok()?;
@@ -99,28 +124,50 @@ impl TrustStore {
         });
         period.ok()?
     }
+
+    /// Creates a store builder with the roots and the rules for chains.
+    pub(super) fn create_builder(&self) -> Result<X509StoreBuilder, ErrorStack> {
+        let mut store = X509StoreBuilder::new()?;
+        for root in self.parse() {
+            store.add_cert(root.clone())?;
+        }
+        let mut parameters = X509VerifyParam::new()?;
+        if !self.rules.is_like_nginx {
+            // A trusted certificate needs no issuer, which allows pinning.
+            parameters.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
+        }
+        if let Some(depth) = self.rules.depth {
+            parameters.set_depth(depth.into());
+        }
+        store.set_param(&parameters)?;
+        Ok(store)
+    }
 }
 
-fn build_verify_store(roots: &[X509]) -> Result<X509Store, ErrorStack> {
-    let mut store = store_builder_for(roots)?;
+fn build_verify_store(trust: &TrustStore) -> Result<X509Store, ErrorStack> {
+    let mut store = trust.create_builder()?;
     let mut rules = X509VerifyParam::new()?;
     // The caller compares the validity period with its own clock.
-    rules.set_flags(X509VerifyFlags::PARTIAL_CHAIN | X509VerifyFlags::NO_CHECK_TIME)?;
+    rules.set_flags(X509VerifyFlags::NO_CHECK_TIME)?;
     rules.set_purpose(X509PurposeId::SSL_SERVER)?;
     rules.set_auth_level(system_security_level());
     store.set_param(&rules)?;
     Ok(store.build())
 }
 
-/// Creates a store builder with `roots`.
-pub(super) fn store_builder_for(roots: &[X509]) -> Result<X509StoreBuilder, ErrorStack> {
+/// Returns the result of `X509_check_host`, which nginx calls. The `openssl` crate offers that
+/// function only as part of a verification, so this one trusts `certificate` itself.
+fn has_host_by_openssl(certificate: &X509Ref, name: &str) -> Result<bool, ErrorStack> {
+    let mut parameters = X509VerifyParam::new()?;
+    parameters.set_flags(X509VerifyFlags::PARTIAL_CHAIN | X509VerifyFlags::NO_CHECK_TIME)?;
+    parameters.set_host(name)?;
     let mut store = X509StoreBuilder::new()?;
-    for root in roots {
-        store.add_cert(root.clone())?;
-    }
-    // A trusted certificate needs no issuer, which allows pinning.
-    store.set_flags(X509VerifyFlags::PARTIAL_CHAIN)?;
-    Ok(store)
+    store.add_cert(certificate.to_owned())?;
+    store.set_param(&parameters)?;
+    let untrusted = Stack::new()?;
+    X509StoreContext::new()?.init(&store.build(), certificate, &untrusted, |context| {
+        context.verify_cert()
+    })
 }
 
 /// Returns the system's OpenSSL security level, which sets the minimum strength of keys and
@@ -136,7 +183,7 @@ fn system_security_level() -> i32 {
 
 /// Returns `true` if `certificate` is valid for the host name or IP address `name`. The last common
 /// name is used only if there are no DNS or IP alternative names.
-pub(super) fn is_valid_for_name(certificate: &X509Ref, name: &str) -> bool {
+fn is_valid_for_name(certificate: &X509Ref, name: &str) -> bool {
     let address: Option<IpAddr> = name.parse().ok();
     let octets = address.map(|address| match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),
@@ -223,7 +270,7 @@ mod tests {
         let unfit = Draft::certificate_authority("unfit")
             .with_extension(only_signs)
             .sign(Some(&root));
-        let store = TrustStore::new([root.to_der(), expired.to_der()].into());
+        let store = TrustStore::new([root.to_der(), expired.to_der()].into(), Rules::default());
         let (shown, cache) = ([between.to_der(), unfit.to_der()], ChainCache::default());
         let accepts = |draft: Draft<'_>, issuer: &Issued| {
             let leaf = draft.sign(Some(issuer)).to_der();
