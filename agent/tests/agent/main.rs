@@ -51,6 +51,7 @@ mod memory;
 mod metrics;
 mod names;
 mod nginx;
+mod nginx_certificates;
 mod nginx_convert;
 mod on_call;
 mod outages;

@@ -16,7 +16,7 @@ pub(super) enum Protocol {
     Unused,
     /// Every block uses HTTP/1 with the same scheme. The request is that of the first one with the best rank.
     Http(Request),
-    /// The upstream gets a TCP check, as this sentence explains.
+    /// The upstream gets no HTTP check, as this sentence explains.
     Other(&'static str),
 }
 

@@ -20,6 +20,7 @@ mod tengine;
 mod tests;
 mod tracking;
 mod upstream;
+mod verification;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
@@ -52,6 +53,7 @@ pub(super) fn read(
     let mut report = Report::default();
     let result = files.parse(&mut report).and_then(|directives| {
         let mut converted = convert(&directives, &files.prefix, health_path, &mut report)?;
+        verification::report_unreadable_cas(&converted.origins, &options.mounts, &mut report);
         converted.layout.nginx = layout::describe(&directives, &files);
         Ok(converted)
     });
@@ -94,6 +96,12 @@ fn convert(
     let (mut uses_fallback, mut has_loopback) = (false, false);
     let mut upstreams = HashSet::new();
     let mut index_by_name = HashMap::new();
+    // `http` and `stream` can each have an upstream of one name, which then share their origins.
+    let blocks = sections.iter().flat_map(|(directives, _)| *directives);
+    let mut block_counts = HashMap::<_, usize>::new();
+    for block in blocks.filter(|block| block.name == "upstream") {
+        *block_counts.entry(block.arg(0)).or_default() += 1;
+    }
     for (directives, is_stream) in sections {
         let is_enabled = enables_module(directives) == Some(true);
         let inherits_500 = is_stream || reports_500(directives) == Some(true);
@@ -110,8 +118,15 @@ fn convert(
             let is_unchecked = upstream.checks.is_empty();
             if is_unchecked && !upstream.servers.is_empty() {
                 let check = upstream.fallback_check(health_path, report);
-                uses_fallback |= check.defect.is_none() && check.keys.get("path").is_none();
                 upstream.checks.push(check);
+            }
+            if let Some(check) = upstream.checks.first_mut() {
+                if !upstream.has_block_check && block_counts.get(upstream.name) == Some(&1) {
+                    upstream.handshake.apply(check);
+                }
+                uses_fallback |= is_unchecked
+                    && check.defect.is_none()
+                    && check.keys.get("kind") == Some(&"tcp".into());
             }
             for server in &upstream.servers {
                 has_loopback |= server.is_loopback();
@@ -128,7 +143,6 @@ fn convert(
                     converted.skip(origin.name, "the upstream has `watchfire off;`");
                     continue;
                 }
-                // `http` and `stream` can each have an upstream of this name.
                 let next = converted.origins.len();
                 let index = *index_by_name.entry(origin.name.clone()).or_insert(next);
                 let is_duplicate = converted.origins.get(index).is_some_and(|it| {

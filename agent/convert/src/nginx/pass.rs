@@ -1,5 +1,6 @@
 //! Parses the target of a directive such as `proxy_pass`.
 
+use super::syntax::parse_flag;
 use super::tracking::Scope;
 
 /// The text at which the host of a target ends. These variables begin with a slash or a question mark.
@@ -38,6 +39,21 @@ impl<'a> Pass<'a> {
     }
 
     pub(super) fn has_tls_scheme(&self) -> bool {
-        matches!(&*self.scheme, "https" | "grpcs")
+        matches!(&*self.scheme, "https" | "grpcs" | "suwsgi")
+    }
+
+    /// Returns whether some requests of the block `scope` can use TLS.
+    pub(super) fn may_use_tls(&self, scope: &Scope<'_>) -> bool {
+        self.has_tls_scheme() || self.scheme.contains('$') || self.is_on(scope, "ssl")
+    }
+
+    /// Returns the argument of `proxy_SUFFIX`, or of its equivalent in another module, that applies in `scope`.
+    pub(super) fn find_setting<'s>(&self, scope: &Scope<'s>, suffix: &str) -> Option<&'s str> {
+        let directives = scope.peek(&format!("{}_{suffix}", self.module));
+        directives.last().map(|directive| directive.arg(0))
+    }
+
+    pub(super) fn is_on(&self, scope: &Scope<'_>, suffix: &str) -> bool {
+        self.find_setting(scope, suffix).and_then(parse_flag) == Some(true)
     }
 }

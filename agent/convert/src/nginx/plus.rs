@@ -13,6 +13,7 @@ use super::pass::Pass;
 use super::report::{ARGUMENTS_MAX, Report, SET_KEYS};
 use super::syntax::{Directive, WORD_BYTES_MAX, parse_flag, parse_number, parse_port, parse_time};
 use super::tracking::{Parameters, Scope};
+use super::verification::{Verification, resolve_path};
 use crate::keys::add_header;
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
@@ -259,36 +260,27 @@ format!("the Host header {template:?} is empty in a health check, so the convert
         }
         let verifies = self.value("ssl_verify", parse_flag) == Some(true);
         let sends_sni = self.value("ssl_server_name", parse_flag) == Some(true);
-        self.check.keys.set("verify", verifies);
-        self.check.omits_sni = !verifies && !sends_sni;
-        if !self.check.omits_sni {
+        self.check.keys.set("verify", false);
+        self.check.omits_sni = true;
+        if verifies || sends_sni {
             let name = self.expanded("ssl_name");
             let name = name.as_deref().unwrap_or(self.pass.upstream);
             let host = name.rsplit_once(':').map_or(name, |(host, _port)| host);
-            match host {
-                "" if !verifies => self.check.omits_sni = true,
-                _ => self.check.keys.set("server_name", host),
+            match Verification::read(self.scope, self.pass, Some(host), self.prefix) {
+                Some(verification) => verification.apply(&mut self.check),
+                None if host.is_empty() => {}
+                None => {
+                    self.check.keys.set("server_name", host);
+                    self.check.omits_sni = false;
+                }
             }
         }
-        if verifies && !sends_sni {
-            self.report.warn(
-                self.directive.line,
-                "nginx verifies the certificate's name without sending it in SNI, but the \
-                 converted check sends it",
-                "no action is needed unless the origin selects another certificate for that name",
-            );
-        }
         for (suffix, key) in [
-            ("ssl_trusted_certificate", "ca_file"),
             ("ssl_certificate", "client_certificate"),
             ("ssl_certificate_key", "client_key"),
         ] {
-            let file = self.expanded(suffix).filter(|file| !file.is_empty());
-            if let Some(file) = file.filter(|_| verifies || key != "ca_file") {
-                // The origins file will be in another directory than nginx.conf.
-                let path = self.prefix.join(file);
-                let path = std::path::absolute(&path).unwrap_or(path);
-                self.check.keys.set(key, &*path.to_string_lossy());
+            if let Some(file) = self.expanded(suffix).filter(|file| !file.is_empty()) {
+                self.check.keys.set(key, resolve_path(self.prefix, &file));
             }
         }
         if let Some(directive) = self.directive("ssl_protocols") {

@@ -13,6 +13,7 @@ use super::report::Report;
 use super::syntax::Directive;
 use super::tracking::{Parameters, Scope};
 use super::upstream::{Upstream, read_family, report_resolver};
+use super::verification::Handshake;
 use crate::remark::ConvertError;
 
 /// The directives that can share a block with `health_check` but affect only client requests. A
@@ -42,6 +43,8 @@ pub(super) struct Section<'a, 'b> {
     matches: HashMap<String, Match>,
     /// The line of a UDP listener whose `proxy_pass` has a variable.
     dynamic_udp_listener: Option<usize>,
+    /// The handshake of the blocks in which a variable can select any upstream.
+    dynamic_handshake: Handshake,
     prefix: &'a Path,
     report: &'b mut Report,
 }
@@ -61,6 +64,7 @@ impl<'a, 'b> Section<'a, 'b> {
             match_blocks: HashMap::new(),
             matches: HashMap::new(),
             dynamic_udp_listener: None,
+            dynamic_handshake: Handshake::Unused,
             prefix,
             report,
         };
@@ -89,6 +93,10 @@ impl<'a, 'b> Section<'a, 'b> {
         }
         for upstream in &mut section.upstreams {
             upstream.udp_listener = upstream.udp_listener.or(section.dynamic_udp_listener);
+            // Nothing shows that an upstream which no block names uses TLS.
+            if !matches!(upstream.handshake, Handshake::Unused) {
+                upstream.handshake.add(&section.dynamic_handshake);
+            }
         }
         Ok(section.upstreams)
     }
@@ -130,6 +138,7 @@ impl<'a, 'b> Section<'a, 'b> {
                 ));
             }
             let upstream = &mut self.upstreams[index];
+            upstream.has_block_check = true;
             if upstream.checks.contains(&check) {
                 continue;
             }
@@ -174,10 +183,18 @@ impl<'a, 'b> Section<'a, 'b> {
         let Some(upstream) = index.map(|index| &mut self.upstreams[index]) else {
             if pass.upstream.contains('$') {
                 self.dynamic_udp_listener = self.dynamic_udp_listener.or(udp_listener);
+                // A request without TLS could not use a TLS server, but a stream can carry the client's TLS.
+                if pass.module == "proxy" && pass.scheme.is_empty() || pass.may_use_tls(scope) {
+                    self.dynamic_handshake
+                        .add(&Handshake::read(scope, pass, self.prefix));
+                }
             }
             return;
         };
         upstream.protocol.add(scope, pass);
+        upstream
+            .handshake
+            .add(&Handshake::read(scope, pass, self.prefix));
         upstream.udp_listener = upstream.udp_listener.or(udp_listener);
         upstream.has_tcp_listener |=
             udp_listener.is_none() || !listeners.iter().all(|it| is_udp(it));

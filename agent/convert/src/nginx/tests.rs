@@ -270,7 +270,11 @@ fn tls_and_grpc_settings_are_converted() {
         "verify = true, server_name = 'shop.example', tls_min_version = '1.3'",
     );
     let trusted = https("proxy_ssl_verify on; proxy_ssl_trusted_certificate ca.pem;");
-    assert_rejected(&trusted, 1, "/nonexistent/ca.pem");
+    assert_keys(
+        &trusted,
+        "verify_as = 'nginx', ca_file = '/nonexistent/ca.pem', server_name = 'shop', sni = false",
+    );
+    assert!(trusted.has_remark_with_help(1, "failed to read /nonexistent/ca.pem"));
     let grpc = |more: &str| {
         plus(
             &format!("grpc_pass shop; health_check type=grpc {more};"),

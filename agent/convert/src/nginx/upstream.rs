@@ -11,6 +11,7 @@ use super::report::Report;
 use super::syntax::{Directive, parse_port};
 use super::tengine;
 use super::tracking::{Parameters, Scope};
+use super::verification::Handshake;
 use crate::ProxyServer;
 use crate::avoidance::Obstacle;
 use crate::converted::ConvertedOrigin;
@@ -38,6 +39,9 @@ pub(super) struct Upstream<'a> {
     pub(super) checks: Vec<Check>,
     avoidance_obstacle: Option<Obstacle>,
     pub(super) protocol: Protocol,
+    pub(super) handshake: Handshake,
+    /// Whether `checks` has a check of NGINX Plus, which has the TLS settings of its own block.
+    pub(super) has_block_check: bool,
     /// The reason to comment out all origins of this upstream, if their verdicts could be wrong.
     pub(super) defect: Option<String>,
     /// Whether a server is resolved by the `resolver` of the enclosing block.
@@ -136,6 +140,8 @@ impl<'a> Upstream<'a> {
             reports_500: reports_500(block.children()),
             avoidance_obstacle: super::balancing::find_obstacle(block.children()),
             protocol: Protocol::Unused,
+            handshake: Handshake::Unused,
+            has_block_check: false,
             checks,
             defect: report.defect.take(),
             family: resolvers
