@@ -107,7 +107,7 @@ pub(super) fn plan(
         "Enable the module for the upstreams in {}, and {action}. After a failure, the last command undoes the change.",
         names.join(" and ")
     );
-    let commands = enable(layout, &blocks, &loaders).finish(&format!("{nginx} -t"), &load);
+    let commands = enable(layout, &blocks, &loaders, setup).finish(&format!("{nginx} -t"), &load);
     steps.push(Step::new(Phase::Steering, text, commands));
     steps
 }
@@ -173,7 +173,12 @@ fn install_modules(
 }
 
 /// Returns the change that adds `loaders` to the main context and the directives to `blocks`.
-fn enable(layout: &NginxLayout, blocks: &[&NginxBlock], loaders: &[String]) -> Change {
+fn enable(
+    layout: &NginxLayout,
+    blocks: &[&NginxBlock],
+    loaders: &[String],
+    setup: &Setup,
+) -> Change {
     let comment = blocks.iter().fold(MARK.to_owned(), |comment, block| {
         format!("{comment} {}", block.name)
     });
