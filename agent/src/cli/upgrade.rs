@@ -4,10 +4,13 @@ use std::os::unix::fs::MetadataExt as _;
 
 use serde::Serialize;
 use watchfire_api::AdminCall;
+use watchfire_config::followed::{Followed, Proxy};
 use watchfire_config::{AgentConfig, Redacted};
+use watchfire_convert::Checks;
 
 use crate::sources::briefing::Briefing;
 use crate::sources::files::Read;
+use crate::sources::follow::conversion::convert;
 
 /// The release from which a POP upgrades.
 const LAST_RELEASE: &str = "0.7.0";
@@ -31,6 +34,7 @@ pub(super) fn list_changes(agent: &AgentConfig, read: &Read, briefing: &Briefing
     }));
     changes.extend(find_private_addresses(agent, read));
     changes.extend(find_changed_servers(briefing));
+    changes.extend(agent.followed.iter().filter_map(find_verified_servers));
     changes.extend(find_renamed_targets(read));
     changes.extend(find_control_plane_changes(agent));
     if !changes.is_empty() && runs_this_release(agent) {
@@ -106,6 +110,23 @@ fn find_changed_servers(briefing: &Briefing) -> Option<Change> {
             file.display()
         ),
         help: "convert the proxy's configuration again, or follow it",
+    })
+}
+
+fn find_verified_servers(followed: &Followed) -> Option<Change> {
+    if followed.proxy.kind != Proxy::Nginx {
+        return None;
+    }
+    let converted = convert(&followed.proxy, Checks::Optional).ok()?;
+    let verified =
+        (converted.origins.iter()).filter(|origin| origin.keys.get("verify_as").is_some());
+    Some(Change {
+        key: "nginx_certificates",
+        what: format!(
+            "the agent verifies the certificates of {}, as nginx does",
+            describe_origins(verified.map(|origin| origin.name.as_str()))?
+        ),
+        help: "give the agent's user read access to the file in proxy_ssl_trusted_certificate",
     })
 }
 

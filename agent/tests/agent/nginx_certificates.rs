@@ -172,3 +172,45 @@ fn an_origin_is_down_exactly_if_nginx_rejects_its_certificate() {
     }
     assert_verdicts(&snapshot, &expected);
 }
+
+#[test]
+fn the_settings_of_a_pool_decide_whether_its_probes_verify_like_nginx() {
+    let mut pop = Pop::new(1);
+    let agent = &mut pop.agents[0];
+    let pools = [
+        ("plain", "rise = 1", "TLS"),
+        ("path", "path = \"/up\"", "GET https://"),
+        ("port", "port = 9", "TCP"),
+        ("both", "port = 9\npath = \"/up\"", "GET http://"),
+    ];
+    let mut http = "proxy_ssl_verify on; proxy_ssl_trusted_certificate ca.pem;".to_owned();
+    let mut section = "[[origins.follow]]\nkind = \"nginx\"\nfiles = [\"nginx.conf\"]\n".to_owned();
+    for (name, settings, _) in pools {
+        http += &format!(
+            "upstream {name} {{ server 127.0.0.1:1; }} server {{ location / {{ proxy_pass https://{name}; }} }}"
+        );
+        section += &format!("[[origins.follow.pool]]\nmatch = \"{name}\"\n{settings}\n");
+    }
+    fs::write(
+        agent.home.join("nginx.conf"),
+        format!("events {{}} http {{ {http} }}\n"),
+    )
+    .unwrap();
+    agent.edit("[table]", &format!("{section}[table]"));
+    let (_, checked) = crate::init::run(&agent.home, "config check agent.toml");
+    assert!(
+        checked.contains("verifies the certificates of origin"),
+        "{checked}"
+    );
+    agent.start();
+    agent.wait("the origins", TIMEOUT, || {
+        agent.verdicts().len() == pools.len()
+    });
+    for (name, _, start) in pools {
+        let why = agent.why(&format!("{name}/127.0.0.1:1"));
+        assert!(
+            why["definition"].as_str().unwrap().starts_with(start),
+            "{why}"
+        );
+    }
+}

@@ -25,6 +25,15 @@ use crate::sources::notices::Notices;
 /// The keys that refer to secrets, which a tenant's server must not inherit.
 const SECRET_KEYS: [&str; 2] = ["client_key", "headers_file"];
 
+/// The keys with which a probe repeats the handshake of nginx.
+const NGINX_HANDSHAKE_KEYS: [&str; 5] = [
+    "ca_file",
+    "sni",
+    "verify_depth",
+    "verify_name",
+    "proxy_protocol",
+];
+
 /// The two sets of keys that define when a verdict changes, which exclude each other.
 const RULES: [&[&str]; 2] = [&["rise", "fall"], &["window", "threshold", "initial"]];
 
@@ -384,10 +393,8 @@ pub(crate) fn combine(
     file: &GeneratedFile<'_>,
 ) -> Result<(Table, ValidOrigin), InvalidOrigin> {
     let mut keys = Table::clone(&server.keys);
-    // A path turns the default TCP check into an HTTP check.
-    if !server.has_check && settings.contains_key("path") && keys.get("kind") == Some(&"tcp".into())
-    {
-        keys.insert("kind".to_owned(), "http".into());
+    if !server.has_check {
+        adapt_default_check(&mut keys, settings, port);
     }
     // The guessed headers of nginx's probe must not replace the operator's, or conflict with them.
     let has_own_headers = |key| settings.contains_key(key) || file.defaults().sets(key);
@@ -412,6 +419,31 @@ pub(crate) fn combine(
                 removed.ok_or(error)?;
             }
             result => return result.map(|origin| (keys, origin)),
+        }
+    }
+}
+
+/// Adapts the `keys` of a check that the converter has chosen to the pool's `settings` and `port`.
+fn adapt_default_check(keys: &mut Table, settings: &Table, port: Option<u16>) {
+    let has_kind =
+        |keys: &Table, kind: &str| keys.get("kind").and_then(Value::as_str) == Some(kind);
+    // nginx's verification describes only its own port, name and trust.
+    let has_own_tls = port.is_some()
+        || ["server_name", "ca_file", "verify"]
+            .iter()
+            .any(|key| settings.contains_key(*key));
+    if has_own_tls && keys.remove("verify_as").is_some() {
+        keys.retain(|key, _| !NGINX_HANDSHAKE_KEYS.contains(&key));
+        keys.insert("verify".to_owned(), false.into());
+        if has_kind(keys, "tls") {
+            keys.retain(|key, _| !["server_name", "verify"].contains(&key));
+            keys.insert("kind".to_owned(), "tcp".into());
+        }
+    }
+    // A path turns the check of a connection into an HTTP check.
+    for (connection, http) in [("tcp", "http"), ("tls", "https")] {
+        if settings.contains_key("path") && has_kind(keys, connection) {
+            keys.insert("kind".to_owned(), http.into());
         }
     }
 }
