@@ -159,14 +159,17 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
     let config = reading.agent;
     let sealed = matches!(reading.keys, Some(Sealing::Sealed(_)));
     let read = reading.read.ok_or("failed to read the origins files")?;
+    let changes = upgrade::list_changes(&config, &read, &reading.briefing);
     if !read.held.is_empty() || !reading.held.is_empty() {
+        if !options.format.json {
+            upgrade::print(&changes);
+        }
         let held = reading.held.into_iter().chain(read.held);
         let errors = held.flat_map(|held| held.errors).collect();
         return Err(ConfigErrors(errors).into());
     }
     let [added, by_url, by_proxy] =
         ["added", "remote", "proxy"].map(|source| read.generated.origin_count_for_source(source));
-    let changes = upgrade::list_changes(&config, &read, &reading.briefing);
     let origins = read.origins;
     let cost = Cost::estimate(&origins.origins, config.gossip.period);
     if options.format.json {

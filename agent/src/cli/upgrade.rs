@@ -11,6 +11,7 @@ use watchfire_convert::Checks;
 use crate::sources::briefing::Briefing;
 use crate::sources::files::Read;
 use crate::sources::follow::conversion::convert;
+use crate::sources::remote::target::name_url;
 
 /// The release from which a POP upgrades.
 const LAST_RELEASE: &str = "0.7.0";
@@ -27,11 +28,7 @@ pub(super) struct Change {
 /// Returns the changes for `agent`, whose origins are `read`. There are none once the agent runs this
 /// release.
 pub(super) fn list_changes(agent: &AgentConfig, read: &Read, briefing: &Briefing) -> Vec<Change> {
-    let mut changes = Vec::from_iter(read.origins.new_timeouts.iter().map(|file| Change {
-        key: file.key,
-        what: format!("{}:{}: {}", file.file, file.line, file.what),
-        help: file.help,
-    }));
+    let mut changes = Vec::from_iter(find_default_timeouts(read));
     changes.extend(find_private_addresses(agent, read));
     changes.extend(find_changed_servers(briefing));
     changes.extend(agent.followed.iter().filter_map(find_verified_servers));
@@ -68,6 +65,19 @@ fn describe_origins<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<Stri
     Some(match names.count() {
         0 => format!("origin {first:?}"),
         more => format!("origin {first:?} and {more} more"),
+    })
+}
+
+fn find_default_timeouts(read: &Read) -> Option<Change> {
+    let names = read.origins.with_new_timeout.iter().map(|name| &**name);
+    Some(Change {
+        key: "default_timeout",
+        what: format!(
+            "the default timeout grows from at most 500ms to 2s, or to the tenant's timeout_max, for {}; \
+             until all agents are upgraded, these are probed twice",
+            describe_origins(names)?
+        ),
+        help: "set timeout in [defaults] on all servers first, and reload",
     })
 }
 
@@ -130,25 +140,22 @@ fn find_verified_servers(followed: &Followed) -> Option<Change> {
     })
 }
 
-/// Finds the targets whose names had the values of a query.
-fn find_renamed_targets(read: &Read) -> Option<Change> {
+/// Finds the discovered targets whose saved names have the values of a query.
+fn find_renamed_targets(read: &Read) -> impl Iterator<Item = Change> {
     let is_renamed = |name: &&str| {
         name.contains("://")
             && Redacted(name).has_query()
             && !name.contains("***")
-            && read
-                .generated
-                .source_label_for(name)
-                .is_some_and(|source| source.contains("://"))
+            && read.generated.is_from("remote", name)
     };
     let names = read.origins.origins.names.keys().map(|name| &**name);
-    Some(Change {
-        key: "target_names",
+    names.filter(is_renamed).map(|name| Change {
+        key: "target_name",
         what: format!(
-            "the name of a discovered URL no longer has the values of its query, which renames {}",
-            describe_origins(names.filter(is_renamed))?
+            "a discovered URL with a query is renamed to {:?}",
+            name_url(name)
         ),
-        help: "repeat the overrides of these origins with their new names",
+        help: "if the origin has an override, set it for the new name too",
     })
 }
 

@@ -242,6 +242,12 @@ impl Generated {
         })
     }
 
+    /// Returns whether a source of the kind `kind_key` provides `origin`.
+    pub(crate) fn is_from(&self, kind_key: &str, origin: &str) -> bool {
+        (self.0.iter())
+            .any(|(file, source)| source.kind_key() == kind_key && file.provides_origin(origin))
+    }
+
     /// Returns the reason why the generated `origin` cannot have early avoidance, if there is one.
     pub(crate) fn find_avoidance_obstacle(&self, origin: &str) -> Option<String> {
         let (file, source) = self

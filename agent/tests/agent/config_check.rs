@@ -397,8 +397,11 @@ fn check_lists_what_an_upgrade_changes_until_this_release_runs() {
     agent.write_origins(&origins.concat());
     let remote = "[origins.remote]\nurl = \"https://127.0.0.1:9/?token=a\"\n[table]";
     agent.edit("[table]", remote);
+    let saved = "# Written by the agent\n[[origin]]\nname = \"http://127.0.0.1:9/?b=c\"\nurl = \"http://127.0.0.1:9/?b=c\"\ntimeout = \"1s\"\n";
+    std::fs::create_dir(agent.home.join("state")).unwrap();
+    std::fs::write(agent.home.join("state/node-0.remote.toml"), saved).unwrap();
     let text = String::from_utf8(check(agent).stdout).unwrap();
-    let expected = "origins.toml:6: origin \"shop\" and 1 more in this file have no timeout";
+    let expected = "timeout_max, for origin \"shop\" and 1 more;";
     assert!(text.contains(expected), "{text}");
     let keys = |agent: &Agent| {
         let changes = check_as_json(agent)["upgrade"].as_array().unwrap().clone();
@@ -406,10 +409,18 @@ fn check_lists_what_an_upgrade_changes_until_this_release_runs() {
     };
     assert_eq!(
         keys(agent),
-        ["default_timeout", "redirect_to_http", "query_values"]
+        [
+            "default_timeout",
+            "target_name",
+            "redirect_to_http",
+            "query_values"
+        ]
     );
     agent.edit("[origins]", "[defaults]\ntimeout = \"2s\"\n[origins]");
-    assert_eq!(keys(agent), ["redirect_to_http", "query_values"]);
+    assert_eq!(
+        keys(agent),
+        ["target_name", "redirect_to_http", "query_values"]
+    );
     agent.start();
     agent.wait_for_status(std::time::Duration::from_secs(20));
     assert_eq!(keys(agent), [""; 0]);

@@ -34,7 +34,7 @@ pub use index::FileIndex;
 pub use packed::PackedOrigins;
 pub use scope::Scope;
 pub use stored::StoredOrigins;
-pub use warnings::ConfigWarning;
+use warnings::{ConfigWarning, HAS_NEW_TIMEOUT};
 use watchfire_host::{Origins, Refusal};
 use watchfire_probe::HostCapabilities;
 use watchfire_probe_core::CheckSpec;
@@ -58,8 +58,8 @@ pub struct OriginSet {
     pub denied: Vec<Denied>,
     /// Settings that are valid but likely to give wrong verdicts.
     pub warnings: Vec<ConfigWarning>,
-    /// The origins of each file whose default timeout differs from that of the last release.
-    pub new_timeouts: Vec<ConfigWarning>,
+    /// The origins whose default timeout differs from that of the last release.
+    pub with_new_timeout: Vec<Arc<str>>,
     /// The origin names from proxies or service discovery that were omitted, because other origins
     /// already use them.
     pub shadowed: Vec<ShadowedName>,
@@ -193,6 +193,7 @@ impl OriginSet {
             names.filter(|(_, checks)| checks.ids().iter().any(|id| host_dependent.contains(id)));
         origins.names = names.collect();
         self.denied = Vec::new();
+        self.with_new_timeout = Vec::new();
         self.groups = BTreeSet::new();
         fixed
     }
@@ -365,14 +366,18 @@ pub fn merge(
         }
         set.files.push(file.path.clone());
         set.warnings.extend(warnings::of_file(file));
-        set.new_timeouts
-            .extend(warnings::describe_new_timeouts(file));
     }
     if let Some(conflict) = reserved::find_conflict(&all, &places, files) {
         return Err(conflict);
     }
     let all = Vec::from_iter(all.into_iter().map(|definition| definition.origin));
     set.origins = build_origins(&all);
+    let with_new_timeout = all
+        .iter()
+        .filter(|entry| entry.warnings & HAS_NEW_TIMEOUT != 0);
+    set.with_new_timeout = with_new_timeout
+        .map(|entry| Arc::clone(&entry.name))
+        .collect();
     let of_tenants = all.iter().filter(|entry| entry.is_in_tenant_file());
     let mut names = Vec::from_iter(of_tenants.map(|entry| Arc::clone(&entry.name)));
     names.sort_unstable();

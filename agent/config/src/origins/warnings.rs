@@ -15,17 +15,14 @@ use crate::{AgentConfig, Redacted};
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ConfigWarning {
     /// The stable name of this kind of warning.
-    pub key: &'static str,
-    /// The origins file.
-    pub file: String,
+    key: &'static str,
+    file: String,
     /// The line of the first origin that the warning applies to.
-    pub line: usize,
+    line: usize,
     /// The number of origins in the file that the warning applies to.
     origins: usize,
-    /// The cause of the warning.
-    pub what: String,
-    /// The remedy.
-    pub help: &'static str,
+    what: String,
+    help: &'static str,
 }
 
 /// The key of the warning for [`HAS_FOREIGN_OWNER`].
@@ -48,8 +45,8 @@ impl fmt::Display for ConfigWarning {
 /// The causes of warnings that apply to an origin, as a set of bits.
 pub(super) type WarningFlags = u8;
 
-/// A check has a default timeout that differs from the one of release 0.7.0.
-const HAS_NEW_TIMEOUT: WarningFlags = 1;
+/// A check has another default timeout than in release 0.7.0. This flag causes no warning.
+pub(super) const HAS_NEW_TIMEOUT: WarningFlags = 1;
 /// An HTTP/2 or gRPC check ignores an inherited `connection = "reuse"`.
 pub(super) const IGNORES_REUSE: WarningFlags = 2;
 /// A check becomes Down much sooner than it notices a recovery.
@@ -76,52 +73,24 @@ pub(super) fn flags_of(spec: &CheckSpec, layers: &Layers<'_>) -> WarningFlags {
         + u8::from(spec.name.is_some() && !layers.is_owned_by_operator()) * HAS_FOREIGN_OWNER
 }
 
-/// Returns a warning for the origins of `file` that have `flag`, if there are any.
-fn warn_about(
-    file: &FileOrigins,
-    flag: WarningFlags,
-    key: &'static str,
-    what: fmt::Arguments<'_>,
-    help: &'static str,
-) -> Option<ConfigWarning> {
-    let mut affected = file
-        .origins
-        .iter()
-        .filter(|origin| origin.warnings & flag != 0);
-    let first = affected.next()?;
-    let others = affected.count();
-    let name = Redacted(&first.name);
-    Some(ConfigWarning {
-        key,
-        file: file.path.display().to_string(),
-        line: first.line,
-        origins: others + 1,
-        what: match others {
-            0 => format!("origin \"{name}\" has {what}"),
-            _ => format!("origin \"{name}\" and {others} more in this file have {what}"),
-        },
-        help,
-    })
-}
-
-/// Describes the origins of `file` whose timeout changes with an upgrade, if there are any.
-pub(super) fn describe_new_timeouts(file: &FileOrigins) -> Option<ConfigWarning> {
-    warn_about(
-        file,
-        HAS_NEW_TIMEOUT,
-        "default_timeout",
-        format_args!(
-            "no timeout, whose default grows from at most {RELEASED_TIMEOUT:?} to 2s or the tenant's \
-             timeout_max; until all agents are upgraded, such checks are probed twice"
-        ),
-        "set timeout in [defaults] on all servers first, and reload",
-    )
-}
-
 /// Returns one warning for each cause that applies to an origin of `file`.
 pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning> {
-    let warning =
-        |flag, key, what: fmt::Arguments<'_>, help| warn_about(file, flag, key, what, help);
+    let warning = |flag, key, what: fmt::Arguments<'_>, help| {
+        let mut affected = file.origins.iter().filter(|it| it.warnings & flag != 0);
+        let (first, others) = (affected.next()?, affected.count());
+        let name = Redacted(&first.name);
+        Some(ConfigWarning {
+            key,
+            file: file.path.display().to_string(),
+            line: first.line,
+            origins: others + 1,
+            what: match others {
+                0 => format!("origin \"{name}\" has {what}"),
+                _ => format!("origin \"{name}\" and {others} more in this file have {what}"),
+            },
+            help,
+        })
+    };
     let reuse = warning(
         IGNORES_REUSE,
         "reuse_not_inherited",

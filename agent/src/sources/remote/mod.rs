@@ -4,7 +4,7 @@ mod fetch;
 mod groups;
 pub(crate) mod list;
 mod response;
-mod target;
+pub(crate) mod target;
 #[cfg(test)]
 mod tests;
 

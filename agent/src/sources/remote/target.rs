@@ -3,8 +3,8 @@
 use std::net::Ipv6Addr;
 
 use toml::{Table, Value};
-use watchfire_config::HttpUrl;
 use watchfire_config::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
+use watchfire_config::{HttpUrl, Redacted};
 use watchfire_probe_core::kind::usual_port;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -70,14 +70,7 @@ impl Converter<'_> {
         }
         let address = format!("{}:{}", url.uri().host().unwrap_or_default(), url.port());
         let (_, origin) = self.build_origin(address, keys)?;
-        // A name appears in the table, the log and the metrics. The hash tells two queries apart.
-        let name = match query {
-            Some(query) if !query.is_empty() => {
-                format!("{url}#{:08x}", xxh3_64(query.as_bytes()) as u32)
-            }
-            _ => text.to_owned(),
-        };
-        Ok((name, origin))
+        Ok((name_url(text), origin))
     }
 
     /// Converts a target without a port, using `default_port` or else the standard port of the
@@ -136,6 +129,17 @@ impl Converter<'_> {
                  label, or {remedy}"
             ));
         }
+    }
+}
+
+/// Returns the name of the target `url`. A name appears in the table, the log and the metrics, so it
+/// has a hash in place of the values of a query.
+pub(crate) fn name_url(url: &str) -> String {
+    match url.split_once('?') {
+        Some((_, query)) if Redacted(url).has_query() => {
+            format!("{}#{:08x}", Redacted(url), xxh3_64(query.as_bytes()) as u32)
+        }
+        _ => url.to_owned(),
     }
 }
 
