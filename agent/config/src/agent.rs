@@ -447,7 +447,7 @@ impl AgentConfig {
             proxy_sources: proxy_sources.unwrap_or_default(),
             followed: followed.unwrap_or_default(),
             watch_origins: origins.watch.unwrap_or(true),
-            defaults: raw.defaults.in_agent_file(source.path(), &quotas),
+            defaults: raw.defaults.in_agent_file(path, quotas.default_timeouts()),
             quotas,
             is_host_name: raw.node.name.is_none(),
             host_errors,

@@ -11,7 +11,6 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -26,13 +25,10 @@ use super::known_keys::{
     kinds_accepting_key, unknown_key_error,
 };
 use super::named_files::{HEADERS_FILE, read_referenced_value};
-use super::quota::{Quotas, TimeoutLimits};
 use super::source::{ConfigError, Source};
+use super::timeout::DefaultTimeouts;
 use super::toml_value::{to_key_value, total_string_bytes};
 use super::url_key::{self, URL};
-
-/// The default timeout, which allows for a TLS handshake with another continent and one lost SYN.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A `[defaults]` table, which provides values for the keys that an origin does not set. It cannot
 /// set an origin's name or address.
@@ -44,9 +40,8 @@ pub struct OriginDefaults {
     /// resolved from its directory.
     #[serde(skip)]
     by: Option<PathBuf>,
-    /// The quotas of `agent.toml`, which limit the default timeout.
     #[serde(skip)]
-    timeout_limits: TimeoutLimits,
+    pub(super) timeouts: DefaultTimeouts,
 }
 
 impl OriginDefaults {
@@ -54,7 +49,7 @@ impl OriginDefaults {
     const NONE: Self = Self {
         keys: KeyTable::new(),
         by: None,
-        timeout_limits: TimeoutLimits::NONE,
+        timeouts: DefaultTimeouts::UNLIMITED,
     };
 
     /// Returns whether the defaults have a value for `key`.
@@ -85,19 +80,13 @@ impl OriginDefaults {
         }
     }
 
-    /// Marks the defaults as defined in the agent configuration at `file`, which has `quotas`.
-    pub(super) fn in_agent_file(self, file: &Path, quotas: &Quotas) -> Self {
+    /// Marks the defaults as defined in the agent configuration at `file`, whose quotas give `timeouts`.
+    pub(super) fn in_agent_file(self, file: &Path, timeouts: DefaultTimeouts) -> Self {
         Self {
             by: Some(file.to_owned()),
-            timeout_limits: quotas.timeout_limits(),
+            timeouts,
             ..self
         }
-    }
-
-    /// Returns the timeout of a check of `tenant` for which no table sets one.
-    pub(super) fn timeout_for(&self, tenant: &str) -> Duration {
-        let limit = self.timeout_limits.of(tenant);
-        limit.map_or(DEFAULT_TIMEOUT, |limit| limit.min(DEFAULT_TIMEOUT))
     }
 
     /// Rejects any key that no kind of check accepts as a default.

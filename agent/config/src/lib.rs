@@ -54,6 +54,7 @@ mod skipped;
 mod source;
 mod stamp;
 mod table;
+mod timeout;
 mod toml_value;
 pub mod untyped;
 mod url_key;

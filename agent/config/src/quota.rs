@@ -19,6 +19,7 @@ use super::duration::Span;
 use super::limits::TENANT_QUOTAS;
 use super::origins::FileOrigin;
 use super::source::{ConfigError, Source, validate_range};
+use super::timeout::DefaultTimeouts;
 
 /// The name of the quota that applies to tenants without their own section.
 const DEFAULT: &str = "default";
@@ -35,18 +36,6 @@ struct Quota {
     interval: Option<Duration>,
     timeout: Option<Duration>,
     body_bytes: Option<u64>,
-}
-
-/// The `timeout_max` of each `[tenants.NAME]` section, or nothing if no section sets one.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct TimeoutLimits(BTreeMap<String, Option<Duration>>);
-
-impl TimeoutLimits {
-    pub(super) const NONE: Self = Self(BTreeMap::new());
-
-    pub(super) fn of(&self, tenant: &str) -> Option<Duration> {
-        *self.0.get(tenant).or_else(|| self.0.get(DEFAULT))?
-    }
 }
 
 /// The unvalidated `[tenants.NAME]` sections, by tenant name.
@@ -182,16 +171,9 @@ impl Quotas {
         self.0.is_empty()
     }
 
-    pub(super) fn timeout_limits(&self) -> TimeoutLimits {
-        // Other changes of the quotas must not cause all files to be parsed again.
-        if self.0.values().all(|quota| quota.timeout.is_none()) {
-            return TimeoutLimits::NONE;
-        }
-        let limits = self
-            .0
-            .iter()
-            .map(|(name, quota)| (name.clone(), quota.timeout));
-        TimeoutLimits(limits.collect())
+    pub(super) fn default_timeouts(&self) -> DefaultTimeouts {
+        let limits = self.0.iter().map(|(tenant, quota)| (tenant, quota.timeout));
+        DefaultTimeouts::new(self.quota_for(DEFAULT).timeout, limits)
     }
 
     fn quota_for(&self, tenant: &str) -> Quota {

@@ -322,7 +322,7 @@ impl<'a> OriginReader<'a> {
             Layers::new(source, table, None, inherited)?
         };
         let tenant = parse_tenant(&mut layers)?.map_or_else(|| Arc::clone(&self.own), Arc::from);
-        let timeout = self.agent.timeout_for(&tenant);
+        let timeout = self.agent.timeouts.of(&tenant);
         let read = checks::parse_checks(source, table, inherited, layers, timeout)?;
         if self.exceeds_size_limit() {
             return Err(source.error(

@@ -165,8 +165,19 @@ fn convert(
             .comments
             .extend(comment.lines().map(str::to_owned));
     }
+    skip_direct_passes(directives, &upstreams, &mut converted, report);
+    Ok(converted)
+}
+
+/// Records each target in `directives` that is not one of `upstreams` as uncovered.
+fn skip_direct_passes(
+    directives: &[Directive],
+    upstreams: &HashSet<String>,
+    converted: &mut Converted,
+    report: &mut Report,
+) {
     let mut direct = Vec::new();
-    find_direct_passes(directives, &upstreams, &mut direct);
+    find_direct_passes(directives, upstreams, &mut direct);
     for target in BTreeSet::from_iter(direct.iter().map(|it| it.arg(0))) {
         let cause = match Pass::parse("", target).upstream.contains('$') {
             true => "a variable selects the target; it is covered only if it names an upstream",
@@ -184,7 +195,6 @@ fn convert(
              only to those",
         );
     }
-    Ok(converted)
 }
 
 /// Appends each directive such as `proxy_pass` whose target is not one of `upstreams` to `found`.

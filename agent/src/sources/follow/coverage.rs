@@ -119,6 +119,70 @@ impl Inventory {
                 coverage.uncovered.push(UncoveredServer::new(server, cause));
             }
         }
+        let causes = self.find_causes(proxy, agent, &mut coverage);
+
+        let mut replaceable = HashSet::new();
+        if proxy == Proxy::Envoy {
+            // A host that the configuration takes out of service needs no check.
+            for (server, cause) in causes
+                .iter()
+                .filter(|(server, _)| !server.details.is_disabled)
+            {
+                let Some(cause) = cause else {
+                    replaceable.insert(server.pool);
+                    continue;
+                };
+                let obstacle = match cause {
+                    Cause::Refused(_) | Cause::OnBridge => Obstacle::Address,
+                    Cause::Expected(_) | Cause::Wasted(_) => Obstacle::Unmatched,
+                };
+                let host = UncoveredServer::new(server.origin, cause.words());
+                dependent.push((server.pool, host, obstacle));
+            }
+            for (cluster, ..) in &dependent {
+                replaceable.remove(cluster);
+            }
+        }
+        for (server, cause) in causes {
+            let keeps_check = proxy == Proxy::Envoy
+                && server.details.lacks_module
+                && !replaceable.contains(server.pool);
+            let cause = match cause {
+                None if keeps_check => Some(Cause::Expected(IN_KEPT_CLUSTER.to_owned())),
+                None => self.find_missing_step(proxy, agent, &server),
+                cause => cause,
+            };
+            let Some(cause) = cause else {
+                coverage.covered += 1;
+                continue;
+            };
+            if matches!(cause, Cause::Wasted(_) | Cause::Refused(_)) {
+                wasted += 1;
+            }
+            coverage
+                .uncovered
+                .push(UncoveredServer::new(server.origin, cause.words()));
+        }
+        Evaluation {
+            coverage,
+            wasted,
+            replaceable_clusters: replaceable.into_iter().map(str::to_owned).collect(),
+            unchecked_hosts: dependent
+                .into_iter()
+                .filter(|(cluster, ..)| self.replaced_clusters.contains(*cluster))
+                .map(|(_, host, obstacle)| (host, obstacle))
+                .collect(),
+        }
+    }
+
+    /// Returns each converted server, with the reason why no verdict can apply to it. Adds the results of the
+    /// guessed health paths to `coverage`.
+    fn find_causes(
+        &self,
+        proxy: Proxy,
+        agent: &Agent<'_>,
+        coverage: &mut Coverage,
+    ) -> Vec<(Listed<'_>, Option<Cause>)> {
         let addresses = LazyCell::new(|| find_one_address_per_origin(proxy, agent));
         let pools = PoolIndex::new(agent.pools);
         let mut failing_pools = BTreeSet::new();
@@ -179,63 +243,11 @@ impl Inventory {
             };
             causes.push((server, cause));
         }
-
-        let mut replaceable = HashSet::new();
-        if proxy == Proxy::Envoy {
-            // A host that the configuration takes out of service needs no check.
-            for (server, cause) in causes
-                .iter()
-                .filter(|(server, _)| !server.details.is_disabled)
-            {
-                let Some(cause) = cause else {
-                    replaceable.insert(server.pool);
-                    continue;
-                };
-                let obstacle = match cause {
-                    Cause::Refused(_) | Cause::OnBridge => Obstacle::Address,
-                    Cause::Expected(_) | Cause::Wasted(_) => Obstacle::Unmatched,
-                };
-                let host = UncoveredServer::new(server.origin, cause.words());
-                dependent.push((server.pool, host, obstacle));
-            }
-            for (cluster, ..) in &dependent {
-                replaceable.remove(cluster);
-            }
-        }
-        for (server, cause) in causes {
-            let keeps_check = proxy == Proxy::Envoy
-                && server.details.lacks_module
-                && !replaceable.contains(server.pool);
-            let cause = match cause {
-                None if keeps_check => Some(Cause::Expected(IN_KEPT_CLUSTER.to_owned())),
-                None => self.find_missing_step(proxy, agent, &server),
-                cause => cause,
-            };
-            let Some(cause) = cause else {
-                coverage.covered += 1;
-                continue;
-            };
-            if matches!(cause, Cause::Wasted(_) | Cause::Refused(_)) {
-                wasted += 1;
-            }
-            coverage
-                .uncovered
-                .push(UncoveredServer::new(server.origin, cause.words()));
-        }
         coverage.without_success = failing_pools
             .difference(&passing_pools)
             .map(|pool| (*pool).to_owned())
             .collect();
-        Evaluation {
-            coverage,
-            wasted,
-            replaceable_clusters: replaceable.into_iter().map(str::to_owned).collect(),
-            unchecked_hosts: dependent
-                .into_iter()
-                .filter(|(cluster, ..)| self.replaced_clusters.contains(*cluster))
-                .map(|(_, host, obstacle)| (host, obstacle))
-                .collect(),
-        }
+        causes
     }
 
     /// Adds the hosts to `status` whose check Envoy's module has replaced, although `table` can have no right verdict

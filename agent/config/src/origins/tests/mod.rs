@@ -436,7 +436,7 @@ fn the_agents_defaults_name_files_from_the_agents_folder() {
     std::fs::write(&root, "no certificate\n").unwrap();
     let defaults: OriginDefaults =
         toml::from_str("kind = \"https\"\nca_file = \"ca.pem\"").unwrap();
-    let defaults = defaults.in_agent_file(&agents.join("agent.toml"), &crate::Quotas::default());
+    let defaults = defaults.in_agent_file(&agents.join("agent.toml"), Default::default());
     let errors = parse(&Source::read(&origins.join("o.toml")).unwrap(), &defaults)
         .expect_err("it holds none")
         .remove(0)
