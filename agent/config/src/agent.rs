@@ -33,6 +33,9 @@ use crate::metrics::{MetricsOrigins, RawMetrics, parse_origin_patterns};
 /// origins, whereas a normal rollout removes only some.
 const REMOVALS_MAX_PERCENT: u8 = 50;
 
+/// The default of `node.state_dir`.
+pub const STATE_DIR: &str = "/var/lib/watchfire";
+
 /// The directory of the default `origins.files` pattern, relative to `agent.toml`.
 const ORIGINS_DIR: &str = "origins.d";
 
@@ -422,7 +425,7 @@ impl AgentConfig {
         Ok(Self {
             file: path.to_owned(),
             capacity: raw.node.capacity.unwrap_or(100),
-            state_dir: path_or(raw.node.state_dir, "/var/lib/watchfire"),
+            state_dir: path_or(raw.node.state_dir, STATE_DIR),
             gossip,
             probe,
             policy,

@@ -59,7 +59,7 @@ mod toml_value;
 pub mod untyped;
 mod url_key;
 
-pub use agent::AgentConfig;
+pub use agent::{AgentConfig, STATE_DIR};
 pub use compressed::Compressed;
 pub use cost::Cost;
 pub use events::{Destination, EventsConfig, WebhookConfig};

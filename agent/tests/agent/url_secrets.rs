@@ -185,10 +185,10 @@ fn init_writes_no_file_that_is_more_readable_than_its_source() {
             chmod(&home.path().join(&directory), directory_mode);
             let (_, output) = run(
                 home.path(),
-                &format!("init --snapshot --dir {directory}/etc --from {source}"),
+                &format!("init --snapshot --dir {directory}.etc --from {source}"),
             );
             assert!(!output.contains(TOKEN), "{output}");
-            let snapshot = format!("{directory}/etc/origins.d/{name}.toml");
+            let snapshot = format!("{directory}.etc/origins.d/{name}.toml");
             assert_eq!(is_public(&snapshot), stays_public, "{snapshot}");
         }
     }

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import shutil
 import struct
 import subprocess
 from pathlib import Path
@@ -131,7 +132,8 @@ class Access(Case):
         os.chown(self.edge.config.parent, 0, AGENT_USER)
         self.stack.enter_context(contextlib.closing(Origin("10.20.0.1")))
         file = self.edge.home / "default.vcl"
-        replace_file(file, VCL, mode=0o600)
+        replace_file(file, VCL, mode=0o640)
+        shutil.chown(file, group="varnish")
         varnish = Varnish(home=self.edge.home, port=8000, file=file, jail="unix,user=vcache", vmod_dir=Varnish.build())
         self.stack.enter_context(varnish.run())
         report = self.edge.init("--proxy-unit", "cache", "--from", file)

@@ -2,11 +2,12 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use nix::unistd::geteuid;
 use serde::Serialize;
-use watchfire_config::Redacted;
+use watchfire_config::{Redacted, STATE_DIR};
 
 use crate::credentials::gossip_key;
 
@@ -28,7 +29,7 @@ pub(super) enum Outcome {
     Kept,
 }
 
-/// The users that may read a new file, apart from the packaged service.
+/// The users that may read a new file, apart from the agent.
 #[derive(Clone, Copy)]
 pub(super) enum Access {
     /// The umask decides, unless the file has a URL with a query, which may hold a token.
@@ -112,18 +113,25 @@ pub(super) fn create_validated_file(
 }
 
 fn write_new_file(path: &Path, text: &str, access: Access) -> io::Result<()> {
-    let mode = match access {
-        Access::Usual if !Redacted(text).has_query() => 0o666,
-        Access::Usual | Access::Private => 0o600,
-    };
+    let is_private = matches!(access, Access::Private) || Redacted(text).has_query();
     let mut file = File::options()
         .write(true)
         .create_new(true)
-        .mode(mode)
+        .mode(if is_private { 0o600 } else { 0o666 })
         .open(path)?;
+    if is_private && let Some(group) = find_agents_group() {
+        std::os::unix::fs::fchown(&file, None, Some(group))?;
+        file.set_permissions(Permissions::from_mode(0o640))?;
+    }
     gossip_key::share_with_service(&file, path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
+}
+
+/// Returns the group of the state directory, if root prepares files for an agent that has its own account.
+fn find_agents_group() -> Option<u32> {
+    let state = fs::metadata(STATE_DIR).ok()?;
+    (geteuid().is_root() && state.uid() != 0 && state.gid() != 0).then(|| state.gid())
 }
 
 fn classify_creation(creation: io::Result<()>) -> io::Result<Outcome> {
