@@ -5,6 +5,7 @@
 //! with the group's permissions. The group remains the only record of who has access.
 
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use watchfire_table::file::{ACL_ATTRIBUTE, ACL_BYTES};
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 // The format of an ACL, from linux/posix_acl_xattr.h.
-const DEFAULT_ACL_ATTRIBUTE: &str = "system.posix_acl_default";
+const DEFAULT_ACL_ATTRIBUTE: &CStr = c"system.posix_acl_default";
 const VERSION: u32 = 2;
 const OWNER: u16 = 0x01;
 const NAMED_USER: u16 = 0x02;
@@ -127,7 +128,7 @@ fn update_acl(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the ACL in the extended attribute `name` of `path`, which is empty if there is none.
-fn read_acl(path: &Path, name: &str) -> io::Result<Acl> {
+fn read_acl(path: &Path, name: &CStr) -> io::Result<Acl> {
     let mut bytes = vec![0; ACL_BYTES];
     let length = match getxattr(path, name, &mut bytes[..]) {
         Err(Errno::NODATA | Errno::OPNOTSUPP) => return Ok(Acl::new()),

@@ -5,17 +5,19 @@
 //! to an untrusted user, the writer also rejects such lock files, and temporary files have
 //! unpredictable names.
 
-use std::ffi::OsString;
+use std::ffi::{CStr, OsString};
 use std::fs::{self, File, OpenOptions};
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use nix::NixPath;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, Flock, FlockArg, OFlag, fallocate};
+use nix::libc::{fsetxattr, lgetxattr};
 use nix::sys::statfs::{Statfs, TMPFS_MAGIC, fstatfs, statfs};
 use nix::unistd::geteuid;
-use rustix::fs::{XattrFlags, fsetxattr, lgetxattr};
 
 use crate::storage::error::TableError;
 use crate::storage::home::Storage;
@@ -58,7 +60,7 @@ const TEMP_SUFFIX: &str = ".new";
 
 /// The extended attribute that holds a file's access control list (ACL).
 #[doc(hidden)]
-pub const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
+pub const ACL_ATTRIBUTE: &CStr = c"system.posix_acl_access";
 /// The maximum size of an extended attribute in Linux.
 #[doc(hidden)]
 pub const ACL_BYTES: usize = 64 << 10;
@@ -150,12 +152,16 @@ impl FileStorage {
     /// Copies the ACL of the installed table to `file`, so that its readers can open the replacement
     /// at once.
     fn copy_acl(&self, file: &File) {
-        let mut acl = vec![0; ACL_BYTES];
+        let mut buffer = vec![0_u8; ACL_BYTES];
+        let (name, acl) = (ACL_ATTRIBUTE.as_ptr(), buffer.as_mut_ptr().cast());
+        // SAFETY: both strings end in NUL, and `acl` has room for `ACL_BYTES`.
+        let read = |path: &CStr| unsafe { lgetxattr(path.as_ptr(), name, acl, ACL_BYTES) };
         if file_id_at_path(&self.path).is_ok_and(|id| id == self.installed)
-            && let Ok(length) = lgetxattr(&self.path, ACL_ATTRIBUTE, &mut acl[..])
+            && let Ok(Ok(length)) = self.path.with_nix_path(read).map(usize::try_from)
         {
             // The other readers need the new table even if this fails.
-            let _ = fsetxattr(file, ACL_ATTRIBUTE, &acl[..length], XattrFlags::empty());
+            // SAFETY: `name` ends in NUL, and the kernel has written `length` bytes to `acl`.
+            unsafe { fsetxattr(file.as_raw_fd(), name, acl, length, 0) };
         }
     }
 
