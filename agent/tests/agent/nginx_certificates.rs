@@ -178,9 +178,9 @@ fn the_settings_of_a_pool_decide_whether_its_probes_verify_like_nginx() {
     let mut pop = Pop::new(1);
     let agent = &mut pop.agents[0];
     let pools = [
-        ("plain", "rise = 1", "TLS"),
+        ("plain", "rise = 1", "tls "),
         ("path", "path = \"/up\"", "GET https://"),
-        ("port", "port = 9", "TCP"),
+        ("port", "port = 9", "tcp "),
         ("both", "port = 9\npath = \"/up\"", "GET http://"),
     ];
     let mut http = "proxy_ssl_verify on; proxy_ssl_trusted_certificate ca.pem;".to_owned();
