@@ -65,8 +65,7 @@ mod worker;
 
 pub use ability::{Families, HostCapabilities, MissingPrerequisite};
 pub use bench::{
-    BenchError, BenchOptions, BenchPlan, BenchProgress, BenchRate, BenchReport, BenchResult,
-    BenchSetup, BenchThread, Benchmark, bench,
+    BenchError, BenchPlan, BenchRate, BenchReport, BenchSetup, BenchThread, Benchmark,
 };
 pub use clock::{is_synchronised, now, read_clock_sync};
 pub use conntrack::Conntrack;
@@ -86,27 +85,4 @@ pub use watchfire_probe_core::engine::{Inherited, Notification, Report, ReportKi
 pub use watchfire_probe_core::trace::{CheckHistory, Excerpt, PastProbe};
 pub use watchfire_probe_core::{
     CheckDraft, CheckSpec, KIND_KEYS, Kind, Outcome, Phases, Stats, Tenant,
-};
-
-/// The former name of [`HostCapabilities`].
-#[deprecated(note = "renamed to `HostCapabilities`")]
-pub type Ability = HostCapabilities;
-
-/// The former name of [`MissingPrerequisite`].
-#[deprecated(note = "renamed to `MissingPrerequisite`")]
-pub type Lack = MissingPrerequisite;
-
-/// The former name of [`TrustedRoots`].
-#[deprecated(note = "renamed to `TrustedRoots`")]
-pub type Trust = TrustedRoots;
-
-/// `Ailment` is the former name of [`ThreadFault`]. Unlike a type alias, a re-export works for
-/// traits and for imports of variants.
-pub use self::ThreadFault as Ailment;
-
-// These are the former names of re-exported types.
-#[allow(deprecated)]
-pub use watchfire_probe_core::{
-    crowd::Crowds,
-    trace::{Past, Traced},
 };

@@ -295,9 +295,9 @@ impl Prober {
         all
     }
 
-    /// Returns the next [notification](Self::poll_notification), as a report.
+    /// Returns the next report from any probe thread, and discards the signals before it.
     pub fn poll(&mut self) -> Option<Report> {
-        self.poll_notification().map(Report::from)
+        std::iter::from_fn(|| self.poll_notification()).find_map(Notification::into_report)
     }
 
     /// Returns the next notification from any probe thread, or `None` if none is waiting.

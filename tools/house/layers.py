@@ -41,7 +41,6 @@ MODULES = {
         "overrides",
         "ownership",
         "node",
-        "deprecated",
     ],
     "agent/src/": [
         "bridges clock file_list gossip_port limits outages threads unix_socket version",

@@ -53,31 +53,3 @@ pub use why::{
     AddressStatus, AnswerRecord, CheckWhy, MemberProbeResult, NameStatus, ProbeRecord, Reported,
     TimeoutAdvice, Triggered, Why, WhyDetails,
 };
-
-#[deprecated(note = "renamed to `MemberVote`")]
-#[doc(hidden)]
-pub type Said = MemberVote;
-
-#[deprecated(note = "renamed to `AgentSummary`")]
-#[doc(hidden)]
-pub type Glance = AgentSummary;
-
-#[deprecated(note = "renamed to `OverrideResponse`")]
-#[doc(hidden)]
-pub type Done = OverrideResponse;
-
-#[deprecated(note = "renamed to `ConfirmationResponse`")]
-#[doc(hidden)]
-pub type Sentence = ConfirmationResponse;
-
-#[deprecated(note = "renamed to `MemberProbeResult`")]
-#[doc(hidden)]
-pub type Seen = MemberProbeResult;
-
-#[deprecated(note = "renamed to `WhyQuery`")]
-#[doc(hidden)]
-pub type WhyAsked = WhyQuery;
-
-#[deprecated(note = "renamed to `ScreenQuery`")]
-#[doc(hidden)]
-pub type ScreenAsked = ScreenQuery;

@@ -40,10 +40,6 @@ pub struct Converted {
     pub origins: Vec<ConvertedOrigin>,
     /// The remarks about settings that were not converted exactly, sorted by line number.
     pub findings: Vec<Remark>,
-    /// A copy of `findings` without their severities.
-    #[deprecated(note = "use `findings`")]
-    #[allow(deprecated)]
-    pub remarks: Vec<crate::deprecated::Remark>,
     /// The servers for which the proxy must keep running its own check.
     pub own_checks: Vec<OwnCheck>,
     /// The servers that get no origin.

@@ -33,7 +33,6 @@ impl Converted {
             reword(&mut remark.what);
             reword(&mut remark.help);
         }
-        self.reword_deprecated_remarks();
     }
 }
 

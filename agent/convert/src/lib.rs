@@ -10,7 +10,6 @@
 
 mod avoidance;
 mod converted;
-mod deprecated;
 mod detect;
 mod envoy;
 mod findings;
@@ -37,8 +36,6 @@ use watchfire_config::{ConfigError, Source};
 pub use self::converted::{
     Converted, ConvertedOrigin, OwnCheck, OwnCheckCause, Program, Uncovered,
 };
-#[allow(deprecated)]
-pub use self::deprecated::Remark;
 pub use self::envoy::json::yaml_to_json;
 pub use self::finish::PATH_KEYS;
 pub use self::input::Input;
@@ -110,7 +107,6 @@ impl Input {
         let mut converted = converted.map_err(|error| positions.locate_error(error))?;
         positions.locate_results(&mut converted);
         converted.dependencies.splice(..0, positions.dependencies);
-        converted.fill_deprecated_remarks();
         Ok(converted)
     }
 }

@@ -117,10 +117,6 @@ pub struct Allowance {
     milli_tokens: i64,
 }
 
-#[deprecated(note = "renamed to `Allowance`")]
-#[doc(hidden)]
-pub type Spare = Allowance;
-
 impl Allowance {
     /// The allowance of a full bucket.
     pub const FULL: Self = Self {

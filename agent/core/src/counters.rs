@@ -64,12 +64,6 @@ macro_rules! counters {
                 ) ),*]
                 .into_iter()
             }
-
-            #[deprecated(note = "renamed to `iter_counters`")]
-            #[doc(hidden)]
-            pub fn each(&self) -> impl Iterator<Item = $crate::counters::Counter> {
-                self.iter_counters()
-            }
         }
     };
     (@name $prefix:literal $field:ident) => { concat!($prefix, stringify!($field)) };

@@ -401,10 +401,6 @@ pub enum BrakeReleaseReason {
     Split,
 }
 
-#[deprecated(note = "renamed to `BrakeReleaseReason`")]
-#[doc(hidden)]
-pub type Released = BrakeReleaseReason;
-
 /// An informational event for logs, metrics and tests. Correctness never depends on events.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {

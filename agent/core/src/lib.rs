@@ -80,7 +80,6 @@ pub mod budget;
 pub mod compact;
 pub mod counters;
 mod decision;
-mod deprecated;
 #[cfg(test)]
 mod fixtures;
 pub mod gate;

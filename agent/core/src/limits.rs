@@ -5,14 +5,12 @@
 //! arrive in *deltas*. The *send budget* is the token bucket that limits gossip datagrams.
 
 mod datagrams;
-mod deprecated;
 mod path;
 mod transfers;
 
 pub use self::datagrams::{
     claims_per_pull, heads_per_notify, prefixes_per_part, questions_per_datagram, slots_per_part,
 };
-pub use self::deprecated::*;
 pub use self::path::*;
 pub use self::transfers::{TRANSFER_OVERLOAD_FACTOR, TRANSFER_TIMEOUT};
 
@@ -239,12 +237,6 @@ const _: () = assert!(RANKS_WITHOUT_EVIDENCE < RANKS);
 /// than this, or more than half of the POP, are affected, the problem is treated as POP-wide and
 /// they keep their checks.
 pub const UNHEALTHY_PROBERS: usize = 16;
-
-/// Maximum number of members that give up a check after a single probe that measured nothing. Later
-/// owners try several probes first, so that an unmeasurable check does not cycle through the whole
-/// POP.
-#[deprecated(note = "has no effect")]
-pub const QUICK_DECLINES: usize = 6;
 
 /// Number of backup probes that an agent may send in a burst beyond the [`BACKUP_TENTHS`] rate
 /// limit.

@@ -31,14 +31,6 @@ pub enum TooManyQueries {
 /// The probe result of each queried member. The result is `None` if the member did not answer.
 pub type QueryResults = Vec<(NodeId, Option<ProbeSummary>)>;
 
-#[deprecated(note = "renamed to `QueryResults`")]
-#[doc(hidden)]
-pub type Said = QueryResults;
-
-#[deprecated(note = "renamed to `QUERY_FLAG`")]
-#[doc(hidden)]
-pub const QUERY: u64 = QUERY_FLAG;
-
 /// The POP-wide probe queries that this node has started, and the requests that it serves for other
 /// members.
 #[derive(Clone, Debug)]

@@ -6,8 +6,6 @@
 //! table. Streams are slowed but never stopped; otherwise a flood of junk packets could block the
 //! replication of verdicts.
 
-mod deprecated;
-
 use core::time::Duration;
 
 use watchfire_wire::Time;

@@ -1,6 +1,5 @@
 //! The actions that a [`Host`](crate::Host) requests from its caller.
 
-pub(crate) mod deprecated;
 pub(crate) mod local;
 
 use core::net::SocketAddr;

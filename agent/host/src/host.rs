@@ -5,7 +5,6 @@ mod addresses;
 mod avoidance;
 mod causes;
 mod convert;
-mod deprecated;
 mod extra_probes;
 mod local;
 mod reports;

@@ -65,12 +65,7 @@ mod view;
 
 pub use cpu_budget::CpuBudget;
 pub use dns::demand::NameDemand;
-// These modules were released at the crate root.
-#[allow(deprecated)]
-pub use dns::deprecated::book;
 pub use dns::resolve;
-#[allow(deprecated)]
-pub use effect::deprecated::{JointTransition, Trouble};
 pub use effect::local::{AvoidanceCause, AvoidanceRecord, LocalChange};
 pub use effect::{Effect, OriginTransition, ProbeEffect, TableProblem};
 pub use host::{FailureKind, Host};
@@ -79,13 +74,9 @@ pub use origins::change::{OriginChange, Origins, Refusal};
 pub use origins::combine::{
     Combine, CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts,
 };
-#[allow(deprecated)]
-pub use origins::deprecated::{Several, Together, together};
 pub use origins::{group, per_address};
 pub use probing::overload::OverloadChange;
 pub use probing::probes::Probes;
-#[allow(deprecated)]
-pub use publish::deprecated::Tally;
 pub use publish::preview::preview_table;
 pub use publish::publisher::Publisher;
 pub use publish::verdict_counts::VerdictCounts;

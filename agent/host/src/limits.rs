@@ -1,9 +1,5 @@
 //! Limits of the gossip loop, which apply to both the agent and the simulator.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use core::time::Duration;
 
 /// Maximum number of datagrams that the gossip loop reads in one iteration before it handles timers

@@ -77,13 +77,10 @@
 // states the invariant that makes it sound.
 #![allow(unsafe_code)]
 
-mod deprecated;
 #[doc(hidden)]
 pub mod seqlock;
 #[doc(hidden)]
 pub mod sync;
-
-pub use deprecated::*;
 
 // Under loom, only the seqlock is built, because loom's atomics cannot live in mapped memory.
 #[cfg(not(loom))]
@@ -156,11 +153,3 @@ pub fn monotonic_ns() -> u64 {
     })
 }
 pub use watchfire_wire::{Cause, Finding, Severity};
-
-// These are the former names of the storage types.
-#[cfg(not(loom))]
-#[allow(deprecated)]
-pub use self::{
-    file::FileHome,
-    home::{HeapHome, Home},
-};

@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use watchfire_floor::{self as floor, FloorKind, FloorOptions};
-use watchfire_probe::{Backend, BenchOptions, BenchRate, CheckDraft};
+use watchfire_probe::{Backend, BenchPlan, BenchRate, Benchmark, CheckDraft};
 
 /// The kind of check that a benchmark runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -102,15 +102,13 @@ impl Contender {
 
 /// Runs the production probe engine at its maximum rate, in a closed loop.
 fn engine(kind: BenchKind, reuse: bool, load: &Workload) -> Result<ContenderRun, Box<dyn Error>> {
-    let result = watchfire_probe::bench(
-        BenchOptions {
+    let result = Benchmark::measure(
+        BenchPlan {
             specs: (load.targets.iter())
                 .map(|&target| kind.spec(target, reuse))
                 .collect(),
             rate: BenchRate::Max,
             interval: Duration::from_secs(1),
-            duration: load.duration,
-            warm_up: ENGINE_WARM_UP,
             prober: watchfire_probe::Options {
                 backend: Backend::IoUring,
                 pin_cores: load.core.map(|core| vec![core]),
@@ -118,7 +116,8 @@ fn engine(kind: BenchKind, reuse: bool, load: &Workload) -> Result<ContenderRun,
                 ..watchfire_probe::Options::default()
             },
         },
-        |_| {},
+        ENGINE_WARM_UP,
+        load.duration,
     )?;
     Ok(ContenderRun {
         probes: result.probes,

@@ -4,8 +4,6 @@
 use std::error::Error;
 use std::time::Duration;
 
-use watchfire_probe::BenchResult;
-
 use super::contender::BenchKind;
 use super::farm::{Delays, FarmProcess};
 use super::haproxy::HaProxy;
@@ -50,7 +48,7 @@ pub(super) fn measure(
 struct Compared {
     engines: Vec<f64>,
     haproxies: Vec<f64>,
-    last: Option<BenchResult>,
+    last: Option<watchfire_probe::BenchReport>,
 }
 
 fn compare(

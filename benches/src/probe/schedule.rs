@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use watchfire_origin::KernelCounts;
-use watchfire_probe::{Backend, BenchOptions, BenchRate, BenchResult, CheckDraft, Kind};
+use watchfire_probe::{Backend, BenchPlan, BenchRate, BenchReport, Benchmark, CheckDraft, Kind};
 use watchfire_probe_core::TcpSpec;
 use watchfire_probe_core::check::HealthRule;
 
 /// The measured scheduling delay and evenness of probe starts.
 pub(super) struct SchedulingAccuracy {
     /// The figures that the probe engine reported itself.
-    pub(super) result: BenchResult,
+    pub(super) result: BenchReport,
     /// The ratio of the highest connection rate in any 100 ms bucket to the mean rate, according to
     /// the kernel's counters.
     pub(super) busiest_vs_mean: Option<f64>,
@@ -113,7 +113,7 @@ pub(super) fn run(
     rate_per_s: u32,
     interval: Duration,
     duration: Duration,
-) -> Result<BenchResult, Box<dyn Error>> {
+) -> Result<BenchReport, Box<dyn Error>> {
     run_after(WARM_UP, specs, core, rate_per_s, interval, duration)
 }
 
@@ -125,27 +125,26 @@ fn run_after(
     rate_per_s: u32,
     interval: Duration,
     duration: Duration,
-) -> Result<BenchResult, Box<dyn Error>> {
-    let result = watchfire_probe::bench(
-        BenchOptions {
+) -> Result<BenchReport, Box<dyn Error>> {
+    let result = Benchmark::measure(
+        BenchPlan {
             specs,
             rate: BenchRate::PerSecond(rate_per_s),
             interval,
-            duration,
-            warm_up,
             prober: watchfire_probe::Options {
                 backend: Backend::IoUring,
                 pin_cores: core.map(|core| vec![core]),
                 ..watchfire_probe::Options::default()
             },
         },
-        |_| {},
+        warm_up,
+        duration,
     )?;
     if result.failed > 0 {
         return Err(format!("{} probes of healthy origins failed", result.failed).into());
     }
     if result.ok < result.not_measured {
-        let kind = result.kind;
+        let kind = result.setup.kind;
         return Err(format!(
             "most probes measured nothing; what does `watchfire check {kind}://127.0.0.1` say?"
         )

@@ -214,10 +214,6 @@ fn max_min_share(mut capacity: f64, mut rates: Vec<f64>) -> f64 {
     f64::INFINITY
 }
 
-/// The former name of [`ThrottledDestinations`].
-#[deprecated(note = "renamed to `ThrottledDestinations`")]
-pub type Crowds = ThrottledDestinations;
-
 #[cfg(test)]
 mod tests {
     use super::*;

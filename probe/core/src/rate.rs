@@ -300,10 +300,6 @@ impl Caps {
     }
 }
 
-/// The former name of [`RateLimiter`].
-#[deprecated(note = "renamed to `RateLimiter`")]
-pub type Pace = RateLimiter;
-
 #[cfg(test)]
 mod tests {
     use super::*;

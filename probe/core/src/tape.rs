@@ -65,14 +65,6 @@ pub(crate) fn record_handshake(recorder: &Recorder, info: SessionInfo) {
     recorder.with(|tape| tape.tls = Some(info));
 }
 
-/// The former name of [`Transcript`].
-#[deprecated(note = "renamed to `Transcript`")]
-pub type Tape = Transcript;
-
-/// The former name of [`TruncatedBytes`].
-#[deprecated(note = "renamed to `TruncatedBytes`")]
-pub type Cut = TruncatedBytes;
-
 #[cfg(test)]
 mod tests {
     use super::*;

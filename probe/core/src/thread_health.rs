@@ -91,10 +91,6 @@ pub const fn is_ours(outcome: Outcome) -> bool {
     )
 }
 
-/// The former name of [`ThreadHealthTracker`].
-#[deprecated(note = "renamed to `ThreadHealthTracker`")]
-pub type Sickness = ThreadHealthTracker;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,12 +5,10 @@
 //! rate limits are disabled, so run it only against origins that you own.
 
 mod plan;
-mod released;
 mod report;
 mod run;
 mod sample;
 
 pub use plan::{BenchError, BenchPlan, BenchRate, BenchSetup};
-pub use released::{BenchOptions, BenchProgress, BenchResult, bench};
 pub use report::{BenchReport, BenchThread};
 pub use run::Benchmark;

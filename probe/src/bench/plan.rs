@@ -12,7 +12,6 @@ use crate::options::Options;
 
 /// The load that a [`Benchmark`](crate::Benchmark) generates.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct BenchPlan {
     /// The targets. The list must not be empty, and its checks must be [valid](CheckDraft::build)
     /// and of one kind. The benchmark sets their intervals.

@@ -97,6 +97,31 @@ impl Benchmark {
         std::thread::sleep(duration.saturating_sub(began.elapsed()));
     }
 
+    /// Runs `plan` for `warm_up` and then for `duration`, and returns the results of the latter.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`start`](Self::start).
+    pub fn measure(
+        plan: BenchPlan,
+        warm_up: Duration,
+        duration: Duration,
+    ) -> Result<BenchReport, BenchError> {
+        const STEP: Duration = Duration::from_millis(200);
+        let mut benchmark = Self::start(plan)?;
+        let began = Instant::now();
+        let run_until = |benchmark: &mut Self, end: Duration| {
+            while let Some(rest) = end.checked_sub(began.elapsed()) {
+                benchmark.run_for(rest.min(STEP));
+            }
+            benchmark.sample();
+        };
+        run_until(&mut benchmark, warm_up);
+        benchmark.end_warm_up();
+        run_until(&mut benchmark, warm_up + duration);
+        Ok(benchmark.report())
+    }
+
     /// Reads the counters of all threads, and returns the results since the previous sample.
     pub fn sample(&mut self) -> BenchReport {
         let each = self.spans.iter_mut().zip(take_samples(&self.prober));
@@ -122,14 +147,38 @@ impl Benchmark {
     pub fn has_failed(&self) -> bool {
         self.prober.statistics().has_ended()
     }
-
-    /// Returns the number of probes that have started, at most two seconds late.
-    pub(super) fn started_probes(&self) -> u64 {
-        self.prober.statistics().sum().started
-    }
 }
 
 fn take_samples(prober: &Prober) -> impl Iterator<Item = Sample> {
     let mailboxes = prober.statistics().mailboxes().iter();
     mailboxes.map(|it| Sample::take(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use watchfire_origin::{Farm, FarmOptions, OriginFault};
+    use watchfire_probe_core::CheckDraft;
+
+    use super::*;
+    use crate::{BenchRate, Options};
+
+    #[test]
+    fn an_overloaded_schedule_shows_in_the_rate_and_the_delay() {
+        let farm = Farm::start(FarmOptions::default()).unwrap();
+        farm.set_fault(0..1, OriginFault::SlowFirstByte(50))
+            .unwrap();
+        let plan = BenchPlan {
+            specs: vec![CheckDraft::http(farm.address(0), "/")],
+            rate: BenchRate::PerSecond(1_000),
+            interval: Duration::from_secs(1),
+            prober: Options {
+                in_flight_max: 2,
+                ..Options::default()
+            },
+        };
+        let report =
+            Benchmark::measure(plan, Duration::from_millis(300), Duration::from_secs(1)).unwrap();
+        assert!(report.ok > 0 && report.rate_per_s < 50.0, "{report:?}");
+        assert!(report.late_us_p99 > 500_000, "{}", report.late_us_p99);
+    }
 }

@@ -161,15 +161,6 @@ pub(crate) enum Action {
     Twin { of: usize },
     /// Fills the private tmpfs of the selected agents (see `pop.small_tmpfs`).
     Fill { agents: Selection },
-    /// Benchmarks the `serf` gossip program in the lab's network namespaces, for comparison with
-    /// Watchfire: cluster formation, idle cost, tag propagation and crash detection.
-    Serf {
-        agents: usize,
-        crashes: usize,
-        tags: usize,
-        #[serde(rename = "for")]
-        length: Length,
-    },
 }
 
 /// The keys of a `flip` step, which makes origins fail and optionally recover.

@@ -45,7 +45,6 @@ const SPARE_AGENTS: usize = 1;
 /// The processes, observers and metrics of one run of a scenario.
 pub(crate) struct Lab {
     pub(crate) scenario: Scenario,
-    pub(crate) dir: PathBuf,
     pub(crate) net: Namespaces,
     // The following fields are dropped in declaration order, so that clients stop before the
     // servers that they use.
@@ -153,7 +152,6 @@ impl Lab {
             observer,
             canary: Canary::start(),
             scenario: scenario.clone(),
-            dir,
             net,
             faults,
             agents,

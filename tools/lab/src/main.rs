@@ -44,7 +44,6 @@ mod run_paths;
 mod runner;
 mod sampler;
 mod scenario;
-mod serf;
 mod shell;
 mod soak;
 mod steps;

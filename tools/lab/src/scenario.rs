@@ -337,9 +337,7 @@ impl Scenario {
             if self.opening_within.is_some() {
                 bail!("opening_within has no effect beside a `start` step: remove one of them");
             }
-        } else if self.pop.proxies == Some(ProxyKind::Haproxy)
-            || has_step(|action| matches!(action, Action::Serf { .. }))
-        {
+        } else if self.pop.proxies == Some(ProxyKind::Haproxy) {
             return Ok(self);
         } else {
             let within = self.opening_within.as_deref().unwrap_or("60s");

@@ -15,7 +15,6 @@ const PACKAGES: &[(&str, &str)] = &[
     ("unbound", "unbound"),
     ("openssl", "openssl"),
     ("socat", "socat"),
-    ("serf", "serf"),
     ("faketime", "faketime"),
     ("nsenter", "util-linux"),
     ("setpriv", "util-linux"),

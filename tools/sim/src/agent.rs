@@ -1,9 +1,5 @@
 //! Wraps the production [`Host`] for the simulator. No other module constructs a `Host`.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +15,6 @@ use watchfire_core::overrides::{
 use watchfire_core::swim::State;
 use watchfire_host::{Effect, Host, OriginChange, TriggerQuota};
 use watchfire_probe_core::Tenant;
-use watchfire_probe_core::engine::Report;
 use watchfire_table::{Condition, Entry, HeapReader, HeapStorage, Writer, WriterOptions};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 use watchfire_wire::{Actor, Time};
@@ -140,11 +135,6 @@ impl Agent {
     /// Passes `input` to the agent. See [`Host::handle`].
     pub fn handle_input(&mut self, now: Time, input: Input<'_>) {
         self.host.handle(now, input);
-    }
-
-    /// Passes a probe result to the agent. See [`Host::handle_probe_report`].
-    pub fn handle_probe_report(&mut self, now: Time, report: Report) {
-        self.host.handle_probe_report(now, report);
     }
 
     /// Passes a proxy's failure reports for `names` to the agent. See [`Host::report_failures`].

@@ -1,10 +1,6 @@
 //! An endurance test, which restarts one node thousands of times and measures whether the state of
 //! its peers grows.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use watchfire_core::node::Node;
 
 use crate::action::{Action, Phase, Plan};

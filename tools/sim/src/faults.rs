@@ -1,10 +1,6 @@
 //! Defines the faults that a run can inject, and counts how often each one occurs. A run fails if a
 //! requested fault never occurs, because the run then proves nothing about that fault.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;

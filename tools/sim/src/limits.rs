@@ -1,9 +1,5 @@
 //! The bounds that the oracles enforce on the protocol, and the simulator's own limits.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use watchfire_core::limits as core;
 
 /// The period at which the oracles sweep over all checks and nodes, in microseconds.

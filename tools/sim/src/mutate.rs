@@ -1,10 +1,6 @@
 //! Mutation testing: defines the runs that must detect each deliberate bug. A mutation that
 //! survives all of its seeds reveals a gap in the simulator.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::agent::Mutation;

@@ -1,9 +1,5 @@
 //! Draws the report's line charts as SVG files.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use std::path::{Path, PathBuf};
 
 use plotters::prelude::*;

@@ -1,9 +1,5 @@
 //! Runs seeds in parallel and aggregates their results.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 

@@ -5,10 +5,6 @@
 //! traffic, probes and CPU use until the end. Violations do not end the run early, so that the
 //! whole course of an overload is visible.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;

@@ -14,7 +14,6 @@
 //!
 //! [`Profile::checks`]: watchfire_wire::message::swim::Profile::checks
 
-mod deprecated;
 mod set;
 
 use core::time::Duration;

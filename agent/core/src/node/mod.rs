@@ -10,8 +10,6 @@ mod blocked;
 mod config;
 mod connectivity;
 mod counters;
-mod deprecated;
-mod deprecated_path;
 mod dispatch;
 mod evict;
 mod inbound;
@@ -40,8 +38,6 @@ pub use self::blocked::BlockedMember;
 pub use self::config::{NodeConfig, Retention};
 pub use self::connectivity::{GossipFault, GossipFaultKind};
 pub use self::counters::{NodeCounters, TransportCounters};
-#[allow(deprecated)]
-pub use self::deprecated::Bar;
 pub use self::evict::Evictions;
 use self::load::LoadMeter;
 use self::retention::Collector;

@@ -8,7 +8,6 @@
 //! is mixed into the digest on every ping, which detects lost pushes. Overrides cause no traffic
 //! while all members agree.
 
-mod deprecated;
 mod map;
 mod push;
 mod repair;
@@ -25,8 +24,6 @@ use watchfire_wire::message::overrides::{
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
-#[allow(deprecated)]
-pub use self::deprecated::{CLOCKS, Joined, Send, member_of};
 pub use self::map::{Map, MergeResult};
 pub use self::push::OutgoingMessage;
 use self::repair::Repair;
@@ -603,7 +600,3 @@ fn truncate_to_printable(text: &str, max_bytes: usize) -> String {
     }
     printed
 }
-
-#[deprecated(note = "renamed to `PersistedOverrides`")]
-#[doc(hidden)]
-pub type KeptOverrides = PersistedOverrides;

@@ -13,9 +13,6 @@ pub struct OwnershipConfig {
     pub patience: Duration,
     /// The window over which the first probes after a takeover are spread.
     pub spread: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: derived from `spread`")]
-    pub catch_up_within: Duration,
     /// The time over which the first probes of checks without a verdict are spread. It is capped at
     /// each check's interval.
     pub first_within: Duration,
@@ -27,9 +24,6 @@ pub struct OwnershipConfig {
     /// Their announcements of a configuration reload take time to arrive.
     #[doc(alias = "propagation_grace")]
     pub news_grace: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: derived from `news_grace`")]
-    pub news_grace_strained: Duration,
     /// The time for which the POP counts as overloaded after the last sign of overload.
     pub strained: Duration,
     /// The minimum time for which this node must rank first for a check before it takes the check
@@ -45,15 +39,6 @@ pub struct OwnershipConfig {
     /// The longest time for which joining members and configuration rollouts can delay the handover
     /// of a check.
     pub standing_max: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a shadow starts without a delay")]
-    pub shadow_after: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a shadow writes its first result at once")]
-    pub shadow_silence: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: an overloaded node writes its first result at once")]
-    pub undecided_silence: Duration,
     /// The average spacing between the first probes of new checks, if there are too many to fit in
     /// `first_within`. A starting agent with many checks thus sends no more probes than in the
     /// steady state.
@@ -89,12 +74,6 @@ pub struct OwnershipConfig {
     /// members were unable to probe. During that time, each member gives up individual checks
     /// instead of all of them.
     pub common_trouble: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: `budget_retry` applies instead")]
-    pub late_retry: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: `limits::LATE_HOLD` applies instead")]
-    pub late_hold: Duration,
     /// The duration of continuous overload after which this node starts to shed checks.
     pub late_long: Duration,
     /// The minimum interval at which an overloaded node gives up checks, one at a time.
@@ -107,15 +86,6 @@ pub struct OwnershipConfig {
     pub opinion_bound: Duration,
     /// The time until an unanswered vote request is first resent. Later retries back off.
     pub opinion_repeat: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a test of the path decides")]
-    pub blind_checks: usize,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a test of the path decides")]
-    pub blind_window: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a test of the path decides")]
-    pub blind_retry: Duration,
     /// The settings of the brake, which holds back new Down verdicts.
     pub brake: BrakeConfig,
     /// The seeded bugs that are enabled, for simulator tests.
@@ -143,26 +113,20 @@ impl OwnershipConfig {
     }
 }
 
-#[allow(deprecated)]
 impl Default for OwnershipConfig {
     fn default() -> Self {
         Self {
             patience: Duration::from_millis(300),
             spread: Duration::from_millis(100),
-            catch_up_within: Duration::from_millis(500),
             first_within: Duration::from_secs(5),
             gather: Duration::from_millis(150),
             gather_joining: Duration::from_secs(5),
             news_grace: Duration::from_secs(3),
-            news_grace_strained: Duration::from_secs(30),
             strained: Duration::from_secs(10),
             standing: Duration::from_secs(1),
             settle: Duration::from_millis(1_500),
             settle_rollout: Duration::from_secs(10),
             standing_max: Duration::from_secs(60),
-            shadow_after: Duration::from_millis(40),
-            shadow_silence: Duration::from_millis(400),
-            undecided_silence: Duration::from_millis(1_500),
             pace: Duration::from_millis(20),
             budget_retry: Duration::from_secs(1),
             aside: Duration::from_millis(400),
@@ -175,17 +139,12 @@ impl Default for OwnershipConfig {
             retry_late: Duration::from_secs(4),
             retry_max: Duration::from_secs(600),
             common_trouble: Duration::from_secs(60),
-            late_retry: Duration::from_millis(200),
-            late_hold: crate::limits::LATE_HOLD,
             late_long: Duration::from_secs(30),
             late_pace: Duration::from_secs(2),
             opinions: 2,
             opinion_wait: Duration::from_millis(150),
             opinion_bound: Duration::from_secs(2),
             opinion_repeat: Duration::from_millis(100),
-            blind_checks: 5,
-            blind_window: Duration::from_secs(10),
-            blind_retry: Duration::from_secs(5),
             brake: BrakeConfig::default(),
             mutations: Mutations::NONE,
         }
@@ -206,47 +165,23 @@ pub struct BrakeConfig {
     pub share_to_let_go: u64,
     /// The minimum number of origins whose failure engages the brake.
     pub few: u64,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: derived from `many`")]
-    pub alone: u64,
     /// The minimum number of probes for `share` to apply.
     pub many: u64,
     /// The minimum number of failing networks that engages the brake. A failure of fewer networks
     /// cannot be distinguished from a failure of the uplink.
     pub networks: u32,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a test of the path decides")]
-    pub window: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: derived from `telling`")]
-    pub heard: Duration,
     /// The period at which this node sends its failure counts to peers, which older releases need.
     #[doc(alias = "report_period")]
     pub telling: Duration,
     /// The number of peers that receive the failure counts in each period.
     pub peers: usize,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: derived from `telling`")]
-    pub review: Duration,
     /// The minimum number of failing networks that engages the brake for one address family alone.
     /// It exceeds `networks`, because one provider may host most of a POP's IPv6 origins.
     pub networks_of_family: u32,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: derived from `telling`")]
-    pub reference_spread: Duration,
     /// The longest time for which the brake stays engaged if some networks still respond.
     pub hold: Duration,
     /// The longest time for which the brake stays engaged if almost no network responds.
     pub hold_dark: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a test of the path decides")]
-    pub lossy: u64,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a test of the path decides")]
-    pub isolated: Duration,
-    #[doc(hidden)]
-    #[deprecated(note = "has no effect: a test of the path decides")]
-    pub survey_lasts: Duration,
 }
 
 impl BrakeConfig {
@@ -256,7 +191,6 @@ impl BrakeConfig {
     }
 }
 
-#[allow(deprecated)]
 impl Default for BrakeConfig {
     fn default() -> Self {
         Self {
@@ -265,21 +199,13 @@ impl Default for BrakeConfig {
             share_of_few: 800,
             share_to_let_go: 380,
             few: 6,
-            alone: 10,
             many: 20,
             networks: 3,
-            window: Duration::from_secs(5),
-            heard: Duration::from_secs(3),
             telling: Duration::from_millis(500),
             peers: 4,
-            review: Duration::from_secs(1),
             networks_of_family: 8,
-            reference_spread: Duration::from_secs(1),
             hold: Duration::from_secs(300),
             hold_dark: Duration::from_secs(3_600),
-            lossy: 50,
-            isolated: Duration::from_secs(4),
-            survey_lasts: Duration::from_millis(100),
         }
     }
 }

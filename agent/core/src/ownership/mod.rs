@@ -21,7 +21,6 @@ mod brake;
 mod checks;
 mod config;
 mod context;
-mod deprecated;
 mod failure;
 mod machine;
 mod path;
@@ -30,14 +29,9 @@ mod second_opinion;
 mod slot_flags;
 mod timeouts;
 
-pub(crate) use self::brake::Brake;
-pub(crate) use self::checks::Checks;
 pub use self::checks::Stretch;
 pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
-// The deprecated type keeps its released import path.
-#[allow(deprecated)]
-pub use self::deprecated::PathStatus;
 pub use self::failure::{Failures, Symptom};
 pub use self::machine::{Clearance, Ownership};
 pub(crate) use self::path::family_of;

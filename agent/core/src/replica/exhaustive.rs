@@ -17,8 +17,6 @@ use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::delta::{MAX_ACTOR, MIN_ACTOR};
-#[allow(deprecated)]
-pub use super::deprecated::walk;
 use super::{Applied, Collect, Store};
 use crate::mutations::Mutations;
 

@@ -15,7 +15,6 @@ mod compare;
 mod config;
 mod context;
 mod delta;
-mod deprecated;
 #[cfg(any(test, feature = "exhaustive"))]
 pub mod exhaustive;
 mod fetch;
@@ -38,8 +37,6 @@ mod tables;
 pub use self::cells::AuthoredSlot;
 pub use self::config::{ReplicaConfig, ReplicaCounters};
 pub use self::delta::{MAX_ACTOR, MIN_ACTOR, PullReply, next_actor};
-#[allow(deprecated)]
-pub use self::deprecated::{FIRST, LAST, Out, after};
 pub use self::floors::Floors;
 pub use self::merge::Applied;
 pub(crate) use self::notify::broadcast_tree_children;

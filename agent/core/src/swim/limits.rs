@@ -3,10 +3,6 @@
 //! A *period* is the failure detector's protocol period. A *round* is one attempt to reach one
 //! member, directly and through relays. A *roll call* pings all members at once.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use core::time::Duration;
 
 use watchfire_wire::limits::MEMBERS;

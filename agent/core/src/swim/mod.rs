@@ -24,7 +24,6 @@ mod config;
 mod context;
 mod cooldown;
 mod counters;
-mod deprecated;
 mod detection;
 mod dissemination;
 mod identity;

@@ -7,7 +7,6 @@
 mod cache;
 pub mod check_addresses;
 pub(crate) mod demand;
-pub(crate) mod deprecated;
 mod fair_queue;
 mod family;
 mod lookup;

@@ -29,7 +29,6 @@ impl<H: Storage> Host<H> {
                 let combined = self.probes.handle_report(now, report, &mut self.out);
                 self.finish_probe(now, combined);
             }
-            _ => {}
         }
     }
 

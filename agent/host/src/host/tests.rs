@@ -56,7 +56,7 @@ fn a_single_host_probes_its_origins_and_publishes_their_verdicts() {
             latency_us: 300,
         },
     };
-    host.handle_probe_report(now, report);
+    host.handle_probe_notification(now, engine::Notification::Report(report));
     let mut reader = HeapReader::open(&home).unwrap();
     let entry = reader.get(b"shop", 1).entry().expect("it is configured");
     assert_eq!(entry.verdict, TableVerdict::Up);
@@ -66,8 +66,11 @@ fn a_single_host_probes_its_origins_and_publishes_their_verdicts() {
         kind: engine::ReportKind::Certificate { not_after_s: 7 },
         ..report
     };
-    host.handle_probe_report(now, certificate(spec.id()));
-    host.handle_probe_report(now, certificate(CheckId([9; 16])));
+    host.handle_probe_notification(now, engine::Notification::Report(certificate(spec.id())));
+    host.handle_probe_notification(
+        now,
+        engine::Notification::Report(certificate(CheckId([9; 16]))),
+    );
     assert_eq!(
         host.probes().earliest_certificate_expiries(9),
         (vec![(7, spec.id())], 1)

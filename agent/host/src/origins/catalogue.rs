@@ -44,21 +44,11 @@ pub(crate) enum Viewpoint<'a> {
     Local(NodeId, &'a dyn Fn(CheckId) -> Option<Published>),
 }
 
-// The released API allows sharing a catalogue between threads.
-const _: fn(&Catalogue) -> &(dyn Send + Sync) = |catalogue| catalogue;
-
 impl Catalogue {
     /// Returns the checks of the origin `name`, or `None` if it is not configured.
     #[must_use]
     pub fn checks_of(&self, name: &str) -> Option<&OriginChecks> {
         self.records.checks_of(name)
-    }
-
-    /// Returns the definition of a check, and keeps it in memory in unpacked form.
-    #[must_use]
-    #[deprecated(note = "use `unpack_spec`, which does not increase the catalogue's memory")]
-    pub fn spec(&self, id: CheckId) -> Option<&Arc<CheckSpec>> {
-        self.records.get(id).map(CheckRecord::cached_spec)
     }
 
     /// Returns the full definition of the check `id`. Definitions are stored packed, so this

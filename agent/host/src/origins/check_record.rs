@@ -1,10 +1,10 @@
 //! The catalogue's record of one check. Every agent has one for each check of the POP, so fields
 //! that few checks use are stored in a separate allocation.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use watchfire_core::io::Published;
-use watchfire_probe_core::check::{CheckSpec, PackedCheck};
+use watchfire_probe_core::check::PackedCheck;
 use watchfire_wire::{CheckId, NodeId, Verdict};
 
 use super::change::Refusal;
@@ -21,7 +21,7 @@ pub(crate) struct CheckRecord {
     /// The POP's current verdict on the check, if there is one.
     pub(crate) published: Option<Published>,
     pub(super) tenant: Option<Arc<Arc<str>>>,
-    rare: OnceLock<Box<RareFields>>,
+    rare: Option<Box<RareFields>>,
 }
 
 /// The names of origins, in the order in which they were added.
@@ -69,7 +69,6 @@ struct RareFields {
     multi_check_origins: Names,
     /// This agent's refusal to probe the check, and its time in milliseconds since 1970.
     refused: Option<Box<(Refusal, u64)>>,
-    unpacked: OnceLock<Arc<CheckSpec>>,
 }
 
 impl CheckRecord {
@@ -80,7 +79,7 @@ impl CheckRecord {
             names: Names::default(),
             published: None,
             tenant: None,
-            rare: OnceLock::new(),
+            rare: None,
         }
     }
 
@@ -96,15 +95,8 @@ impl CheckRecord {
         &self.spec
     }
 
-    /// Unpacks the definition, and caches the result until the definition changes.
-    pub(super) fn cached_spec(&self) -> &Arc<CheckSpec> {
-        let rare = self.rare.get_or_init(Box::default);
-        rare.unpacked.get_or_init(|| self.spec.unpack())
-    }
-
     pub(super) fn set_spec(&mut self, spec: PackedCheck) {
         self.spec = spec;
-        self.update_rare_fields(|rare| rare.unpacked = OnceLock::new());
     }
 
     /// Returns the names of the origins that use only this check.
@@ -123,7 +115,7 @@ impl CheckRecord {
     /// Returns the names of the origins that use this check together with other checks.
     pub(crate) fn multi_check_origins(&self) -> &[Arc<str>] {
         self.rare
-            .get()
+            .as_ref()
             .map_or(&[], |rare| rare.multi_check_origins.as_slice())
     }
 
@@ -137,7 +129,7 @@ impl CheckRecord {
 
     /// Returns the reason why this agent does not probe the check, if there is one.
     pub(crate) fn refusal(&self) -> Option<&Refusal> {
-        Some(&self.rare.get()?.refused.as_ref()?.0)
+        Some(&self.rare.as_ref()?.refused.as_ref()?.0)
     }
 
     pub(crate) fn set_refusal(&mut self, refusal: Option<Refusal>, wall_ms: u64) {
@@ -149,11 +141,8 @@ impl CheckRecord {
     fn update_rare_fields(&mut self, change: impl FnOnce(&mut RareFields)) {
         let mut rare = self.rare.take().unwrap_or_default();
         change(&mut rare);
-        if !rare.multi_check_origins.as_slice().is_empty()
-            || rare.refused.is_some()
-            || rare.unpacked.get().is_some()
-        {
-            self.rare = rare.into();
+        if !rare.multi_check_origins.as_slice().is_empty() || rare.refused.is_some() {
+            self.rare = Some(rare);
         }
     }
 
@@ -170,7 +159,7 @@ impl CheckRecord {
     /// check, returns an Unknown verdict with the reason for the refusal.
     pub(super) fn published_or_refusal(&self, me: NodeId) -> Option<Published> {
         let refused = || {
-            let (refusal, since_ms) = self.rare.get()?.refused.as_deref()?;
+            let (refusal, since_ms) = self.rare.as_ref()?.refused.as_deref()?;
             Some(Published {
                 verdict: Verdict::Unknown,
                 reason: refusal.reason.cause(),

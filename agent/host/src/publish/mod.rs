@@ -1,6 +1,5 @@
 //! Turns the verdicts of checks and the operators' overrides into table entries for origins.
 
-pub(crate) mod deprecated;
 mod entries;
 mod overrides;
 pub(crate) mod preview;

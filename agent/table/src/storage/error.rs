@@ -156,14 +156,14 @@ pub enum TableError {
         hash: u64,
     },
     /// A system call failed for another reason.
-    #[error("failed to {doing} {path}: {}\n  help: check that the path is correct and that the system has not run out of memory or file descriptors", .errno.desc())]
+    #[error("failed to {doing} {path}: {}\n  help: check that the path is correct and that the system has not run out of memory or file descriptors", Errno::from_raw(*.errno).desc())]
     Os {
         /// The path of the file on which the system call failed.
         path: PathBuf,
         /// The operation that failed.
         doing: &'static str,
-        /// The error that the system call returned.
-        errno: Errno,
+        /// The error number that the system call returned.
+        errno: i32,
     },
 }
 
@@ -189,7 +189,11 @@ impl TableError {
             Errno::EACCES | Errno::EPERM => Self::NotPermitted { path, doing },
             Errno::EROFS => Self::ReadOnlyFilesystem { path },
             Errno::EISDIR | Errno::ELOOP | Errno::ENXIO => Self::NotAFile { path },
-            _ => Self::Os { path, doing, errno },
+            _ => Self::Os {
+                path,
+                doing,
+                errno: errno as i32,
+            },
         }
     }
 
@@ -209,7 +213,7 @@ impl TableError {
             Self::Corrupt { .. } => Errno::EUCLEAN,
             Self::TooManyNames { .. } | Self::Crowded { .. } => Errno::E2BIG,
             Self::BadName { .. } => Errno::ENAMETOOLONG,
-            Self::Os { errno, .. } => *errno,
+            Self::Os { errno, .. } => return *errno,
         }) as i32
     }
 }

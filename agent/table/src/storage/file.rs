@@ -506,7 +506,3 @@ fn path_with_suffix(path: &Path, suffix: &str) -> PathBuf {
 fn errno_of(error: &std::io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
-
-/// The former name of [`FileStorage`].
-#[deprecated(note = "renamed to `FileStorage`")]
-pub type FileHome = FileStorage;

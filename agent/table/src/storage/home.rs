@@ -184,11 +184,3 @@ impl HeapReader {
         View::new(&self.region).expect("the header was validated in `open` or written by a writer")
     }
 }
-
-/// The former name of [`HeapStorage`].
-#[deprecated(note = "renamed to `HeapStorage`")]
-pub type HeapHome = HeapStorage;
-
-/// `Home` is the former name of [`Storage`]. Unlike a type alias, a re-export works for traits and
-/// for imports of variants.
-pub use self::Storage as Home;

@@ -22,7 +22,6 @@ mod keep_alive;
 mod nonces;
 mod probe;
 mod queue;
-mod released;
 mod report;
 mod report_queue;
 mod response_tap;
@@ -239,6 +238,11 @@ impl Engine {
     /// coalesced, so that only the latest state of each check remains.
     pub fn poll_notification(&mut self) -> Option<Notification> {
         self.dispatcher.poll_notification()
+    }
+
+    /// Removes and returns the next report, and discards the signals before it.
+    pub fn poll_report(&mut self) -> Option<Report> {
+        core::iter::from_fn(|| self.poll_notification()).find_map(Notification::into_report)
     }
 
     /// Returns the definition of check `id`, or `None` if it is not running.

@@ -7,12 +7,22 @@ use crate::outcome::{Outcome, Phases};
 
 /// An output of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Notification {
     /// A result for the POP core, or for the requester of a one-off probe.
     Report(Report),
     /// An observation for early avoidance.
     Signal(Signal),
+}
+
+impl Notification {
+    /// Returns the report, or `None` for a signal.
+    #[must_use]
+    pub const fn into_report(self) -> Option<Report> {
+        match self {
+            Self::Report(report) => Some(report),
+            Self::Signal(_) => None,
+        }
+    }
 }
 
 /// A result of the probes of one check.

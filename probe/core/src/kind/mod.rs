@@ -405,7 +405,3 @@ impl Kind {
         matches!(self.transport(false), Transport::Stream { keep: true, .. })
     }
 }
-
-/// The former name of [`KindInfo`].
-#[deprecated(note = "renamed to `KindInfo`")]
-pub type About = KindInfo;

@@ -279,22 +279,6 @@ impl Ring {
 
 const _: () = assert!(TRACED_PROBES <= u8::MAX as usize);
 
-/// The former name of [`TransitionDetails`].
-#[deprecated(note = "renamed to `TransitionDetails`")]
-pub type Deciding = TransitionDetails;
-
-/// The former name of [`ProbeHistory`].
-#[deprecated(note = "renamed to `ProbeHistory`")]
-pub type Trace = ProbeHistory;
-
-/// The former name of [`CheckHistory`].
-#[deprecated(note = "renamed to `CheckHistory`")]
-pub type Traced = CheckHistory;
-
-/// The former name of [`PastProbe`].
-#[deprecated(note = "renamed to `PastProbe`")]
-pub type Past = PastProbe;
-
 #[cfg(test)]
 mod tests {
     use watchfire_wire::Reason;

@@ -79,7 +79,6 @@ use crate::analysis::span::TimeSpan;
 use crate::clock;
 use crate::lab::Lab;
 use crate::scenario::ScenarioStep;
-use crate::serf;
 
 /// The factor by which a step may extend its duration or its number of attempts, to replace samples
 /// that machine stalls invalidated.
@@ -190,12 +189,6 @@ fn perform_action(lab: &mut Lab, name: &str, act: &Action) -> Result<()> {
             length,
             from,
         } => flood::flood_agents(lab, name, (*kind, *from), *per_s, agents, *length),
-        Action::Serf {
-            agents,
-            crashes,
-            tags,
-            length,
-        } => serf::benchmark_serf(lab, name, *agents, *crashes, *tags, *length),
     }
 }
 
@@ -238,6 +231,5 @@ const fn action_name(act: &Action) -> &'static str {
         Action::Flood { .. } => "flood",
         Action::Twin { .. } => "twin",
         Action::Fill { .. } => "fill",
-        Action::Serf { .. } => "serf",
     }
 }

@@ -1,7 +1,6 @@
 //! Defines the command line and dispatches to the subcommands.
 
 mod churn;
-mod compare;
 mod cost_benchmarks;
 mod costs;
 mod endure;
@@ -148,11 +147,6 @@ enum Command {
     /// The command injects crashes, partitions and configuration changes, and then leaves the POP
     /// idle. It fails unless every agent returns to one slot per check within 25 minutes.
     Retention(retention::RetentionArgs),
-    /// Compare the membership protocol with the foca library.
-    ///
-    /// Both implementations run with their LAN defaults on the same simulated network. The command
-    /// measures crash detection, idle traffic, and false positives with slow members or packet loss.
-    Compare(compare::Compare),
     /// Run the benchmark simulations and write `simulation.md` with SVG charts.
     Report(report::ReportArgs),
 }
@@ -185,7 +179,6 @@ impl Cli {
             Command::Costs(costs) => costs.run(),
             Command::Exhaustive(exhaustive) => exhaustive.run(),
             Command::Endure(endure) => endure.run(),
-            Command::Compare(compare) => compare.run(),
             Command::Report(report) => report.run(),
         }
     }

@@ -1,9 +1,5 @@
 //! The CPU cost of each simulated operation, which is read from a TOML file.
 
-mod deprecated;
-
-pub use self::deprecated::*;
-
 use serde::{Deserialize, Serialize};
 
 /// The contents of the built-in cost file.

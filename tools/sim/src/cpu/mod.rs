@@ -7,7 +7,6 @@
 //! all operations come from one file.
 
 pub mod costs;
-mod deprecated;
 pub mod event_loop;
 pub mod machine;
 pub(crate) mod probes;
@@ -16,7 +15,6 @@ pub mod socket;
 pub(crate) mod threads;
 
 pub use costs::{Costs, InvalidCosts};
-pub use deprecated::*;
 pub use machine::Cores;
 pub(crate) use machine::{Task, gossip_task, probe_task};
 pub(crate) use probes::{ProbeCommand, ProbeThread, SocketEvent};

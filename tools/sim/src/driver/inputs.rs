@@ -190,28 +190,38 @@ pub(crate) fn deliver_probe_report(
     host: usize,
     notification: engine::Notification,
 ) {
-    let report = engine::Report::from(notification);
-    let (check, kind) = (world.catalog.check_index(report.check), &report.kind);
-    crate::oracle::reports::record_result(world, host, kind);
-    if !matches!(kind, engine::ReportKind::Opinion { .. }) {
+    let check = world.catalog.check_index(match &notification {
+        engine::Notification::Report(report) => report.check,
+        engine::Notification::Signal(signal) => signal.check,
+    });
+    crate::oracle::reports::record_result(world, host, &notification);
+    let kind = notification.into_report().map(|report| report.kind);
+    if kind.is_some_and(|kind| !matches!(kind, engine::ReportKind::Opinion { .. })) {
         writes::record_outcome(world, host, check);
     }
-    if let engine::ReportKind::Measured { reason, .. } = kind {
+    if let Some(engine::ReportKind::Measured { reason, .. }) = kind {
         let failed = &mut world.hosts[host].failed;
-        if *reason == Reason::Passed {
+        if reason == Reason::Passed {
             failed.remove(&check);
         } else {
             failed.insert(check);
         }
     }
-    if matches!(kind, engine::ReportKind::Measured { verdict, .. } if *verdict == Verdict::Unknown)
-    {
+    if matches!(
+        kind,
+        Some(engine::ReportKind::Measured {
+            verdict: Verdict::Unknown,
+            ..
+        })
+    ) {
         world.load.undecided_us[check as usize] = world.now_us;
     }
     world
         .trace
         .update_fingerprint(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
-    world.write_trace(host, || format!("reports of check {check}: {kind:?}"));
+    world.write_trace(host, || {
+        format!("reports of check {check}: {notification:?}")
+    });
     with_agent(world, host, |agent, now| {
         agent
             .host_mut()

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use watchfire_core::io::{BrakeReleaseReason, Event};
 use watchfire_probe_core::Outcome;
-use watchfire_probe_core::engine::ReportKind;
+use watchfire_probe_core::engine::{Notification, ReportKind};
 use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 use watchfire_wire::message::traffic::PROTOCOL_TRAFFIC;
 use watchfire_wire::{Verdict, frame};
@@ -123,8 +123,17 @@ pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
 }
 
 /// Records the result of one of the probes of `host`.
-pub(crate) fn record_result(world: &mut World, host: usize, result: &ReportKind) {
-    let is_response = match *result {
+pub(crate) fn record_result(world: &mut World, host: usize, result: &Notification) {
+    let kind = match result {
+        Notification::Report(report) => report.kind,
+        Notification::Signal(signal) => {
+            if !matches!(signal.outcome, Some(Outcome::Fail(reason)) if reason.is_answer()) {
+                record_suspicion(world, host);
+            }
+            return;
+        }
+    };
+    let is_response = match kind {
         ReportKind::Measured { reason, .. }
         | ReportKind::Opinion {
             outcome: Outcome::Fail(reason),

@@ -50,13 +50,6 @@ impl Ownership {
         self.paths.states
     }
 
-    pub(crate) const fn last_pass_vote(&self) -> Time {
-        match self.opinions.tally.pass_voted_at {
-            Some(at) => at,
-            None => Time::ZERO,
-        }
-    }
-
     /// See [`Node::clear_local_down`](crate::node::Node::clear_local_down).
     pub(crate) fn clear_local_down(
         &mut self,

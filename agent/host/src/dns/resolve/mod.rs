@@ -1,15 +1,8 @@
 //! The results of name resolution, which the [resolver](crate::dns) passes to
 //! [`CheckAddresses`](crate::dns::check_addresses::CheckAddresses).
 
-mod deprecated;
-mod name_cache;
 mod resolution;
 
-// Released items stay available under their released paths.
-#[allow(deprecated)]
-pub use self::deprecated::{AGAIN_MAX, Queries, Remembered, Wanted};
-#[allow(deprecated)]
-pub use self::name_cache::{FamilyAnswer, NameCache};
 pub(crate) use self::resolution::keep_lowest_addresses;
 pub use self::resolution::{
     ADDRESSES, NameChange, NameTenants, PersistedAddresses, QueryCounters, RETRY_DELAY_MAX,

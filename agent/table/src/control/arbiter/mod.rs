@@ -6,7 +6,6 @@
 //! pool, the proxy verifies them, with a growing gap.
 
 mod candidate;
-mod deprecated;
 mod server;
 mod state;
 #[cfg(test)]

@@ -194,10 +194,6 @@ fn validate_path(path: &str, method: Method) -> Result<(), KeyError> {
     Ok(())
 }
 
-/// The former name of [`ResponseConditions`].
-#[deprecated(note = "renamed to `ResponseConditions`")]
-pub type Signs = ResponseConditions;
-
 #[cfg(test)]
 mod tests {
     use super::*;

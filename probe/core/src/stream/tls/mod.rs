@@ -333,7 +333,3 @@ impl fmt::Debug for Session {
             .finish_non_exhaustive()
     }
 }
-
-/// The former name of [`ResumableSession`].
-#[deprecated(note = "renamed to `ResumableSession`")]
-pub type KeptSession = ResumableSession;
