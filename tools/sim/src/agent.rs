@@ -44,8 +44,6 @@ pub struct AgentConfig {
     pub rng_seed: [u8; 32],
     /// Whether the agent encrypts gossip frames with a real key.
     pub sealed: bool,
-    /// The highest protocol version that the agent supports.
-    pub protocol_max: u8,
     /// The number of replicated records (slots) that each member may write for checks that no
     /// member has configured. `None` selects the production default.
     pub foreign_least: Option<usize>,
@@ -111,7 +109,7 @@ impl Agent {
         config.wall_at_zero_ms = boot.wall_at_zero_ms;
         config.seeds.clone_from(&boot.seeds);
         config.rng_seed = boot.rng_seed;
-        config.protocol.1 = boot.protocol_max;
+        config.protocol.1 = 7;
         config.ownership.brake.enabled = boot.brake;
         config.mutations = boot.mutation.map_or(Mutations::NONE, enable_mutation);
         config.keys = shared_keys(boot.sealed);

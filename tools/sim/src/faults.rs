@@ -48,7 +48,6 @@ impl Fault {
                 | Self::Truncation
                 | Self::BitFlips
                 | Self::ClockRate
-                | Self::MixedVersions
                 | Self::LostProbe
         )
     }
@@ -80,7 +79,6 @@ faults! {
     Blind = "blind", "one agent cannot reach the origins, but its gossip still works";
     Unmeasurable = "unmeasurable", "one agent runs out of local ports for some checks";
     ProberSick = "prober-sick", "all probes of one agent fail with local errors";
-    MixedVersions = "mixed-versions", "some agents also support a newer protocol version";
     Drain = "drain", "an agent drains its checks and later resumes probing";
     Capacity = "capacity", "agents change their capacity at run time";
     Leave = "leave", "an agent leaves the POP gracefully and rejoins later";

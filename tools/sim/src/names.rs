@@ -74,7 +74,7 @@ impl NamedPop {
         world.script.origins = Some(Origins::default());
         world.script.configure = Some(Box::new(|config| {
             let production = NodeConfig::new(String::new(), config.addr);
-            (config.protocol, config.ownership) = (production.protocol, production.ownership);
+            config.ownership = production.ownership;
         }));
         Self {
             pop: Pop(world),

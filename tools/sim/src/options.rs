@@ -1,14 +1,11 @@
 //! The parameters of a simulation run.
 
-use watchfire_wire::message::PROTOCOL;
-use watchfire_wire::message::traffic::PROTOCOL_TRAFFIC;
-
 use crate::agent::Mutation;
 use crate::clock::SECOND_US;
 use crate::cpu::costs::Costs;
 use crate::cpu::event_loop::TurnOrder;
 use crate::cpu::machine::Cores;
-use crate::faults::{Fault, FaultSet};
+use crate::faults::FaultSet;
 use crate::reports::{ReportOptions, ReportScenario};
 use crate::uplink::Uplink;
 
@@ -79,18 +76,6 @@ impl Options {
     #[must_use]
     pub fn name_count(&self) -> usize {
         self.names.unwrap_or(self.checks).max(1)
-    }
-
-    /// Returns the highest protocol version that the agent on `host` supports. One older member
-    /// disables batches, so among all faults, the versions are mixed only if `seed` is even.
-    pub(crate) fn protocol_max(&self, host: usize, seed: u64) -> u8 {
-        let is_mixed = self.faults.contains(Fault::MixedVersions)
-            && (self.faults != FaultSet::ALL || seed.is_multiple_of(2));
-        if host.is_multiple_of(2) || !is_mixed {
-            PROTOCOL_TRAFFIC
-        } else {
-            PROTOCOL
-        }
     }
 
     /// Returns whether the origins are spread over enough networks for the brake to engage.

@@ -50,7 +50,7 @@ impl Pop {
         world.script.is_recording = true;
         world.script.configure = Some(Box::new(move |config| {
             let production = NodeConfig::new(String::new(), config.addr);
-            (config.protocol, config.ownership) = (production.protocol, production.ownership);
+            config.ownership = production.ownership;
             edit(config);
         }));
         Self(world)

@@ -36,7 +36,6 @@ pub(crate) fn start_agent(world: &mut World, host: usize) {
         .filter(|&seed| seed != host)
         .map(host_addr)
         .collect();
-    let mixed = world.options.faults.contains(Fault::MixedVersions);
     let boot_id = world.rng.bits();
     let rng_seed = world.rng.seed_bytes();
     let it = &mut world.hosts[host];
@@ -59,7 +58,6 @@ pub(crate) fn start_agent(world: &mut World, host: usize) {
         names: world.options.name_count(),
         rng_seed,
         sealed: world.options.sealed,
-        protocol_max: world.options.protocol_max(host, world.seed),
         brake: world.options.has_many_networks()
             && world.options.uplink != Some(Uplink::CalmWithoutBrake),
         foreign_least: (world.options.faults.contains(Fault::Liar))
@@ -81,9 +79,6 @@ pub(crate) fn start_agent(world: &mut World, host: usize) {
     world.wake_thread(probe_task(host));
     if world.options.faults.contains(Fault::ClockRate) {
         world.fired.record(Fault::ClockRate);
-    }
-    if mixed && host.is_multiple_of(2) {
-        world.fired.record(Fault::MixedVersions);
     }
     world.write_trace(host, || "starts".to_owned());
     let checks = (0..world.options.checks as u32)

@@ -163,7 +163,7 @@ fn send_datagram(world: &mut World, host: usize, to: std::net::SocketAddr, bytes
     }
     match Endpoint::from_addr(to, world.hosts.len()) {
         Some(Endpoint::Host(target) | Endpoint::Translated(target)) => {
-            reports::check_sent_datagram(world, host, target, &bytes);
+            reports::check_sent_datagram(world, host, &bytes);
             let sent_us = world.departure_time_us(host);
             let arrivals = world
                 .net

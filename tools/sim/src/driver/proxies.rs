@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use watchfire_wire::message::reports::PROTOCOL_REPORTS;
-
 use crate::driver::inputs;
 use crate::oracle::reports;
 use crate::world::World;
 
 /// Passes a proxy's reports about the origins of `checks` to its agent. They are lost if the agent
-/// is not running or does not support reports.
+/// is not running.
 pub(crate) fn report_failures(world: &mut World, host: usize, checks: &[u32]) {
     let it = &world.hosts[host];
     let is_running = it.agent.is_some() && it.stalled_until_us <= world.now_us;
-    if !is_running || world.options.protocol_max(host, world.seed) < PROTOCOL_REPORTS {
+    if !is_running {
         return;
     }
     reports::record_reports(world, checks);

@@ -64,7 +64,7 @@ pub(super) fn start_pop(
     }
     world.script.configure = Some(Box::new(move |config| {
         let production = NodeConfig::new(String::new(), config.addr);
-        (config.protocol, config.ownership) = (production.protocol, production.ownership);
+        config.ownership = production.ownership;
         config.ownership.brake.enabled = has_brake;
     }));
     for host in 0..site.servers {

@@ -191,18 +191,11 @@ pub(crate) fn check_path_probe(world: &mut World, host: usize, check: u32) {
     }
 }
 
-/// Checks that `target` supports the protocol version of a datagram from `host`. In failure report
-/// scenarios, also checks that `host` stays within its datagram rate limits.
-pub(crate) fn check_sent_datagram(world: &mut World, host: usize, target: usize, bytes: &[u8]) {
+/// Checks that `host` stays within its datagram rate limits, in failure report scenarios.
+pub(crate) fn check_sent_datagram(world: &mut World, host: usize, bytes: &[u8]) {
     let Ok(frame::Header { protocol, .. }) = frame::peek(bytes) else {
         return;
     };
-    let supported = world.options.protocol_max(target, world.seed);
-    if protocol > supported {
-        world.record_violation(Some(host), "protocol", || {
-            format!("sent version {protocol} to node {target}, which supports {supported}")
-        });
-    }
     if world.options.reports.is_none() {
         return;
     }

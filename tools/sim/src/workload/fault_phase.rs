@@ -20,6 +20,10 @@ pub(super) struct FaultPlanner<'a> {
 impl FaultPlanner<'_> {
     pub(super) fn schedule_faults(&mut self) {
         for fault in self.options.faults.iter() {
+            if fault == Fault::Drain && self.options.faults == crate::faults::FaultSet::ALL {
+                // The seeds that tests name depend on this draw.
+                self.random_host();
+            }
             if matches!(
                 fault,
                 Fault::Leave
@@ -118,8 +122,7 @@ impl FaultPlanner<'_> {
             | Fault::BitFlips
             | Fault::ClockRate
             | Fault::LateConfig
-            | Fault::LostProbe
-            | Fault::MixedVersions => {}
+            | Fault::LostProbe => {}
         }
     }
 

@@ -51,7 +51,6 @@ use crate::world::streams::Streams;
 /// The complete state of one simulation run.
 pub(crate) struct World {
     pub(crate) options: Options,
-    pub(crate) seed: u64,
     pub(crate) now_us: u64,
     pub(crate) queue: EventQueue<WorldEvent>,
     pub(crate) hosts: Vec<SimHost>,
@@ -126,7 +125,6 @@ impl World {
             catalog: Catalog::new(&options),
             cpu: Processors::new(&options),
             options,
-            seed,
         }
     }
 

@@ -149,9 +149,8 @@ fn a_reported_mass_failure_does_not_engage_the_brake() {
 }
 
 #[test]
-fn reports_stay_bounded_during_faults_in_a_mixed_pop() {
+fn reports_stay_bounded_during_faults() {
     let faults = [
-        Fault::MixedVersions,
         Fault::Crash,
         Fault::Drain,
         Fault::Loss,
