@@ -19,12 +19,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use watchfire_core::gate::Sealing;
 use watchfire_wire::NodeId;
 use watchfire_wire::frame::{self, FrameBuf, Seal, Unsealed};
+use watchfire_wire::message::PacketType;
 
 use crate::limits::{MEMBER_REQUEST_BYTES, MEMBER_RESPONSE_BYTES};
-
-/// The gossip protocol version of these frames. An agent sends them only to members that advertise
-/// it, and the protocol core never receives one.
-pub(crate) const PROTOCOL_HISTORY: u8 = 7;
 
 type Token = [u8; 16];
 
@@ -45,9 +42,9 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
-    /// Returns whether the unauthenticated header of `frame` has [`PROTOCOL_HISTORY`].
+    /// Returns whether the unauthenticated header of `frame` names [`PacketType::History`].
     pub(crate) fn is_announced_by(frame: &[u8]) -> bool {
-        frame::peek(frame).is_ok_and(|header| header.protocol == PROTOCOL_HISTORY)
+        PacketType::of_frame(frame) == Some(PacketType::History)
     }
 
     /// Authenticates and decodes `frame`.
@@ -124,7 +121,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Exchange<'a, S> {
         };
         let (body, mut buffer) = ([&[step as u8][..], &token, payload], FrameBuf::new());
         let nonce = generate_random()?;
-        let frame = Unsealed::new(&body.concat(), &mut buffer).seal(PROTOCOL_HISTORY, seal, &nonce);
+        let frame = Unsealed::new(&body.concat(), &mut buffer).seal(
+            PacketType::History.code(),
+            seal,
+            &nonce,
+        );
         let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
         let bytes = [&length.to_le_bytes()[..], frame].concat();
         self.stream.write_all(&bytes).await
@@ -155,7 +156,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Exchange<'a, S> {
 fn open<'a>(keys: &Sealing, frame: &'a mut [u8], step: Step) -> Option<(Token, &'a [u8])> {
     let header = frame::peek(frame).ok()?;
     let seal = match (keys, header.key) {
-        _ if header.protocol != PROTOCOL_HISTORY => return None,
+        _ if header.protocol != PacketType::History.code() => return None,
         (Sealing::Sealed(ring), Some(id)) => Seal::Keyed(id, ring.get(id)?),
         (Sealing::Insecure, None) => Seal::Checksum,
         _ => return None,
@@ -178,7 +179,6 @@ fn generate_random<const N: usize>() -> io::Result<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use tokio::io::{DuplexStream, duplex};
-    use watchfire_core::node::NodeConfig;
     use watchfire_wire::keys::KeyRing;
 
     use super::*;
@@ -215,12 +215,6 @@ mod tests {
         let (error, frames) = tokio::join!(client, server);
         assert_eq!(error.to_string(), invalid_frame().to_string());
         frames
-    }
-
-    #[test]
-    fn the_version_follows_that_of_the_protocol_core() {
-        let core = NodeConfig::new("a".to_owned(), "127.0.0.1:1".parse().unwrap());
-        assert_eq!(core.protocol.1 + 1, PROTOCOL_HISTORY);
     }
 
     #[tokio::test]

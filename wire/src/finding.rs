@@ -30,7 +30,7 @@ impl Severity {
         Self::Outage,
     ];
 
-    /// Returns the MSGID of a syslog line with this severity. Older agents ignore that field.
+    /// Returns the MSGID of a syslog line with this severity.
     #[must_use]
     pub const fn message_id(self) -> &'static str {
         match self {

@@ -113,7 +113,7 @@ pub enum Seal<'a> {
 /// The fields of a frame's header. They are not authenticated until [`open`] succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The version of the gossip protocol in which the frame's body is encoded.
+    /// The code of the body's [`PacketType`](crate::message::PacketType).
     pub protocol: u8,
     /// The ID of the key that decrypts the frame, or `None` if the frame has only a checksum.
     pub key: Option<KeyId>,

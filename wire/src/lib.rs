@@ -14,7 +14,7 @@
 //! use watchfire_wire::frame::{self, FrameBuf, Seal};
 //! use watchfire_wire::keys::KeyRing;
 //! use watchfire_wire::limits::DATAGRAM_BYTES;
-//! use watchfire_wire::message::{ArchivedBody, Body, PROTOCOL, Packet, access, encode};
+//! use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, access, encode};
 //! use watchfire_wire::message::swim::{ArchivedSwim, Swim};
 //! use watchfire_wire::{Actor, NodeId};
 //!
@@ -29,7 +29,7 @@
 //! // A nonce must never repeat. Agents use random bits per process and a frame counter.
 //! let nonce = [9; frame::NONCE_BYTES];
 //! let sent = encode(&packet, DATAGRAM_BYTES, &mut buffer)?;
-//! let sent = sent.seal(PROTOCOL, Seal::Keyed(id, key), &nonce);
+//! let sent = sent.seal(PacketType::Base.code(), Seal::Keyed(id, key), &nonce);
 //!
 //! let mut received = FrameBuf::copied(sent);
 //! let header = frame::peek(received.as_slice())?;

@@ -73,7 +73,7 @@ pub struct RecordedRange {
 pub struct UnansweredMember {
     /// The member's name.
     pub name: String,
-    /// The reason key: `unsupported` (an older release), `not_running`, `timeout` or `failed`.
+    /// The reason key: `not_running`, `timeout` or `failed`.
     pub reason: String,
     /// A description of the reason for people.
     pub detail: String,

@@ -4,14 +4,11 @@
 //! The gate handles keys and frames only; it does not decide which sender may send which message.
 
 use core::net::SocketAddr;
-use core::ops::RangeInclusive;
 
 use watchfire_wire::frame::Unsealed;
 use watchfire_wire::frame::{self, FrameBuf, FrameError, Seal};
 use watchfire_wire::keys::{KeyId, KeyRing};
-use watchfire_wire::message::{
-    self, ArchivedPacket, DecodeError, EncodeError, PROTOCOL, PROTOCOL_MIN, Packet,
-};
+use watchfire_wire::message::{self, ArchivedPacket, DecodeError, EncodeError, Packet, PacketType};
 
 use crate::replay::{self, NonceGenerator, ReplayFilter, SenderId};
 use crate::rng::Rng;
@@ -163,7 +160,6 @@ impl GateCounters {
 #[derive(Clone, Debug)]
 pub struct Gate {
     keys: Sealing,
-    protocol: u8,
     counters: GateCounters,
     unknown_keys: Vec<UnknownKeyCount>,
     nonces: NonceGenerator,
@@ -184,7 +180,6 @@ impl Gate {
             nonces: NonceGenerator::new(sender),
             replay_filter: ReplayFilter::default(),
             last_sender: sender,
-            protocol: PROTOCOL,
             counters: GateCounters::default(),
             unknown_keys: Vec::with_capacity(UNKNOWN_KEYS),
             frame: FrameBuf::new(),
@@ -196,20 +191,20 @@ impl Gate {
     /// # Errors
     /// Fails if the frame would be larger than `max_bytes`. No nonce is consumed in that case.
     pub fn seal(&mut self, packet: &Packet, max_bytes: usize) -> Result<Vec<u8>, EncodeError> {
-        self.seal_as(self.protocol, |frame| {
+        self.seal_as(PacketType::Base, |frame| {
             message::encode(packet, max_bytes, frame)
         })
     }
 
-    /// Seals the packet that `encode` writes, in a frame of the version `protocol`.
+    /// Seals the packet that `encode` writes, in a frame of `packet_type`.
     pub(crate) fn seal_as(
         &mut self,
-        protocol: u8,
+        packet_type: PacketType,
         encode: impl FnOnce(&mut FrameBuf) -> Result<Unsealed<'_>, EncodeError>,
     ) -> Result<Vec<u8>, EncodeError> {
         let body = encode(&mut self.frame)?;
         let frame = body.seal(
-            protocol,
+            packet_type.code(),
             self.keys.primary_seal(),
             &self.nonces.next_nonce(),
         );
@@ -227,26 +222,26 @@ impl Gate {
         from: SocketAddr,
         bytes: &'a mut [u8],
     ) -> Result<&'a ArchivedPacket, FrameRefused> {
-        self.open_unless_replayed(from, bytes, PROTOCOL_MIN..=PROTOCOL, message::access)
+        self.open_unless_replayed(from, bytes, PacketType::Base, message::access)
     }
 
-    /// Opens a datagram that has one of the protocol `versions`, and reads its packet with `access`.
+    /// Opens a datagram of `packet_type`, and reads its packet with `access`.
     pub(crate) fn open_unless_replayed<'a, T>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],
-        versions: RangeInclusive<u8>,
+        packet_type: PacketType,
         access: fn(&[u8]) -> Result<&T, DecodeError>,
     ) -> Result<&'a T, FrameRefused> {
         let Some(nonce) = frame::nonce(bytes) else {
-            return self.count_open_result(Self::try_open(&self.keys, bytes, versions, access));
+            return self.count_open_result(Self::try_open(&self.keys, bytes, packet_type, access));
         };
         let (sender, number) = replay::split_nonce(&nonce);
         if !self.replay_filter.is_unseen(&sender, number, from) {
             self.counters.replayed += 1;
             return Err(FrameRefused::Replayed);
         }
-        let opened = self.count_open_result(Self::try_open(&self.keys, bytes, versions, access));
+        let opened = self.count_open_result(Self::try_open(&self.keys, bytes, packet_type, access));
         if matches!(opened, Ok(_) | Err(FrameRefused::Malformed)) {
             self.last_sender = sender;
             self.replay_filter.mark_seen(&sender, number, from);
@@ -268,8 +263,12 @@ impl Gate {
     /// # Errors
     /// Fails if the frame is not authentic or contains no valid packet, and counts the rejection.
     pub fn open<'a>(&mut self, bytes: &'a mut [u8]) -> Result<&'a ArchivedPacket, FrameRefused> {
-        let versions = PROTOCOL_MIN..=PROTOCOL;
-        self.count_open_result(Self::try_open(&self.keys, bytes, versions, message::access))
+        self.count_open_result(Self::try_open(
+            &self.keys,
+            bytes,
+            PacketType::Base,
+            message::access,
+        ))
     }
 
     fn count_open_result<T>(&mut self, opened: Result<T, FrameRefused>) -> Result<T, FrameRefused> {
@@ -300,12 +299,6 @@ impl Gate {
         self.unknown_keys.clear();
     }
 
-    /// Sets the protocol version of outgoing frames, which should be the newest one that all
-    /// members support. The version is clamped to the range that this build supports.
-    pub fn set_protocol(&mut self, protocol: u8) {
-        self.protocol = protocol.clamp(PROTOCOL_MIN, PROTOCOL);
-    }
-
     /// Returns the keys with which frames are sealed and opened.
     #[must_use]
     pub const fn keys(&self) -> &Sealing {
@@ -321,11 +314,11 @@ impl Gate {
     fn try_open<'a, T>(
         keys: &Sealing,
         bytes: &'a mut [u8],
-        versions: RangeInclusive<u8>,
+        packet_type: PacketType,
         access: fn(&[u8]) -> Result<&T, DecodeError>,
     ) -> Result<&'a T, FrameRefused> {
         let header = frame::peek(bytes).map_err(FrameRefused::from)?;
-        if !versions.contains(&header.protocol) {
+        if header.protocol != packet_type.code() {
             return Err(FrameRefused::Protocol(header.protocol));
         }
         let unknown_key = |id| FrameRefused::UnknownKey { id, due: false };

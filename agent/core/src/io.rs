@@ -211,7 +211,7 @@ pub enum Action {
     Output(Output),
 }
 
-/// The released kinds of [`Action`], which cannot grow.
+/// The kinds of [`Action`] that have no variant of their own.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// Send a datagram. The protocols tolerate its loss.
@@ -294,9 +294,6 @@ pub enum Output {
         /// The request ID, which the reply must repeat.
         ask: u64,
     },
-    /// Enables or disables `fast_interval` for all checks. The node always leaves it enabled.
-    #[doc(alias = "SetFastInterval")]
-    Hurry(bool),
     /// The POP's verdict for a check has changed, and the table must be updated.
     Publish {
         /// The check whose verdict changed.

@@ -147,10 +147,6 @@ pub enum ProbeEffect {
     Attend(CheckId),
     /// Start the check's next probe immediately, and report the outcome.
     Expedite(CheckId),
-    /// Enable or disable the shorter probe interval (`fast_interval`) for checks whose verdict is
-    /// in doubt.
-    #[doc(alias = "FastInterval")]
-    Hurry(bool),
     /// Probe a check once, immediately, independently of its schedule.
     #[doc(alias = "ProbeOnce")]
     Ask {

@@ -478,7 +478,6 @@ impl<H: Storage> Host<H> {
                 return None;
             }
             Output::Expedite { check } => Effect::Probe(ProbeEffect::Expedite(check)),
-            Output::Hurry(hurry) => Effect::Probe(ProbeEffect::Hurry(hurry)),
             Output::Queried { query, said } => Effect::Queried { query, said },
             Output::Publish { check, what } => {
                 // The table must not show Up between a local Down and a shared one.

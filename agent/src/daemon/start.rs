@@ -136,7 +136,7 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     block_thread_signals(&[Signal::SIGTERM, Signal::SIGINT])?;
     // The table comes last: a start that fails leaves nothing behind.
     let listeners = Listeners::bind(&config)?;
-    // An integration takes a table without this socket for that of an older agent.
+    // An integration that finds the table must also find this socket.
     let _links = LinkServer::start(&config, &sources.origin_sources().sync_monitor.links)
         .inspect_err(|error| tracing::error!("the proxies cannot report their loads: {error}"));
     let actor = node.actor();
@@ -197,7 +197,6 @@ fn build_node(config: &AgentConfig, keys: Sealing) -> Result<(Node, Peers), Box<
         ..NodeConfig::new(config.name.clone(), config.gossip.advertise)
     }
     .with_period(config.gossip.period);
-    node_config.protocol.1 = crate::member_exchange::PROTOCOL_HISTORY;
     node_config.ownership.brake = config.brake.clone();
 
     Ok((Node::new(node_config, now), peers))

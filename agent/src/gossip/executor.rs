@@ -341,7 +341,6 @@ fn execute_probe_effect(prober: &mut Prober, what: ProbeEffect) {
         ProbeEffect::Stop(check) => prober.stop_check(check),
         ProbeEffect::Attend(check) => prober.attend(check),
         ProbeEffect::Expedite(check) => prober.expedite(check),
-        ProbeEffect::Hurry(hurry) => prober.set_hurry(hurry),
         ProbeEffect::Ask {
             check: _,
             spec,

@@ -21,7 +21,6 @@ pub(crate) struct Peer {
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
     pub(crate) state: State,
-    pub(crate) protocol_max: u8,
 }
 
 /// A connection whose first frame the gossip thread has authenticated.
@@ -72,7 +71,6 @@ pub(super) fn build_directory(node: &Node) -> Directory {
         name: member.profile.name.clone(),
         addr: member.addr,
         state: member.state,
-        protocol_max: member.profile.protocol_max,
     });
     Directory {
         keys: node.keys().clone(),

@@ -111,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    /// The peer is an ordinary socket, like that of an older agent.
+    /// The peer is an ordinary socket, which sets no limit of its own.
     #[test]
     fn both_ends_limit_the_segments_that_their_peer_sends() {
         let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();

@@ -23,7 +23,7 @@ use crate::limits::{
     MEMBER_HANDSHAKE_TIMEOUT, MEMBER_REQUEST_TIMEOUT, MEMBER_REQUESTS_SENT, MEMBER_RETRIES,
     MEMBER_RETRY_DELAY,
 };
-use crate::member_exchange::{Exchange, PROTOCOL_HISTORY};
+use crate::member_exchange::Exchange;
 
 /// The responses of the requested members, each sorted by name.
 #[derive(Default)]
@@ -33,7 +33,6 @@ pub(crate) struct MemberHistories {
 }
 
 enum Failure {
-    Unsupported,
     NotRunning,
     Timeout,
     Io(io::Error),
@@ -47,10 +46,6 @@ fn is_closed(error: &io::Error) -> bool {
 impl Failure {
     fn describe(&self, name: String) -> UnansweredMember {
         let (reason, detail) = match self {
-            Self::Unsupported => (
-                "unsupported",
-                "the release is too old to share its history".into(),
-            ),
             Self::NotRunning => ("not_running", "the agent is not running".into()),
             Self::Timeout => ("timeout", "the request timed out".into()),
             Self::Io(error) if is_closed(error) => (
@@ -135,10 +130,6 @@ impl MemberClient {
     ) -> Result<ServerHistory, Failure> {
         if !peer.state.is_living() {
             return Err(Failure::NotRunning);
-        }
-        // An older member would count the frame as refused.
-        if peer.protocol_max < PROTOCOL_HISTORY {
-            return Err(Failure::Unsupported);
         }
         let _slot = self.slots.acquire().await;
         let exchange = timeout(MEMBER_HANDSHAKE_TIMEOUT, self.initiate(peer, keys)).await;

@@ -109,7 +109,6 @@ impl Agent {
         config.wall_at_zero_ms = boot.wall_at_zero_ms;
         config.seeds.clone_from(&boot.seeds);
         config.rng_seed = boot.rng_seed;
-        config.protocol.1 = 7;
         config.ownership.brake.enabled = boot.brake;
         config.mutations = boot.mutation.map_or(Mutations::NONE, enable_mutation);
         config.keys = shared_keys(boot.sealed);

@@ -8,10 +8,6 @@ use crate::frame::{FrameBuf, OVERHEAD_BYTES, Unsealed};
 use crate::ids::{Actor, NodeId};
 use crate::limits::BUFFER_ALIGN;
 
-/// The protocol version of a frame that contains a [`BatchPacket`]. Such a frame may be sent only
-/// to a member whose `protocol_max` is at least this version.
-pub const PROTOCOL_BATCHES: u8 = 5;
-
 /// The position of a [`BatchPacket`] in the broadcast tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -2,14 +2,13 @@
 //!
 //! A datagram carries one [`Packet`]. Its body belongs to one of three protocols: [`swim`]
 //! (membership), [`replica`] (replication of verdicts) and [`overrides`] (operators' overrides).
-//! Failure [`reports`], the brake's [`evidence`] and a [`batch`] of deltas have packet types of
-//! their own.
+//! The other messages have a [`PacketType`] of their own, because a new variant of an enum would
+//! change its encoding.
 
 pub mod batch;
 pub mod evidence;
 pub mod overrides;
 pub mod replica;
-pub mod reports;
 pub mod swim;
 pub mod traffic;
 
@@ -26,18 +25,53 @@ use rkyv::validation::archive::ArchiveValidator;
 use rkyv::with::AsBox;
 use rkyv::{Archive, Portable, Serialize};
 
-use crate::frame::{FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, Unsealed};
+use crate::frame::{self, FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, Unsealed};
 use crate::ids::Actor;
 use crate::limits::{BUFFER_ALIGN, MESSAGE_DEPTH};
 
-/// The protocol version of a frame that contains a [`Packet`]. Versions
-/// [3](reports::PROTOCOL_REPORTS), [4](evidence::PROTOCOL_EVIDENCE),
-/// [5](batch::PROTOCOL_BATCHES) and [6](traffic::PROTOCOL_TRAFFIC) only add packet types.
-pub const PROTOCOL: u8 = 2;
+/// The type of a frame's body, which the `protocol` byte of its header names. The codes 1 and 3 are
+/// reserved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum PacketType {
+    /// A [`Packet`].
+    Base = 2,
+    /// An [`EvidencePacket`](evidence::EvidencePacket).
+    Evidence = 4,
+    /// A [`BatchPacket`](batch::BatchPacket).
+    Batch = 5,
+    /// A [`TrafficPacket`](traffic::TrafficPacket).
+    Traffic = 6,
+    /// A step of a request for a member's history, which the agent encodes and sends over TCP.
+    History = 7,
+}
 
-/// The oldest protocol version that this build can read. A build must also support the previous
-/// version if a release used it, but no release used version 1.
-pub const PROTOCOL_MIN: u8 = PROTOCOL;
+impl PacketType {
+    /// Returns the type that the unauthenticated header of `frame` names, if this build knows it.
+    #[must_use]
+    pub fn of_frame(frame: &[u8]) -> Option<Self> {
+        match frame::peek(frame).ok()?.protocol {
+            2 => Some(Self::Base),
+            4 => Some(Self::Evidence),
+            5 => Some(Self::Batch),
+            6 => Some(Self::Traffic),
+            7 => Some(Self::History),
+            _ => None,
+        }
+    }
+
+    /// Returns the value of the header's `protocol` byte.
+    #[must_use]
+    pub const fn code(self) -> u8 {
+        self as u8
+    }
+}
+
+/// The lowest packet type that this build advertises in its [profile](swim::Profile).
+pub const PROTOCOL_MIN: u8 = PacketType::Base.code();
+
+/// The highest packet type that this build advertises. A peer may withhold any higher type.
+pub const PROTOCOL_MAX: u8 = PacketType::History.code();
 
 /// The message in one datagram, or in one frame of a bulk stream.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
@@ -50,7 +84,7 @@ pub struct Packet {
     pub rumors: Vec<swim::Rumor>,
 }
 
-/// The message in a [`Packet`] of protocol version 2, with one variant per subprotocol.
+/// The message in a [`Packet`], with one variant per subprotocol.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize)]
 pub enum Body {
     /// A membership message.
@@ -120,7 +154,7 @@ pub enum DecodeError {
     /// The buffer does not begin at a multiple of [`BUFFER_ALIGN`].
     #[error("the buffer is not aligned to {BUFFER_ALIGN} bytes; read frames into a FrameBuf")]
     Unaligned,
-    /// The body is not a valid packet of this protocol version, which indicates a faulty sender.
+    /// The body is not a valid packet of its type, which indicates a faulty sender.
     #[error("the frame body is not a valid packet of this protocol version")]
     Malformed,
 }

@@ -98,12 +98,9 @@ pub enum Replica {
         /// The outcome and timings of the probe.
         summary: ProbeSummary,
     },
-    /// Shares the sender's probe failure statistics, which members use to decide whether to suspend
-    /// new Down verdicts (the brake). It is sent while many probes fail on any member.
-    Failures {
-        /// The statistics for IPv4 addresses and for IPv6 addresses, in that order.
-        failure_share: [FailureShare; 2],
-    },
+    /// No member sends this variant. It fixes the numbers of the later variants and the size of the
+    /// archived enum, which are both part of the encoding.
+    Reserved([u64; 8]),
     /// Requests the IDs of the receiver's configured checks, when the two members have different
     /// sets of checks. Checks are hashed into buckets, and only the buckets that differ are
     /// returned.
@@ -132,14 +129,13 @@ pub enum Replica {
     },
 }
 
-/// One node's probe failure statistics for previously healthy checks, over a window that ends at
-/// the time of sending.
+/// The results of one node's latest test of its path, in one address family.
 ///
 /// Counts are in thousandths of a check or of a network. Each network has a total weight of one,
 /// regardless of how many of its checks the node probes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FailureShare {
-    /// The length of the window, in milliseconds.
+    /// A reserved field that must be 0, because a peer may otherwise ignore the counts.
     pub window_ms: u32,
     /// The number of checks that were probed, multiplied by 1,000.
     pub probed: u32,

@@ -175,9 +175,9 @@ pub struct Profile {
     /// The IDs of the member's gossip keys, with the primary key first. The list is empty if the
     /// member uses no encryption, and has at most [`KEYS`](crate::limits::KEYS) entries.
     pub keys: Vec<u32>,
-    /// The lowest protocol version that the member supports.
+    /// The lowest [packet type](super::PacketType) that the member reads.
     pub protocol_min: u8,
-    /// The highest protocol version that the member supports.
+    /// The highest packet type that the member reads.
     pub protocol_max: u8,
 }
 

@@ -8,10 +8,6 @@ use crate::frame::{FrameBuf, OVERHEAD_BYTES, Unsealed};
 use crate::ids::{Actor, CheckId};
 use crate::limits::BUFFER_ALIGN;
 
-/// The protocol version of a frame that contains a [`TrafficPacket`]. Such a frame may be sent only
-/// to a member whose `protocol_max` is at least this version.
-pub const PROTOCOL_TRAFFIC: u8 = 6;
-
 /// A message about the traffic to the origins. None is acknowledged or retried.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 #[non_exhaustive]

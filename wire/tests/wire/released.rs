@@ -15,21 +15,18 @@ use core::net::SocketAddr;
 use watchfire_wire::frame::{FrameBuf, Seal};
 use watchfire_wire::keys::KeyRing;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::batch::{
-    BatchPacket, ChecksUpdate, PROTOCOL_BATCHES, RecentHead, Route,
-};
-use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE, PathEvidence};
+use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate, RecentHead, Route};
+use watchfire_wire::message::evidence::EvidencePacket;
 use watchfire_wire::message::overrides::{Decision, MEMBER_MARK, Op, OverridesBody};
 use watchfire_wire::message::replica::{
     Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeSummary, Question, Replica,
     Slot, Value,
 };
-use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
 use watchfire_wire::message::traffic::{
-    CheckReport, KnownBackground, PROTOCOL_TRAFFIC, RateSum, Traffic, TrafficPacket,
+    CheckReport, KnownBackground, RateSum, Traffic, TrafficPacket,
 };
-use watchfire_wire::message::{Body, PROTOCOL, Packet, encode};
+use watchfire_wire::message::{Body, Packet, PacketType, encode};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict, Vote};
 use watchfire_wire::{Finding, Severity};
 
@@ -212,9 +209,6 @@ fn sample_replica_messages() -> Vec<Replica> {
                 total_us: 6,
             },
         },
-        Replica::Failures {
-            failure_share: [1, 7].map(sample_failure_share),
-        },
         Replica::SetAsk {
             set: 1,
             from: 2,
@@ -292,7 +286,7 @@ fn recorded_name(body: &Body) -> &'static str {
             Replica::Opinion { .. } => "opinion",
             Replica::Query { .. } => "look",
             Replica::QueryResponse { .. } => "seen",
-            Replica::Failures { .. } => "weather",
+            Replica::Reserved(_) => unreachable!("no member sends it"),
             Replica::SetAsk { .. } => "set-ask",
             Replica::SetPart { .. } => "set-part",
         },
@@ -323,27 +317,29 @@ fn encode_all_samples() -> Vec<String> {
         };
         let mut frame = FrameBuf::new();
         let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
-        format_line(name, body.seal(PROTOCOL, Seal::Checksum, &[1; 24]))
+        format_line(
+            name,
+            body.seal(PacketType::Base.code(), Seal::Checksum, &[1; 24]),
+        )
     };
     let mut frame = FrameBuf::new();
-    let report = ReportPacket::new(sample_actor(1), vec![CHECK]);
-    let report = report.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
-    let report = report.seal(PROTOCOL_REPORTS, Seal::Checksum, &[1; 24]);
-    let report = format_line("report", report);
     let batch = sample_batch().encode(DATAGRAM_BYTES, &mut frame);
     let batch = batch.expect("it fits");
     let batch = format_line(
         "batch",
-        batch.seal(PROTOCOL_BATCHES, Seal::Checksum, &[1; 24]),
+        batch.seal(PacketType::Batch.code(), Seal::Checksum, &[1; 24]),
     );
     let traffic = sample_traffic().map(|(name, body)| {
         let packet = TrafficPacket::new(sample_actor(1), body);
         let body = packet.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
-        format_line(name, body.seal(PROTOCOL_TRAFFIC, Seal::Checksum, &[1; 24]))
+        format_line(
+            name,
+            body.seal(PacketType::Traffic.code(), Seal::Checksum, &[1; 24]),
+        )
     });
     bodies
         .map(line)
-        .chain([report, batch])
+        .chain([batch])
         .chain(traffic)
         .chain(encode_remaining_samples())
         .collect()
@@ -359,13 +355,13 @@ fn encode_remaining_samples() -> Vec<String> {
     let mut lines = Vec::new();
 
     let counts = [1, 7].map(sample_failure_share);
-    let evidence = EvidencePacket::new(from, [PathEvidence::default(); 2], counts);
+    let evidence = EvidencePacket::new(from, counts);
     let body = evidence
         .encode(DATAGRAM_BYTES, &mut frame)
         .expect("it fits");
     lines.push(format_line(
         "evidence",
-        body.seal(PROTOCOL_EVIDENCE, Seal::Checksum, &[1; 24]),
+        body.seal(PacketType::Evidence.code(), Seal::Checksum, &[1; 24]),
     ));
 
     // A batch without a route is a submission.
@@ -382,7 +378,7 @@ fn encode_remaining_samples() -> Vec<String> {
         .expect("it fits");
     lines.push(format_line(
         "verdicts",
-        body.seal(PROTOCOL_BATCHES, Seal::Checksum, &[1; 24]),
+        body.seal(PacketType::Batch.code(), Seal::Checksum, &[1; 24]),
     ));
 
     let mut report = CheckReport::new(CHECK, Finding::of_responses(Severity::Uncounted));
@@ -391,7 +387,7 @@ fn encode_remaining_samples() -> Vec<String> {
     let body = traffic.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
     lines.push(format_line(
         "background-finding",
-        body.seal(PROTOCOL_TRAFFIC, Seal::Checksum, &[1; 24]),
+        body.seal(PacketType::Traffic.code(), Seal::Checksum, &[1; 24]),
     ));
 
     // Each flag is set in one profile, so that no two flags can trade places.
@@ -446,7 +442,10 @@ fn encode_remaining_samples() -> Vec<String> {
     ] {
         let packet = Packet { from, body, rumors };
         let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
-        lines.push(format_line(name, body.seal(PROTOCOL, seal, &[1; 24])));
+        lines.push(format_line(
+            name,
+            body.seal(PacketType::Base.code(), seal, &[1; 24]),
+        ));
     }
     lines
 }

@@ -61,7 +61,7 @@ fn every_kind_of_refusal_has_its_own_counter() {
     assert_eq!(open(&mut ours, altered(0)), Err(FrameRefused::NotOurs));
     assert_eq!(
         open(&mut ours, altered(2)),
-        Err(FrameRefused::Protocol(PROTOCOL ^ 1))
+        Err(FrameRefused::Protocol(PacketType::Base.code() ^ 1))
     );
     let cut = FrameBuf::copied(&good.as_slice()[..good.as_slice().len() - 1]);
     assert_eq!(open(&mut ours, cut), Err(FrameRefused::Forged));

@@ -48,8 +48,6 @@ pub struct NodeConfig {
     pub datagram_bytes: usize,
     /// The seed of the node's random number generator. Agents take it from the operating system.
     pub rng_seed: [u8; 32],
-    /// The lowest and the highest protocol version that the node supports.
-    pub protocol: (u8, u8),
     /// The membership settings. `datagram_bytes` and `mutations` override the values in them.
     pub swim: SwimConfig,
     /// The replication settings. `datagram_bytes` overrides the datagram size in them.
@@ -125,10 +123,6 @@ impl NodeConfig {
             join_calm: Duration::from_millis(400),
             datagram_bytes: DATAGRAM_BYTES,
             rng_seed: [0; 32],
-            protocol: (
-                watchfire_wire::message::PROTOCOL_MIN,
-                watchfire_wire::message::traffic::PROTOCOL_TRAFFIC,
-            ),
             swim: SwimConfig::default(),
             replica: ReplicaConfig::default(),
             ownership: OwnershipConfig::default(),

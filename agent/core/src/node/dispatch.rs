@@ -4,7 +4,6 @@
 use core::time::Duration;
 
 use watchfire_wire::message::Body;
-use watchfire_wire::message::batch::PROTOCOL_BATCHES;
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::evict::BlockChange;
@@ -454,16 +453,12 @@ impl Node {
         self.with_ownership(now, |ownership, ctx| ownership.set_member(ctx, node, view));
     }
 
-    /// If the membership has changed, passes the current peers to replication and overrides, and
-    /// updates the protocol version.
+    /// If the membership has changed, passes the current peers to replication and overrides.
     fn refresh_peers(&mut self) {
         if core::mem::take(&mut self.peers_changed) {
             let peers = self.live_peers();
             self.overrides.set_peers(peers.clone());
             self.replicator.set_peers(peers);
-            let protocol = self.swim.negotiated_protocol();
-            self.transport.gate.set_protocol(protocol);
-            self.replicator.broadcast.is_supported = protocol >= PROTOCOL_BATCHES;
         }
     }
 

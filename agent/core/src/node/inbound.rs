@@ -3,11 +3,9 @@
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::batch::{ArchivedBatchPacket, BatchPacket, PROTOCOL_BATCHES};
-use watchfire_wire::message::replica::{
-    ArchivedReplica, FailureShare, Opinion, ProbeSummary, Question,
-};
-use watchfire_wire::message::{ArchivedBody, ArchivedPacket};
+use watchfire_wire::message::batch::{ArchivedBatchPacket, BatchPacket};
+use watchfire_wire::message::replica::{ArchivedReplica, Opinion, ProbeSummary, Question};
+use watchfire_wire::message::{ArchivedBody, ArchivedPacket, PacketType};
 use watchfire_wire::{Actor, CheckId, Time};
 
 use super::Node;
@@ -128,14 +126,6 @@ impl Node {
                         .on_reply_received(node, query.to_native(), check, summary);
                 }
             }
-            ArchivedReplica::Failures { failure_share } => {
-                let failure_share = rkyv::deserialize::<[FailureShare; 2], Failure>(failure_share);
-                if let Ok(failure_share) = failure_share {
-                    self.with_ownership(now, |ownership, ctx| {
-                        ownership.on_failure_counts(ctx, node, failure_share);
-                    });
-                }
-            }
             ArchivedReplica::SetAsk { set, from, sums } => {
                 let most = limits::prefixes_per_part(self.config.datagram_bytes);
                 let sums: Vec<u64> = sums.iter().map(|sum| sum.to_native()).collect();
@@ -163,10 +153,10 @@ impl Node {
         }
     }
 
-    /// Handles a datagram whose header has the version [`PROTOCOL_BATCHES`].
+    /// Handles a datagram of the type [`PacketType::Batch`].
     pub(super) fn handle_batch_datagram(&mut self, now: Time, from: SocketAddr, bytes: &mut [u8]) {
         let access: fn(&[u8]) -> Result<&ArchivedBatchPacket, _> = BatchPacket::access;
-        let kind = (PROTOCOL_BATCHES, access);
+        let kind = (PacketType::Batch, access);
         let opened = (self.transport).open_datagram_as(now, (from, bytes), kind, &mut self.out);
         if let Some(archived) = opened
             && self.accept_member_packet(Actor::from(&archived.from), from)

@@ -26,13 +26,10 @@ mod transport;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::batch::PROTOCOL_BATCHES;
-use watchfire_wire::message::evidence::PROTOCOL_EVIDENCE;
 use watchfire_wire::message::replica::ProbeSummary;
-use watchfire_wire::message::reports::PROTOCOL_REPORTS;
 use watchfire_wire::message::swim::Profile;
-use watchfire_wire::message::traffic::PROTOCOL_TRAFFIC;
-use watchfire_wire::{Actor, CheckId, Finding, NodeId, Severity, Time, Unmeasured, frame};
+use watchfire_wire::message::{PROTOCOL_MAX, PROTOCOL_MIN, PacketType};
+use watchfire_wire::{Actor, CheckId, Finding, NodeId, Severity, Time, Unmeasured};
 
 pub use self::blocked::BlockedMember;
 pub use self::config::{NodeConfig, Retention};
@@ -220,21 +217,19 @@ impl Node {
             Input::Datagram { from, bytes, age } => {
                 self.record_scheduling_delay(now, age);
                 let received_bytes = bytes.len();
-                let protocol = frame::peek(bytes).ok().map(|it| it.protocol);
-                let protocol = protocol.filter(|it| *it <= self.config.protocol.1);
-                if protocol == Some(PROTOCOL_REPORTS) {
-                    self.handle_report_datagram(now, from, bytes);
-                } else if protocol == Some(PROTOCOL_EVIDENCE) {
-                    self.handle_evidence_datagram(now, from, bytes);
-                } else if protocol == Some(PROTOCOL_BATCHES) {
-                    self.handle_batch_datagram(now, from, bytes);
-                } else if protocol == Some(PROTOCOL_TRAFFIC) {
-                    self.handle_traffic_datagram(now, from, bytes);
-                } else if let Some(packet) =
-                    self.transport
-                        .open_datagram(now, from, bytes, &mut self.out)
-                {
-                    self.dispatch_datagram(now, from, packet, received_bytes);
+                match PacketType::of_frame(bytes) {
+                    Some(PacketType::Evidence) => self.handle_evidence_datagram(now, from, bytes),
+                    Some(PacketType::Batch) => self.handle_batch_datagram(now, from, bytes),
+                    Some(PacketType::Traffic) => self.handle_traffic_datagram(now, from, bytes),
+                    // The gate counts and rejects every type but the first.
+                    Some(PacketType::Base | PacketType::History) | None => {
+                        let opened = self
+                            .transport
+                            .open_datagram(now, from, bytes, &mut self.out);
+                        if let Some(packet) = opened {
+                            self.dispatch_datagram(now, from, packet, received_bytes);
+                        }
+                    }
                 }
             }
             Input::Bulk { conn, event } => self.handle_bulk_event(now, conn, event),
@@ -592,8 +587,8 @@ fn initial_profile(config: &NodeConfig) -> Profile {
         braked: [false; 2],
         checks: 0,
         keys: config.keys.key_ids(),
-        protocol_min: config.protocol.0,
-        protocol_max: config.protocol.1,
+        protocol_min: PROTOCOL_MIN,
+        protocol_max: PROTOCOL_MAX,
     }
 }
 

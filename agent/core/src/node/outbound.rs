@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::Body;
-use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE};
+use watchfire_wire::message::evidence::EvidencePacket;
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::{Actor, NodeId, Time};
@@ -129,7 +129,7 @@ impl MessageSender<'_> {
         let Some(failure_share) = ownership.take_failure_counts() else {
             return;
         };
-        let evidence = EvidencePacket::new(self.me, ownership.last_evidence(), failure_share);
+        let evidence = EvidencePacket::new(self.me, failure_share);
         let living = self.swim.living_ids();
         let first = rng.random_below(living.len().max(1));
         for &node in living
@@ -138,11 +138,8 @@ impl MessageSender<'_> {
             .skip(first)
             .take(members.min(living.len()))
         {
-            let member = self.swim.member(node);
-            if let Some(member) = member.filter(|it| it.profile.protocol_max >= PROTOCOL_EVIDENCE) {
+            if let Some(member) = self.swim.member(node) {
                 (self.transport).send_evidence(self.now, member.addr, &evidence, self.out);
-            } else {
-                self.send_to_live_member(node, Class::Opinion, Replica::Failures { failure_share });
             }
         }
     }

@@ -1,11 +1,10 @@
-//! Gives the driver the state of this node's path to the origins, and receives older members' counts.
+//! Gives the driver the state of this node's path to the origins, and receives other members' counts.
 
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::evidence::{
-    ArchivedEvidencePacket, EvidencePacket, PROTOCOL_EVIDENCE,
-};
+use watchfire_wire::message::PacketType;
+use watchfire_wire::message::evidence::{ArchivedEvidencePacket, EvidencePacket};
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{Actor, CheckId, Time};
 
@@ -88,7 +87,7 @@ impl Node {
         self.config.mutations
     }
 
-    /// Handles a datagram whose header has the version [`PROTOCOL_EVIDENCE`].
+    /// Handles a datagram of the type [`PacketType::Evidence`].
     pub(super) fn handle_evidence_datagram(
         &mut self,
         now: Time,
@@ -96,7 +95,7 @@ impl Node {
         bytes: &mut [u8],
     ) {
         let access: fn(&[u8]) -> Result<&ArchivedEvidencePacket, _> = EvidencePacket::access;
-        let kind = (PROTOCOL_EVIDENCE, access);
+        let kind = (PacketType::Evidence, access);
         let opened = (self.transport).open_datagram_as(now, (from, bytes), kind, &mut self.out);
         let Some(packet) = opened else { return };
         let sender = Actor::from(&packet.from);

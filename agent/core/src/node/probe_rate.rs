@@ -7,7 +7,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::traffic::{PROTOCOL_TRAFFIC, RateSum, Traffic};
+use watchfire_wire::message::traffic::{RateSum, Traffic};
 use watchfire_wire::{NodeId, Time};
 
 use super::Node;
@@ -79,7 +79,7 @@ impl Node {
     }
 
     /// Returns the probes per hour that all members have sent in the last minute, if most members have
-    /// measured theirs. The others, which are new or run an older release, are assumed to send the average.
+    /// measured theirs. The others, which are new, are assumed to send the average.
     #[must_use]
     pub fn measured_probes_per_hour(&self) -> Option<u64> {
         let total = self.probe_rates.total;
@@ -116,11 +116,9 @@ impl Node {
         rates.sent_at = now;
         let partial = rates.add_own(rates.partial);
         let total = rates.total;
-        let others = self.members().filter(|member| {
-            member.actor.node != me
-                && member.state.is_living()
-                && member.profile.protocol_max >= PROTOCOL_TRAFFIC
-        });
+        let others = self
+            .members()
+            .filter(|member| member.actor.node != me && member.state.is_living());
         let next = others.min_by_key(|member| member.actor.node.0.wrapping_sub(me.0));
         if let Some(to) = next.map(|member| member.addr)
             && partial.members.max(total.members) > 0

@@ -3,9 +3,9 @@
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::reports::{ArchivedReportPacket, PROTOCOL_REPORTS, ReportPacket};
+use watchfire_wire::message::PacketType;
 use watchfire_wire::message::traffic::{
-    ArchivedTrafficPacket, CheckReport, KnownBackground, PROTOCOL_TRAFFIC, Traffic, TrafficPacket,
+    ArchivedTrafficPacket, CheckReport, KnownBackground, Traffic, TrafficPacket,
 };
 use watchfire_wire::{Actor, CheckId, Finding, NodeId, Reason, Severity, Time, Verdict};
 
@@ -68,9 +68,7 @@ impl Node {
             assessment != Assessment::Unusual && finding.severity != Severity::Uncounted;
         let prober = match winner {
             _ if self.is_probing(check) => Some(me),
-            Some(winner) => self
-                .find_member_supporting_reports(winner.owner)
-                .map(|_| winner.owner),
+            Some(winner) => self.find_living_member(winner.owner).map(|_| winner.owner),
             None => None,
         };
         let capacity = TrafficPacket::capacity::<CheckReport>(self.config.datagram_bytes);
@@ -108,33 +106,14 @@ impl Node {
         assessment
     }
 
-    /// Returns the member `node`, if it is alive or suspect and its version supports failure
-    /// reports.
-    fn find_member_supporting_reports(&self, node: NodeId) -> Option<&Member> {
-        let member = self.swim.member(node).filter(|it| it.state.is_living())?;
-        (member.profile.protocol_max >= PROTOCOL_REPORTS).then_some(member)
+    /// Returns the member `node`, if it is alive or suspect.
+    fn find_living_member(&self, node: NodeId) -> Option<&Member> {
+        self.swim
+            .member(node)
+            .filter(|member| member.state.is_living())
     }
 
-    /// Handles a datagram whose header has the version [`PROTOCOL_REPORTS`].
-    pub(super) fn handle_report_datagram(&mut self, now: Time, from: SocketAddr, bytes: &mut [u8]) {
-        let access: fn(&[u8]) -> Result<&ArchivedReportPacket, _> = ReportPacket::access;
-        let kind = (PROTOCOL_REPORTS, access);
-        let opened = (self.transport).open_datagram_as(now, (from, bytes), kind, &mut self.out);
-        let Some(packet) = opened else { return };
-        let sender = Actor::from(&packet.from);
-        if !self.accept_member_packet(sender, from) {
-            return;
-        }
-        let checks = packet
-            .checks
-            .iter()
-            .flat_map(rkyv::deserialize::<CheckId, Failure>);
-        let reports =
-            checks.map(|check| CheckReport::new(check, Finding::of_responses(Severity::Uncounted)));
-        self.handle_member_reports(now, (sender.node, from), reports.collect());
-    }
-
-    /// Handles a datagram whose header has the version [`PROTOCOL_TRAFFIC`].
+    /// Handles a datagram of the type [`PacketType::Traffic`].
     pub(super) fn handle_traffic_datagram(
         &mut self,
         now: Time,
@@ -145,7 +124,7 @@ impl Node {
         let opened = self.transport.open_datagram_as(
             now,
             (from, bytes),
-            (PROTOCOL_TRAFFIC, access),
+            (PacketType::Traffic, access),
             &mut self.out,
         );
         let Some(Ok(packet)) = opened.map(rkyv::deserialize::<TrafficPacket, Failure>) else {
@@ -305,20 +284,12 @@ impl Node {
         self.reports.remove_expired_series(now);
         while let Some((prober, reports)) = self.reports.take_datagram(now) {
             let count = reports.len() as u64;
-            let Some(member) = self.find_member_supporting_reports(prober) else {
+            let Some(member) = self.find_living_member(prober) else {
                 self.reports.counters.no_prober += count;
                 continue;
             };
             let to = member.addr;
-            let is_sent =
-                if member.profile.protocol_max.min(self.config.protocol.1) >= PROTOCOL_TRAFFIC {
-                    self.send_traffic(now, to, Traffic::Reports(reports))
-                } else {
-                    let checks = reports.iter().map(|report| report.check);
-                    let packet = ReportPacket::new(self.own.actor, checks.collect());
-                    self.transport.send_report(now, to, &packet, &mut self.out)
-                };
-            if is_sent {
+            if self.send_traffic(now, to, Traffic::Reports(reports)) {
                 self.reports.counters.forwarded += count;
             } else {
                 self.reports.counters.limited += count;

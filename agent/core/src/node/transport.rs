@@ -4,13 +4,12 @@ use core::net::SocketAddr;
 use std::collections::VecDeque;
 
 use watchfire_wire::frame::{FrameBuf, Unsealed};
-use watchfire_wire::message::batch::{BatchPacket, PROTOCOL_BATCHES};
-use watchfire_wire::message::evidence::{EvidencePacket, PROTOCOL_EVIDENCE};
+use watchfire_wire::message::batch::BatchPacket;
+use watchfire_wire::message::evidence::EvidencePacket;
 use watchfire_wire::message::replica::Replica;
-use watchfire_wire::message::reports::{PROTOCOL_REPORTS, ReportPacket};
 use watchfire_wire::message::swim::Rumor;
-use watchfire_wire::message::traffic::{PROTOCOL_TRAFFIC, TrafficPacket};
-use watchfire_wire::message::{ArchivedPacket, Body, DecodeError, EncodeError, Packet};
+use watchfire_wire::message::traffic::TrafficPacket;
+use watchfire_wire::message::{ArchivedPacket, Body, DecodeError, EncodeError, Packet, PacketType};
 use watchfire_wire::{Actor, Time};
 
 use super::counters::TransportCounters;
@@ -87,39 +86,25 @@ impl SealedTransport {
             .ok()
     }
 
-    /// Opens a datagram of the version `protocol`, whose packet type `access` reads, like
+    /// Opens a datagram of `packet_type`, whose body `access` reads, like
     /// [`open_datagram`](Self::open_datagram).
     pub(super) fn open_datagram_as<'a, T>(
         &mut self,
         now: Time,
         (from, bytes): (SocketAddr, &'a mut [u8]),
-        (protocol, access): (u8, Access<T>),
+        (packet_type, access): (PacketType, Access<T>),
         out: &mut VecDeque<Output>,
     ) -> Option<&'a T> {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += bytes.len() as u64;
-        let opened = (self.gate).open_unless_replayed(from, bytes, protocol..=protocol, access);
+        let opened = (self.gate).open_unless_replayed(from, bytes, packet_type, access);
         opened
             .map_err(|refused| self.on_frame_rejected(now, refused, out))
             .ok()
     }
 
-    /// Sends the failure reports in `packet`, and returns whether it did. They have a lower
-    /// priority than every [`Class`], so they are dropped unless the send budget is nearly full.
-    pub(super) fn send_report(
-        &mut self,
-        now: Time,
-        to: SocketAddr,
-        packet: &ReportPacket,
-        out: &mut VecDeque<Output>,
-    ) -> bool {
-        if !self.remaining_budget(now).is_nearly_full() {
-            return false;
-        }
-        self.send(PROTOCOL_REPORTS, now, to, out, |n, it| packet.encode(n, it))
-    }
-
-    /// Sends `packet` like a failure report.
+    /// Sends `packet`, and returns whether it did. It has a lower priority than every [`Class`], so
+    /// it is dropped unless the send budget is nearly full.
     pub(super) fn send_traffic(
         &mut self,
         now: Time,
@@ -130,7 +115,9 @@ impl SealedTransport {
         if !self.remaining_budget(now).is_nearly_full() {
             return false;
         }
-        self.send(PROTOCOL_TRAFFIC, now, to, out, |n, it| packet.encode(n, it))
+        self.send(PacketType::Traffic, now, to, out, |n, it| {
+            packet.encode(n, it)
+        })
     }
 
     /// Sends `packet` with the priority of second opinions.
@@ -144,7 +131,7 @@ impl SealedTransport {
         if !self.remaining_budget(now).allows(Class::Opinion) {
             return self.budget.record_withheld(Class::Opinion);
         }
-        self.send(PROTOCOL_EVIDENCE, now, to, out, |n, it| {
+        self.send(PacketType::Evidence, now, to, out, |n, it| {
             packet.encode(n, it)
         });
     }
@@ -160,19 +147,21 @@ impl SealedTransport {
         if !self.remaining_budget(now).allows(Class::News) {
             return self.budget.record_withheld(Class::News);
         }
-        self.send(PROTOCOL_BATCHES, now, to, out, |n, it| packet.encode(n, it));
+        self.send(PacketType::Batch, now, to, out, |n, it| {
+            packet.encode(n, it)
+        });
     }
 
     fn send(
         &mut self,
-        protocol: u8,
+        packet_type: PacketType,
         now: Time,
         to: SocketAddr,
         out: &mut VecDeque<Output>,
         encode: impl FnOnce(usize, &mut FrameBuf) -> Result<Unsealed<'_>, EncodeError>,
     ) -> bool {
         let max_bytes = self.datagram_bytes;
-        let Ok(bytes) = self.gate.seal_as(protocol, |it| encode(max_bytes, it)) else {
+        let Ok(bytes) = self.gate.seal_as(packet_type, |it| encode(max_bytes, it)) else {
             self.counters.unsendable += 1;
             return false;
         };

@@ -170,7 +170,7 @@ pub struct BrakeConfig {
     /// The minimum number of failing networks that engages the brake. A failure of fewer networks
     /// cannot be distinguished from a failure of the uplink.
     pub networks: u32,
-    /// The period at which this node sends its failure counts to peers, which older releases need.
+    /// The period at which this node sends its failure counts to peers.
     #[doc(alias = "report_period")]
     pub telling: Duration,
     /// The number of peers that receive the failure counts in each period.

@@ -1,7 +1,7 @@
 //! Two flags of a verdict slot, which are stored in fields that have other meanings.
 //!
-//! The slot is part of the released gossip protocols and cannot grow. Each flag therefore uses a
-//! field in a state in which older agents ignore it. No other module knows these encodings.
+//! A new field would change the encoding of the slot. Each flag therefore uses a field in a state
+//! in which that field has no other meaning. No other module knows these encodings.
 
 use watchfire_wire::Verdict;
 use watchfire_wire::message::replica::{Hold, Value};

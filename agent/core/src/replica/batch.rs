@@ -24,8 +24,6 @@ use crate::limits::{self, BATCH_MEMORY, BATCH_TIMEOUT};
 /// The updates that this node must send to the POP, and what it knows of the recent batches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Broadcast {
-    /// Whether every live member accepts batches. Until then, updates are only announced.
-    pub(crate) is_supported: bool,
     /// The time until which the next batch is expected. It has passed during a mass event.
     pub(super) flowing_until: Time,
     /// The multiple of each wait that is added while this node, and probably the collector, is overloaded.
@@ -131,7 +129,7 @@ impl Ctx<'_> {
 
     /// Returns whether this node's updates travel in batches.
     pub(super) fn uses_batches(&self) -> bool {
-        self.broadcast.is_supported && (self.are_batches_flowing() || !self.is_mass_event())
+        self.are_batches_flowing() || !self.is_mass_event()
     }
 
     /// Sends the queued updates that are due, as a batch, as a submission or as notifications.
@@ -187,8 +185,7 @@ impl Ctx<'_> {
         let state = &mut *self.broadcast;
         (state.due, state.paused_until) = (retry_at, now + pause);
         state.submission = Some(submission);
-        let mut digests = core::mem::take(&mut state.digests);
-        digests.retain(|_| state.is_supported);
+        let digests = core::mem::take(&mut state.digests);
         // No author must always lose its turn in a backlog.
         self.rng.shuffle(&mut deltas);
         // A takeover repeats hundreds of verdicts, which a changed one must not wait for.
@@ -282,7 +279,7 @@ impl Ctx<'_> {
             self.broadcast.remember_head(now, Head { actor, seq });
         }
         let mut children = broadcast_tree_children(me.node, route.root, self.peers).peekable();
-        if children.peek().is_none() || route.hops >= limits::HOPS || !self.broadcast.is_supported {
+        if children.peek().is_none() || route.hops >= limits::HOPS {
             return;
         }
         route.hops += 1;

@@ -154,7 +154,7 @@ impl Comparison {
 
     /// Records a completed anti-entropy round over TCP, which counts as a comparison. It counts as
     /// the initial synchronization only if the reply had logs that the request did not list
-    /// (`has_unlisted_logs`), because older agents reply only for the listed logs.
+    /// (`has_unlisted_logs`), because only those show that the reply covers more than the listed logs.
     pub(super) const fn on_round_completed(&mut self, now: Time, has_unlisted_logs: bool) {
         self.last = Some(now);
         self.synced |= has_unlisted_logs;

@@ -335,7 +335,7 @@ impl Replicator {
             | ArchivedReplica::Opinion { .. }
             | ArchivedReplica::Query { .. }
             | ArchivedReplica::QueryResponse { .. }
-            | ArchivedReplica::Failures { .. } => ctx.counters.refused += 1,
+            | ArchivedReplica::Reserved(_) => ctx.counters.refused += 1,
         }
     }
 

@@ -197,7 +197,7 @@ impl Backgrounds {
         let CheckReport {
             check, mut finding, ..
         } = report;
-        // Older members forward a report without its kind.
+        // The uncounted reports about a check share one background, whatever their kind.
         finding.is_connect_failure &= finding.severity != Severity::Uncounted;
         let key = (check, finding);
         if let Some(series) = self.observed.get_mut(&key) {

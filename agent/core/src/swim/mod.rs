@@ -322,17 +322,6 @@ impl Membership {
         &self.router.shared.counters
     }
 
-    /// Returns the protocol version to send: the newest one that every living member supports,
-    /// clamped to the range that this node supports.
-    #[must_use]
-    pub fn negotiated_protocol(&self) -> u8 {
-        let living = self.members().filter(|member| member.state.is_living());
-        let newest = living.map(|member| member.profile.protocol_max).min();
-        let own_profile = self.profile();
-        let newest = newest.unwrap_or(u8::MAX);
-        newest.clamp(own_profile.protocol_min, own_profile.protocol_max)
-    }
-
     /// Returns the time for which no member's packet has arrived, if a local fault is the likely
     /// cause. Returns zero if a failure of the other members is at least as likely. A silence that
     /// has just ended still counts for [`ISOLATION_LINGER`](limits::ISOLATION_LINGER).

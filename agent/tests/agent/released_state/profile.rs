@@ -6,7 +6,7 @@ use std::net::UdpSocket;
 use watchfire_wire::frame::{self, FrameBuf, NONCE_BYTES, Seal};
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::swim::{ArchivedNews, ArchivedSwim, Swim};
-use watchfire_wire::message::{ArchivedBody, Body, PROTOCOL, Packet, access, encode};
+use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, access, encode};
 use watchfire_wire::{Actor, NodeId};
 
 use super::{TIMEOUT, restore_state, start_agent};
@@ -37,7 +37,11 @@ fn receive_protocols(seed: &UdpSocket) -> (u8, u8) {
             };
             let mut buffer = FrameBuf::new();
             let body = encode(&reply, DATAGRAM_BYTES, &mut buffer).unwrap();
-            let frame = body.seal(PROTOCOL, Seal::Checksum, &[counter; NONCE_BYTES]);
+            let frame = body.seal(
+                PacketType::Base.code(),
+                Seal::Checksum,
+                &[counter; NONCE_BYTES],
+            );
             seed.send_to(frame, agent).unwrap();
         }
     }

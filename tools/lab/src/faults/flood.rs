@@ -18,7 +18,7 @@ use rand_chacha::ChaCha8Rng;
 use socket2::{Domain, Protocol, Socket, Type};
 use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, Unsealed};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
-use watchfire_wire::message::{ArchivedBody, PROTOCOL, access};
+use watchfire_wire::message::{ArchivedBody, PacketType, access};
 
 use crate::action::Flood;
 use crate::clock::{self, SECOND};
@@ -79,7 +79,8 @@ pub(crate) fn generate_datagrams(kind: Flood, seen: &[Vec<u8>], seed: u64) -> Ve
                 nonce.copy_from_slice(&random(NONCE_BYTES)[..NONCE_BYTES]);
                 let mut buffer = FrameBuf::new();
                 let body = Unsealed::new(&body, &mut buffer);
-                body.seal(PROTOCOL, Seal::Keyed(id, &key), &nonce).to_vec()
+                body.seal(PacketType::Base.code(), Seal::Keyed(id, &key), &nonce)
+                    .to_vec()
             };
             (0..MESSAGES_MAX).map(sealed).collect()
         }

@@ -132,12 +132,6 @@ impl ProbeThread {
         !self.prober_unhealthy && now.since(self.last_iteration) < STUCK_AFTER
     }
 
-    /// Sets whether checks with an unknown or contradicted verdict are probed at their fast
-    /// interval. See [`Engine::set_hurry`].
-    pub(crate) const fn set_hurry(&mut self, hurry: bool) {
-        self.engine.set_hurry(hurry);
-    }
-
     /// Returns the number of probes so far whose outcome was *not measured*.
     pub(crate) fn unmeasured_count(&self) -> u64 {
         self.unmeasured

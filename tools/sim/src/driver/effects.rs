@@ -91,11 +91,6 @@ fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
             reports::check_early_probe(world, host, check);
             probing::send_probe_command(world, host, ProbeCommand::Expedite(check));
         }
-        ProbeEffect::Hurry(hurry) => {
-            if let Some(probes) = &mut world.hosts[host].probes {
-                probes.set_hurry(hurry);
-            }
-        }
         ProbeEffect::Ask {
             check, spec, ask, ..
         } => {

@@ -1,10 +1,9 @@
 //! Classifies unencrypted gossip datagrams by message kind.
 
 use watchfire_wire::frame::{FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, TAG_BYTES};
-use watchfire_wire::message::batch::PROTOCOL_BATCHES;
 use watchfire_wire::message::replica::ArchivedReplica;
 use watchfire_wire::message::swim::ArchivedSwim;
-use watchfire_wire::message::{self, ArchivedBody};
+use watchfire_wire::message::{self, ArchivedBody, PacketType};
 
 /// The names of the message kinds that the traffic statistics distinguish.
 pub const MESSAGE_KINDS: [&str; 17] = [
@@ -27,7 +26,7 @@ impl MessageClassifier {
             return OTHER;
         }
         // A batch counts as a notification, which it replaces.
-        if frame[2] == PROTOCOL_BATCHES {
+        if PacketType::of_frame(frame) == Some(PacketType::Batch) {
             return 12;
         }
         self.body
@@ -59,8 +58,8 @@ impl MessageClassifier {
                 ArchivedReplica::Ask { .. }
                 | ArchivedReplica::Opinion { .. }
                 | ArchivedReplica::Query { .. }
-                | ArchivedReplica::QueryResponse { .. }
-                | ArchivedReplica::Failures { .. } => 13,
+                | ArchivedReplica::QueryResponse { .. } => 13,
+                ArchivedReplica::Reserved(_) => OTHER,
                 ArchivedReplica::SetAsk { .. } | ArchivedReplica::SetPart { .. } => 14,
             },
         }

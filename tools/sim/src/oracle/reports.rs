@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use watchfire_core::io::{BrakeReleaseReason, Event};
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Notification, ReportKind};
-use watchfire_wire::message::reports::PROTOCOL_REPORTS;
-use watchfire_wire::message::traffic::PROTOCOL_TRAFFIC;
-use watchfire_wire::{Verdict, frame};
+use watchfire_wire::Verdict;
+use watchfire_wire::message::PacketType;
 
 use crate::clock::SECOND_US;
 use crate::limits::{DATAGRAM_BURST, DATAGRAMS_PER_S};
@@ -193,14 +192,11 @@ pub(crate) fn check_path_probe(world: &mut World, host: usize, check: u32) {
 
 /// Checks that `host` stays within its datagram rate limits, in failure report scenarios.
 pub(crate) fn check_sent_datagram(world: &mut World, host: usize, bytes: &[u8]) {
-    let Ok(frame::Header { protocol, .. }) = frame::peek(bytes) else {
-        return;
-    };
     if world.options.reports.is_none() {
         return;
     }
     let now_us = world.monotonic_time(host).0;
-    let is_report = matches!(protocol, PROTOCOL_REPORTS | PROTOCOL_TRAFFIC);
+    let is_report = PacketType::of_frame(bytes) == Some(PacketType::Traffic);
     world.measures.report_datagrams += u64::from(is_report);
     let process = Process::get_or_insert(world, host);
     let all = process.datagrams.consume(now_us, 1.0).map(|_| "datagrams");

@@ -3,8 +3,9 @@
 
 use watchfire_core::rng::Rng;
 use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, TAG_BYTES, Unsealed};
+use watchfire_wire::message::PacketType;
 use watchfire_wire::message::access;
-use watchfire_wire::message::batch::{BatchPacket, PROTOCOL_BATCHES};
+use watchfire_wire::message::batch::BatchPacket;
 
 /// The maximum number of values that are remembered from other hosts' packets.
 const KNOWN: usize = 256;
@@ -42,8 +43,8 @@ impl Garbler {
             for _ in 0..=self.rng.random_below(3) {
                 self.corrupt_random_integer(body.as_mut_slice());
             }
-            let is_valid = match bytes[2] {
-                PROTOCOL_BATCHES => BatchPacket::access(body.as_slice()).is_ok(),
+            let is_valid = match PacketType::of_frame(bytes) {
+                Some(PacketType::Batch) => BatchPacket::access(body.as_slice()).is_ok(),
                 _ => access(body.as_slice()).is_ok(),
             };
             if is_valid {

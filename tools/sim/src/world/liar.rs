@@ -9,11 +9,10 @@ use rkyv::util::AlignedVec;
 use watchfire_core::gate::{Gate, Sealing};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::batch::PROTOCOL_BATCHES;
+use watchfire_wire::message::PacketType;
 use watchfire_wire::message::overrides::{Decision, Op as WireOp, OverridesBody};
 use watchfire_wire::message::replica::{
-    ArchivedReplica, Claim, Delta, FailureShare, Floor, Head, Hold, Opinion, Question, Replica,
-    Slot, Value,
+    ArchivedReplica, Claim, Delta, Floor, Head, Hold, Opinion, Question, Replica, Slot, Value,
 };
 use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
 use watchfire_wire::message::{ArchivedBody, Body, Packet};
@@ -282,7 +281,7 @@ impl Liar {
 }
 
 fn is_batch(frame: &[u8]) -> bool {
-    watchfire_wire::frame::peek(frame).is_ok_and(|header| header.protocol == PROTOCOL_BATCHES)
+    PacketType::of_frame(frame) == Some(PacketType::Batch)
 }
 
 /// Returns replication messages with extreme values that could mislead a receiver.
@@ -326,16 +325,7 @@ fn forge_replication_messages(
         Replica::Ask {
             questions: vec![question],
         },
-        Replica::Failures {
-            failure_share: [FailureShare {
-                window_ms: u32::MAX,
-                probed: u32::MAX,
-                failed: u32::MAX,
-                networks_probed: u32::MAX,
-                networks_failed: u32::MAX,
-                networks: u64::MAX,
-            }; 2],
-        },
+        Replica::Reserved([u64::MAX; 8]),
         Replica::BulkOffer {
             pull: u64::MAX,
             token: u64::MAX,

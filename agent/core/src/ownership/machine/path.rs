@@ -2,7 +2,6 @@
 
 use core::time::Duration;
 
-use watchfire_wire::message::evidence::PathEvidence;
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{Cause, CheckId, NodeId, Reason, Time, Verdict};
 
@@ -39,11 +38,6 @@ impl Ownership {
     /// Removes and returns this node's failure counts, if they are due to be sent to peers.
     pub const fn take_failure_counts(&mut self) -> Option<[FailureShare; 2]> {
         self.summaries.outgoing.take()
-    }
-
-    /// Returns the evidence that accompanies [`take_failure_counts`](Self::take_failure_counts).
-    pub(crate) const fn last_evidence(&self) -> [PathEvidence; 2] {
-        self.summaries.evidence
     }
 
     pub(crate) const fn path_states(&self) -> [PathState; 2] {

@@ -1,7 +1,7 @@
 //! Decides which verdict of a check the table shows, and whether that verdict is current.
 //!
 //! A verdict is current while its check has an owner that holds back no failure. An owner announces
-//! a held failure with a [mark](is_marked_not_current) on its slot, which older agents ignore.
+//! a held failure with a [mark](is_marked_not_current) on its slot.
 
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Unmeasured, Verdict};

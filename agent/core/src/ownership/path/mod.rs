@@ -220,7 +220,7 @@ impl Paths {
     }
 
     /// Returns whether the state of `family` rests on a test after `since`, and requests one if not.
-    pub(crate) fn require_test(&mut self, family: usize, since: Time, is_timeout: bool) -> bool {
+    fn require_test(&mut self, family: usize, since: Time, is_timeout: bool) -> bool {
         // One silent family may be part of an outage of both.
         self.samplers[family].require_test(since, is_timeout)
             && (self.samplers[family].silence.is_none()

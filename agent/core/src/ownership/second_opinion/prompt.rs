@@ -10,8 +10,8 @@ use watchfire_wire::timing::Deadlines;
 
 use crate::limits::OPINIONS;
 
-/// The bit of [`Question::wait_ms`] that requests a prompt vote, because that released message cannot
-/// grow. An older agent has no check with early avoidance, so it abstains without reading the field.
+/// The bit of [`Question::wait_ms`] that requests a prompt vote, because a new field would change the
+/// encoding of that message.
 const PROMPT_FLAG: u32 = 1 << 31;
 
 /// Returns the wait of a request for a prompt vote within `limit`.

@@ -233,27 +233,18 @@ fn a_node_is_blind_only_if_an_origin_fails_here_after_it_has_passed_elsewhere() 
 }
 
 #[test]
-fn the_counts_of_an_older_member_are_answered_and_those_of_a_test_are_not() {
-    for (window_ms, probed) in [(500, Some(4_000)), (0, None)] {
-        let mut bench = Bench::with_networks(3, 0..100);
-        let counts = FailureShare {
-            window_ms,
-            probed: 9_000,
-            failed: 9_000,
-            ..FailureShare::default()
-        };
-        bench.with_context(|ownership, ctx| {
-            ownership.on_failure_counts(ctx, NodeId(2), [counts, FailureShare::default()])
-        });
-        bench.advance(SECOND / 10);
-        assert_eq!(
-            bench
-                .ownership
-                .take_failure_counts()
-                .map(|sent| sent[0].probed),
-            probed
-        );
-    }
+fn the_counts_of_another_member_are_not_answered() {
+    let mut bench = Bench::with_networks(3, 0..100);
+    let counts = FailureShare {
+        probed: 9_000,
+        failed: 9_000,
+        ..FailureShare::default()
+    };
+    bench.with_context(|ownership, ctx| {
+        ownership.on_failure_counts(ctx, NodeId(2), [counts, FailureShare::default()])
+    });
+    bench.advance(SECOND / 10);
+    assert_eq!(bench.ownership.take_failure_counts(), None);
 }
 
 #[test]

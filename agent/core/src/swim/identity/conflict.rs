@@ -112,7 +112,7 @@ impl NameConflicts {
             digest: 0,
             view: 0,
         };
-        // A piggybacked rumor about a newcomer would make a holder that runs 0.6.0 raise its epoch.
+        // The ping carries no rumors, so that it cannot make the other process raise its epoch.
         outbox.send_without_rumors(Class::Retry, inquiry.addr, body);
         None
     }

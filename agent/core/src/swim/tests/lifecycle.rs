@@ -363,21 +363,6 @@ fn a_profile_change_reaches_all_members_quickly() {
 }
 
 #[test]
-fn the_newest_common_protocol_version_is_used() {
-    let mut world = World::new_converged(3, 8);
-    let mut newer = make_profile("n1", node_addr(1));
-    newer.protocol_max = 3;
-    world.with_membership(1, |swim, now, out| swim.set_profile(now, newer, out));
-    world.run_for(Duration::from_secs(1));
-    assert_eq!(world.membership(0).negotiated_protocol(), 1);
-    assert_eq!(world.membership(1).negotiated_protocol(), 1);
-    world.crash_node(0);
-    world.crash_node(2);
-    world.run_for(Duration::from_secs(15));
-    assert_eq!(world.membership(1).negotiated_protocol(), 3);
-}
-
-#[test]
 fn repeated_restarts_keep_the_member_list_bounded() {
     let mut world = World::new_converged(3, 9);
     for round in 0..3_000_u64 {

@@ -88,7 +88,7 @@ pub(crate) struct Facts {
 pub(crate) enum Announced {
     /// This node starts once there has been no evidence for this time.
     StartsAfter(Duration),
-    /// A member that could own the check has it in its advertised set, as older releases do.
+    /// A member that could own the check has it in its advertised set.
     ListedElsewhere,
 }
 
