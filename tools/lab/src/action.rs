@@ -193,8 +193,6 @@ pub(crate) struct Trials {
     /// The timeout for every agent to show the failed origin as Down. A trial that exceeds it
     /// counts as missed.
     pub(crate) within: Length,
-    /// If set, only origins that the selected agents probe are made to fail.
-    pub(crate) probed_by: Option<Selection>,
 }
 
 const fn default_times() -> usize {

@@ -42,8 +42,6 @@ struct AgentDir {
     /// The agent's `node.name`.
     name: String,
     dir: PathBuf,
-    /// Whether the agent has a socket for failure reports.
-    accepts_reports: bool,
 }
 
 impl AgentDirs {
@@ -72,11 +70,7 @@ impl AgentDirs {
             if pop.files.is_some() {
                 dirs.share_last_valid_copies(&dir, &name)?;
             }
-            dirs.dirs.push(AgentDir {
-                name,
-                dir,
-                accepts_reports: true,
-            });
+            dirs.dirs.push(AgentDir { name, dir });
             dirs.write_config(index)?;
             dirs.link_origins_file(index, "all")?;
             dirs.link_key_file(index, &[1])?;
@@ -155,23 +149,13 @@ impl AgentDirs {
     }
 
     /// Returns the TOML settings that the agent `index` needs in a scenario with proxies: its
-    /// metrics address and, if enabled, its socket for failure reports.
+    /// metrics address and its socket for failure reports.
     fn proxy_config_toml(&self, index: usize) -> String {
-        let mut keys = format!("metrics.listen = \"{}\"\n", metrics_address(index));
-        if self.dirs[index].accepts_reports {
-            keys += &format!(
-                "reports.socket = \"{}\"\n",
-                self.report_socket_path(index).display()
-            );
-        }
-        keys
-    }
-
-    /// Rewrites the configuration of the agent `index` to enable or disable the socket on which it
-    /// receives a proxy's failure reports. Takes effect at the agent's next start.
-    pub(crate) fn set_accepts_reports(&mut self, index: usize, accepts: bool) -> Result<()> {
-        self.dirs[index].accepts_reports = accepts;
-        self.write_config(index)
+        format!(
+            "metrics.listen = \"{}\"\nreports.socket = \"{}\"\n",
+            metrics_address(index),
+            self.report_socket_path(index).display()
+        )
     }
 
     /// Returns the path of an agent's socket for failure reports.

@@ -92,13 +92,7 @@ impl Agents {
             bail!("this scenario changes the agents' program: name the other build with --other");
         }
         self.agents[index].uses_other_build = other;
-        // The released build rejects `[reports]`.
-        self.dirs.set_accepts_reports(index, !other)
-    }
-
-    /// Returns whether an agent uses the build that `--other` names.
-    pub(crate) fn uses_other_build(&self, index: usize) -> bool {
-        self.agents[index].uses_other_build
+        Ok(())
     }
 
     /// Fetches the metrics page of the agent `index`. Works only in scenarios with proxies.

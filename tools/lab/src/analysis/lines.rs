@@ -83,12 +83,6 @@ pub(crate) fn parse_agent_line(line: &str) -> Option<LogLine> {
         ("member is no longer suspected ", MemberEvent::Refuted),
         ("member was declared dead ", MemberEvent::Died),
         ("member left ", MemberEvent::Left),
-        // The released agent uses the following messages.
-        ("joined ", MemberEvent::Joined),
-        ("suspected ", MemberEvent::Suspected),
-        ("refuted ", MemberEvent::Refuted),
-        ("died ", MemberEvent::Died),
-        ("left ", MemberEvent::Left),
     ];
     let (_, what) = words.iter().find(|(word, _)| message.starts_with(word))?;
     let of = find_quoted_value(message, "member=\"")?
@@ -151,7 +145,7 @@ mod tests {
         };
         assert_eq!((of, what), (3, MemberEvent::Died));
         assert_eq!(at % SECOND, 599_485);
-        let refuted = "2026-11-26T01:09:01.5Z  INFO refuted a suspicion member=\"n12\"";
+        let refuted = "2026-11-26T01:09:01.5Z  INFO member is no longer suspected member=\"n12\"";
         std::assert_matches!(
             parse_agent_line(refuted),
             Some(LogLine::Member {

@@ -35,8 +35,7 @@
 //! - `flip`: `from_answer_ms`. The propagation time from the last response before the first table
 //!   changed.
 //! - `flip`, `busy`: `from_change_ms`. The propagation time from the origin's failure.
-//! - `trials`: `from_request_ms`, `from_report_ms`. The propagation time from the first failed try
-//!   on any server, and on a server whose agent accepts reports.
+//! - `trials`: `from_request_ms`. The propagation time from the first failed try on any server.
 //! - `trials`: `probed_first`. The trials that were replaced because a regular probe failed before
 //!   any try.
 //! - `trials`: `failed_tries`, `failing_ms`. The tries that each failing origin received until 8 s

@@ -29,7 +29,7 @@ pub(super) fn run_trials(lab: &mut Lab, name: &str, trials: &Trials) -> Result<(
     let (mut counted, mut missed, mut probed_first) = (0, 0, 0);
     while counted < trials.times && failed.len() < trials.times * STALL_EXTENSION_FACTOR {
         let how = trials.how[counted % trials.how.len()];
-        let origin = choose_origin(lab, trials)?;
+        let origin = choose_origin(lab)?;
         let (span, down_at) = fail_origin(lab, origin, how, trials)?;
         failed.push((origin, how));
         if lab.discard_if_stalled(span) {
@@ -50,11 +50,6 @@ pub(super) fn run_trials(lab: &mut Lab, name: &str, trials: &Trials) -> Result<(
                     let took = milliseconds_between(first, down_at);
                     lab.log(format!("o{origin} ({how:?}): Down after {took:.0} ms"));
                     add_sample(&mut samples, how, "from_request_ms", took);
-                    let mut tries = filter_by_kind(&packets, PacketKind::FailedTry);
-                    if let Some(first) = tries.find(|it| !lab.agents.uses_other_build(it.server)) {
-                        let took = milliseconds_between(first.at, down_at);
-                        add_sample(&mut samples, how, "from_report_ms", took);
-                    }
                 }
             }
         }
@@ -90,8 +85,7 @@ pub(super) fn run_trials(lab: &mut Lab, name: &str, trials: &Trials) -> Result<(
 }
 
 /// Returns a random origin from a pool that has no failing origin.
-fn choose_origin(lab: &mut Lab, trials: &Trials) -> Result<usize> {
-    let probers = trials.probed_by.as_ref().map(|it| lab.pick_agents(it));
+fn choose_origin(lab: &mut Lab) -> Result<usize> {
     let failing = lab.origins.failing_origins();
     let mut candidates: Vec<usize> = (0..lab.scenario.pop.checks).collect();
     candidates.retain(|origin| {
@@ -99,11 +93,6 @@ fn choose_origin(lab: &mut Lab, trials: &Trials) -> Result<usize> {
             .iter()
             .all(|it| it / POOL_SIZE != origin / POOL_SIZE)
     });
-    if let Some(probers) = probers {
-        let record = lab.journal.lock_parsed_logs();
-        let prober = |origin: usize| record.last[origin].map(|it| usize::from(it.agent));
-        candidates.retain(|&origin| prober(origin).is_some_and(|it| probers.contains(&it)));
-    }
     let chosen = candidates.get(lab.random_below(candidates.len())).copied();
     chosen.context("no origin is left for a trial: lower `times`, or raise pop.checks")
 }
