@@ -343,6 +343,10 @@ pub struct MemberStatus {
     /// null if it has never answered one.
     #[serde(default)]
     pub answered_ms_ago: Option<u64>,
+    /// The highest gossip protocol that the member advertises. A value below 7 means that the
+    /// member's release is too old for this agent.
+    #[serde(default)]
+    pub protocol: Option<u8>,
 }
 
 /// A group of live members that have the same set of configured checks.

@@ -46,6 +46,7 @@ pub(super) fn member_statuses(node: &Node) -> Vec<MemberStatus> {
             },
             answered_ms_ago: clock_sample(member.actor.node)
                 .map(|(_, at)| now.since(at).as_millis() as u64),
+            protocol: Some(member.profile.protocol_max),
         })
         .collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));

@@ -1,6 +1,6 @@
 //! Words the faults of a server's gossip, for the log, `status` and `doctor`.
 
-use watchfire_api::{GossipFault, LocalStatus};
+use watchfire_api::{GossipFault, LocalStatus, Status};
 
 use crate::phrases::{count_with_noun, format_age};
 
@@ -16,6 +16,27 @@ pub(crate) struct GossipProblem {
 const STALLED: &str = "WatchfireVerdictsStalled";
 const NOT_ADMITTED: &str = "WatchfireNotAdmitted";
 const CONSEQUENCE: &str = "so they are not current here";
+
+/// The protocol that every member must advertise, because this agent sends all packet types up to it.
+const REQUIRED_PROTOCOL: u8 = 7;
+
+/// The remedy for a member that [`describe_unsupported_members`] names.
+pub(crate) const UPGRADE_MEMBER: &str =
+    "upgrade that server to 0.7.0 first, and then to this release";
+
+/// Describes each live member that advertises less than [`REQUIRED_PROTOCOL`].
+pub(crate) fn describe_unsupported_members(status: &Status) -> impl Iterator<Item = String> {
+    status.members.iter().filter_map(|member| {
+        match (member.state.as_str(), member.protocol?) {
+            ("alive" | "suspect", protocol @ ..REQUIRED_PROTOCOL) => Some(format!(
+                "{} runs an unsupported release: it advertises gossip protocol {protocol}, and this \
+                 agent requires {REQUIRED_PROTOCOL}",
+                member.name
+            )),
+            _ => None,
+        }
+    })
+}
 
 /// Returns one problem for the faults of each kind in `local`. It names at most `limit` members or addresses.
 pub(crate) fn describe_gossip_faults(local: &LocalStatus, limit: usize) -> Vec<GossipProblem> {

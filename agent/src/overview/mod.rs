@@ -13,7 +13,9 @@ use watchfire_api::{FollowedProxy, Overview, Rows, Status};
 
 use self::census::Census;
 pub(crate) use self::conditions::{describe_duplicate_name, describe_slow_write};
-pub(crate) use self::gossip::describe_gossip_faults;
+pub(crate) use self::gossip::{
+    UPGRADE_MEMBER, describe_gossip_faults, describe_unsupported_members,
+};
 pub(crate) use self::problems::{
     NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view, is_alone,
 };

@@ -8,6 +8,7 @@ use watchfire_table::{Flags, TableVerdict};
 use watchfire_wire::Reason;
 
 use super::census::Census;
+use super::gossip::{UPGRADE_MEMBER, describe_unsupported_members};
 use crate::clock::wall_ms;
 use crate::phrases::{count_with_noun, format_age, format_expiry_suffix, format_reason_suffix};
 
@@ -18,6 +19,9 @@ const STAGED_MS: u64 = 3_600_000;
 /// members of each kind are listed.
 pub(super) fn find(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Problem> {
     let mut problems = find_in_agent(status);
+    let unsupported = describe_unsupported_members(status)
+        .map(|found| Problem::new("MEMBER", format!("{found}\n  help: {UPGRADE_MEMBER}"), ""));
+    problems.extend(shorten(unsupported, limit));
     problems.extend(super::conditions::describe_conditions(&status.local));
     problems.extend(find_in_followed_proxies(status));
     problems.extend(find_in_overrides(status));

@@ -8,7 +8,7 @@ use super::finding::Finding;
 use crate::cli::output::Failure;
 use crate::cli::text::{count_with_noun, runbook_reference};
 use crate::cli::transcript::escape_for_terminal;
-use crate::overview::describe_local_view;
+use crate::overview::{UPGRADE_MEMBER, describe_local_view, describe_unsupported_members};
 
 /// The largest offset of a member's clock from the POP's median that is not reported, in
 /// milliseconds.
@@ -107,6 +107,9 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
     for it in describe_local_view(&status.local, LOCAL_DOWNS_SHOWN) {
         let next = format!("see {}", runbook_reference(&it.section));
         findings.push(Finding::problem("local view", it.text, next));
+    }
+    for found in describe_unsupported_members(status) {
+        findings.push(Finding::problem("members", found, UPGRADE_MEMBER));
     }
     findings.extend(status.sync_processes.iter().map(diagnose_sync_process));
     findings.extend(diagnose_files(status));
@@ -387,6 +390,7 @@ mod tests {
             epoch: 1,
             clock_off_ms: Some(3),
             answered_ms_ago: Some(100),
+            protocol: Some(7),
         }
     }
 

@@ -60,6 +60,7 @@ pub(super) fn member_status(name: &str, state: &str) -> MemberStatus {
         epoch: 1,
         clock_off_ms: Some(3),
         answered_ms_ago: Some(400),
+        protocol: Some(7),
     }
 }
 
