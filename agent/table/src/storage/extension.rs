@@ -1,8 +1,8 @@
 //! The table's extension, which holds the data that the slots of layout 2 have no room for.
 //!
-//! The extension occupies the end of the arena, which older readers never access. An older agent
-//! can adopt the table without knowing about the extension. The extension therefore names the
-//! adoption that maintains it, and readers ignore it after any other adoption.
+//! The extension occupies the end of the arena, and is optional in layout 2. A writer can adopt the
+//! table without maintaining it, for example if long names occupy its space. The extension therefore
+//! names the adoption that maintains it, and readers ignore it after any other adoption.
 
 use crate::limits::CHANGE_LOG_WRITES;
 use crate::storage::address::AddressWord;
@@ -31,7 +31,7 @@ const E_ADDRESSES: usize = 16;
 pub enum ExtensionState {
     /// The table's agent maintains the extension.
     Valid,
-    /// The table's agent is older than the extension, or had no room for it.
+    /// The table's agent does not maintain the extension, for example because it had no room for it.
     Absent,
     /// The extension is invalid, so readers ignore it.
     Damaged,
@@ -44,11 +44,11 @@ pub(crate) struct Extension<'a>(&'a [AtomicU64]);
 impl<'a> Extension<'a> {
     /// Returns the size of the extension of a table with `slots` slots, in words.
     pub(crate) const fn words_for(slots: usize) -> usize {
-        Self::first_version_words(slots) + slots.div_ceil(64)
+        Self::unverified_offset(slots) + slots.div_ceil(64)
     }
 
-    /// Returns the size of the extension that release 0.2.0 writes, in which every entry is current.
-    const fn first_version_words(slots: usize) -> usize {
+    /// Returns the offset of the bits that mark entries as not current, in words.
+    const fn unverified_offset(slots: usize) -> usize {
         E_ADDRESSES + slots + CHANGE_LOG_WRITES
     }
 
@@ -61,7 +61,7 @@ impl<'a> Extension<'a> {
         let start = locator as u32 as usize;
         let is_valid = |words: &&[AtomicU64]| {
             start >= layout::SLOTS + slots * SLOT
-                && words.len() >= Self::first_version_words(slots)
+                && words.len() >= Self::words_for(slots)
                 && words[E_MAGIC].load(Ordering::Relaxed) == MAGIC
                 && words[E_WORDS].load(Ordering::Relaxed) == words.len() as u64
         };
@@ -116,15 +116,15 @@ impl<'a> Extension<'a> {
 
     /// Returns whether the entry in `slot` is marked as not current. The table has `slots` slots.
     pub(crate) fn is_unverified(self, slots: usize, slot: usize) -> bool {
-        let word = self.0.get(Self::first_version_words(slots) + slot / 64);
-        word.is_some_and(|word| word.load(Ordering::Acquire) >> (slot % 64) & 1 == 1)
+        let word = &self.0[Self::unverified_offset(slots) + slot / 64];
+        word.load(Ordering::Acquire) >> (slot % 64) & 1 == 1
     }
 
     /// Stores the value of [`is_unverified`](Self::is_unverified). Returns `true` if it has changed.
     pub(crate) fn set_unverified(self, slots: usize, slot: usize, is_unverified: bool) -> bool {
         let has_changed = self.is_unverified(slots, slot) != is_unverified;
         if has_changed {
-            let word = &self.0[Self::first_version_words(slots) + slot / 64];
+            let word = &self.0[Self::unverified_offset(slots) + slot / 64];
             word.fetch_xor(1 << (slot % 64), Ordering::Release);
         }
         has_changed
@@ -168,7 +168,7 @@ impl<'a> Extension<'a> {
     }
 }
 
-/// A property of an entry that has no flag, because released writers take an unknown flag for damage.
+/// A property of an entry that has no flag, because a writer of layout 2 takes an unknown flag for damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     Avoided,
@@ -182,8 +182,8 @@ impl Mark {
 
 /// One bit per slot that is set if its entry has a certain [`Mark`].
 ///
-/// The bits precede the extension, whose position and size release 0.3.0 expects to be unchanged. An older
-/// release can store names in their place, so they have their own adoption tag.
+/// The bits precede the extension. Long names can occupy their space while the extension still fits, so they
+/// have their own adoption tag.
 #[derive(Clone, Copy)]
 pub(crate) struct MarkBits<'a> {
     state: &'a AtomicU64,

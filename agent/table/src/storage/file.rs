@@ -449,8 +449,7 @@ fn check_magic_and_version(file: &File, path: &Path) -> Result<(), TableError> {
         return Err(TableError::from_layout_error(path, LayoutError::Foreign));
     }
     match u64::from_le_bytes(*head.last_chunk().expect("two words")) {
-        // The caller decides whether it accepts the previous layout version.
-        layout::VERSION | layout::PREVIOUS_VERSION => Ok(()),
+        layout::VERSION => Ok(()),
         found => Err(TableError::from_layout_error(
             path,
             LayoutError::OtherVersion(found),

@@ -14,9 +14,6 @@ compile_error!("the table format is little-endian and requires a little-endian h
 pub const MAGIC: [u8; 8] = *b"WATCHFIR";
 /// The layout version that this crate reads and writes.
 pub const VERSION: u64 = 2;
-/// The previous layout version. A writer that finds such a table immediately copies it to a new
-/// file. That version had no hash seed, and stored the number of slots in the seed's header word.
-pub(crate) const PREVIOUS_VERSION: u64 = 1;
 
 /// The size of a word, in bytes.
 pub const WORD: usize = 8;
@@ -164,30 +161,10 @@ impl Geometry {
     /// # Errors
     /// Fails if the magic number, version, checksum or sizes are invalid.
     pub(crate) fn parse(header: &[u64; 8], words: usize) -> Result<(Self, u64), LayoutError> {
-        Self::parse_version(header, words, VERSION)
-    }
-
-    /// Parses a header like [`parse`](Self::parse), but also accepts the previous layout version,
-    /// which a writer can adopt.
-    pub(crate) fn parse_current_or_previous(
-        header: &[u64; 8],
-        words: usize,
-    ) -> Result<(Self, u64), LayoutError> {
-        match Self::parse_version(header, words, PREVIOUS_VERSION) {
-            Err(LayoutError::OtherVersion(_)) => Self::parse(header, words),
-            former => former,
-        }
-    }
-
-    fn parse_version(
-        header: &[u64; 8],
-        words: usize,
-        version: u64,
-    ) -> Result<(Self, u64), LayoutError> {
         if header[H_MAGIC] != u64::from_le_bytes(MAGIC) {
             return Err(LayoutError::Foreign);
         }
-        if header[H_VERSION] != version {
+        if header[H_VERSION] != VERSION {
             return Err(LayoutError::OtherVersion(header[H_VERSION]));
         }
         if header[H_CHECK] != header_checksum(header) {
@@ -200,16 +177,13 @@ impl Geometry {
         }
         let capacity = usize::try_from(header[H_CAPACITY]).unwrap_or(usize::MAX);
         let arena = usize::try_from(header[H_ARENA_BYTES]).unwrap_or(usize::MAX) / WORD;
-        let is_former = version == PREVIOUS_VERSION;
-        let seed = if is_former { 0 } else { header[H_SEED] };
         Self::for_names(capacity, arena)
             .filter(|g| {
                 g.words() == words
                     && g.capacity == capacity
-                    && (g.slots as u64 == header[H_SEED] || !is_former)
                     && (g.arena * WORD) as u64 == header[H_ARENA_BYTES]
             })
-            .map(|geometry| (geometry, seed))
+            .map(|geometry| (geometry, header[H_SEED]))
             .ok_or(LayoutError::Corrupt(
                 "the sizes in the header are inconsistent",
             ))
@@ -242,8 +216,6 @@ mod tests {
         let header = geometry.build_header(7, 99);
         let parsed = Geometry::parse(&header, geometry.words());
         assert_eq!(parsed, Ok((geometry, 99)));
-        let either = Geometry::parse_current_or_previous(&header, geometry.words());
-        assert_eq!(either, parsed);
         for bit in 0..8 * 64 {
             let mut bad = header;
             bad[bit / 64] ^= 1 << (bit % 64);

@@ -2,7 +2,7 @@
 //!
 //! [`layout`] has the offsets, [`view`] reads mapped memory, and [`writer`] changes it through
 //! `content`. The memory is a [`mod@file`], or the heap in the simulator ([`home`]). `extension` has the
-//! data that later releases have added beside the entries, such as the probed `address`.
+//! data that is stored beside the entries, such as the probed `address`.
 
 pub(crate) mod address;
 pub(crate) mod content;

@@ -20,12 +20,6 @@ pub enum Notice {
         /// A description of the damage.
         what: String,
     },
-    /// The writer found a valid table of the previous layout and copied its entries to a new file.
-    /// Readers of the previous layout stay on the old file, which becomes stale.
-    TakenOver {
-        /// The path of the table.
-        path: PathBuf,
-    },
     /// The table's file was removed or replaced, and the writer recreated it with all entries.
     Restored {
         /// The path of the table.
@@ -55,13 +49,6 @@ impl fmt::Display for Notice {
                  The renamed file is only needed for diagnosis",
                 path.display(),
                 aside.display()
-            ),
-            Self::TakenOver { path } => write!(
-                f,
-                "migrated table {} from the previous layout and preserved all entries; \
-                 proxies that use the previous library keep the last verdicts until they \
-                 load the new library",
-                path.display()
             ),
             Self::Restored { path } => write!(
                 f,

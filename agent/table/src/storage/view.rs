@@ -133,14 +133,6 @@ impl<'a> View<'a> {
         Ok(Self::from_validated(words, geometry.slots, seed))
     }
 
-    /// Creates a view like [`new`](Self::new), but also accepts the previous layout version, which
-    /// a writer can adopt.
-    pub(crate) fn new_current_or_previous(words: &'a [AtomicU64]) -> Result<Self, LayoutError> {
-        let (geometry, seed) =
-            Geometry::parse_current_or_previous(&load_header(words), words.len())?;
-        Ok(Self::from_validated(words, geometry.slots, seed))
-    }
-
     /// Creates a view without validating the header. `slots` and `seed` must come from an earlier
     /// validation of `words`.
     #[inline]

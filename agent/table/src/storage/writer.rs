@@ -20,7 +20,7 @@ use crate::storage::file::{self, FileStorage};
 use crate::storage::home::Storage;
 use crate::storage::layout::{
     self, Geometry, H_ADOPTED, H_BOOT, H_EPOCH, H_HEARTBEAT, H_MOVED, H_NODE, H_PID, H_POP, H_RATE,
-    H_STALE_AFTER, H_VERSION, H_WRITES, PREVIOUS_VERSION,
+    H_STALE_AFTER, H_WRITES,
 };
 use crate::storage::notice::Notice;
 use crate::storage::pop_state::PopState;
@@ -147,7 +147,6 @@ impl<H: Storage> Writer<H> {
             restore_errno: None,
             notice: None,
         };
-        let former = writer.header_atomic(H_VERSION).load(Ordering::Relaxed) == PREVIOUS_VERSION;
         // Proxies have relied on their own checks since the table became stale.
         if !is_new && !writer.view().freshness(now_ns).fresh {
             writer.content.set_none_current();
@@ -170,7 +169,7 @@ impl<H: Storage> Writer<H> {
         let found = writer.content.geometry();
         if is_new {
             writer.home.install(writer.content.region())?;
-        } else if former || found.capacity < wanted.capacity {
+        } else if found.capacity < wanted.capacity {
             writer.move_to_new_file(writer.geometry_with_room(wanted.capacity, 0)?)?;
         } else if !writer.content.has_marks() {
             // After a failure, the table works without the extension until its next move.
@@ -179,10 +178,6 @@ impl<H: Storage> Writer<H> {
         if is_extension_damaged {
             let path = writer.home.path().to_owned();
             writer.notice = Some(Notice::ExtensionDamaged { path });
-        }
-        if former {
-            let path = writer.home.path().to_owned();
-            writer.notice = Some(Notice::TakenOver { path });
         }
         Ok(writer)
     }
@@ -554,8 +549,7 @@ fn verify_and_adopt<R: std::ops::Deref<Target = [AtomicU64]>>(
     path: &Path,
     region: R,
 ) -> Result<(Content<R>, bool), TableError> {
-    let view = View::new_current_or_previous(&region)
-        .map_err(|e| TableError::from_layout_error(path, e))?;
+    let view = View::new(&region).map_err(|e| TableError::from_layout_error(path, e))?;
     if let Some(what) = Verification::of(&view).problems.into_iter().next() {
         return Err(TableError::Corrupt {
             path: path.to_owned(),

@@ -1,5 +1,4 @@
-//! Tests the table's extension: the probed addresses, and its behaviour beside older agents and
-//! after damage.
+//! Tests the table's extension: the probed addresses, and its behaviour if it is absent or damaged.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
@@ -9,7 +8,7 @@ use crate::common::{numbered_entry, open_fresh_writer, temp_table, tmpfs_dir};
 use watchfire_table::limits::PATH_LOOK_NS;
 use watchfire_table::{
     AddressMatch, Entry, ExtensionState, Flags, Notice, ProbedAddress, Reader, Server, Writer,
-    monotonic_ns,
+    layout, monotonic_ns,
 };
 
 const ADOPTED_OFFSET: u64 = 160;
@@ -115,7 +114,7 @@ fn an_address_changes_the_version_and_survives_moves_and_restarts_but_not_a_remo
 }
 
 #[test]
-fn the_addresses_are_void_once_an_older_agent_has_adopted_the_table() {
+fn the_addresses_are_void_after_an_adoption_that_does_not_maintain_them() {
     let (_folder, path) = temp_table();
     let (writer, reader) = open_with_address(&path);
     drop(writer);
@@ -127,6 +126,55 @@ fn the_addresses_are_void_once_an_older_agent_has_adopted_the_table() {
     assert_eq!(writer.take_notice(), None);
     assert_eq!(reader.extension_state(), ExtensionState::Valid);
     assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
+}
+
+#[test]
+fn a_table_without_room_for_the_extension_is_read_and_moved_with_its_entries() {
+    const ARENA_BYTES: u64 = 4_096;
+    let (_folder, path) = temp_table();
+    let slots = open_with_address(&path).1.stat(0).unwrap().slots;
+    let file_bytes = 86_016 + 128 * slots + ARENA_BYTES;
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes.truncate(file_bytes as usize);
+    for (offset, word) in [(16, file_bytes), (32, ARENA_BYTES), (96, 0)] {
+        bytes[offset..][..8].copy_from_slice(&word.to_le_bytes());
+    }
+    let checksum = layout::hash_name(0, &bytes[..56]);
+    bytes[56..64].copy_from_slice(&checksum.to_le_bytes());
+    std::fs::write(&path, bytes).unwrap();
+    let reader = Reader::open(&path).unwrap();
+    assert_eq!(reader.extension_state(), ExtensionState::Absent);
+    assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
+
+    let mut writer = open_fresh_writer(&path);
+    assert_eq!(writer.take_notice(), None);
+    assert_eq!(reader.refresh(), Ok(true));
+    assert_eq!(reader.verify_extension(), ExtensionState::Valid);
+    assert_eq!(reader.entries(), [(b"p/s".to_vec(), down())]);
+}
+
+#[test]
+fn a_short_extension_is_ignored_and_rebuilt() {
+    const LOCATOR_OFFSET: u64 = 96;
+    let (_folder, path) = temp_table();
+    let (writer, reader) = open_with_address(&path);
+    drop(writer);
+    let stat = reader.stat(0).unwrap();
+    let words = 16 + stat.slots + CHANGE_LOG_BYTES / 8;
+    let start = stat.file_bytes / 8 - words;
+    overwrite(
+        &path,
+        8 * start,
+        &[*b"WFEXTEND", words.to_le_bytes()].concat(),
+    );
+    overwrite(&path, LOCATOR_OFFSET, &(start as u32).to_le_bytes());
+    assert_eq!(reader.extension_state(), ExtensionState::Damaged);
+    assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
+
+    let notice = Some(Notice::ExtensionDamaged { path: path.clone() });
+    assert_eq!(open_fresh_writer(&path).take_notice(), notice);
+    assert_eq!(reader.verify_extension(), ExtensionState::Valid);
+    assert_eq!(reader.entries(), [(b"p/s".to_vec(), down())]);
 }
 
 #[test]

@@ -384,13 +384,13 @@ fn tables_of_another_layout_are_refused_and_left_alone() {
     let (_folder, path) = temp_table();
     write_table(&path);
     let mut version = fs::read(&path).expect("readable");
-    version[8] = 3;
-    for length in [version.len(), 100] {
+    for (layout, length) in [(1, version.len()), (3, version.len()), (3, 100)] {
+        version[8] = layout;
         fs::write(&path, &version[..length]).expect("writable");
         for open_error in open_errors(&path) {
             let found = TableError::OtherVersion {
                 path: path.clone(),
-                found: 3,
+                found: layout.into(),
             };
             assert_eq!(open_error, found);
         }

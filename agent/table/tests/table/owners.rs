@@ -1,4 +1,4 @@
-//! Tests file ownership checks, migration from the previous layout, hash seeding and the POP state.
+//! Tests file ownership checks, hash seeding and the POP state.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -6,9 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::{numbered_entry, temp_table, tmpfs_dir, writer_options};
-use watchfire_table::{
-    Condition, Notice, PopState, Reader, TableError, Verification, Writer, layout,
-};
+use watchfire_table::{Condition, PopState, Reader, TableError, Writer};
 
 const NOBODY: u32 = 65_534;
 
@@ -127,69 +125,6 @@ fn another_user_cannot_block_table_growth() {
     // No temporary file remains that would reveal the next file's name.
     let names = fs::read_dir(folder.path()).expect("a folder").count();
     assert_eq!(names, 3, "the table, its lock and theirs");
-}
-
-/// Rewrites the table at `path` in layout version 1.
-fn rewrite_as_layout_1(path: &Path) {
-    let mut writer = Writer::open(path, &writer_options(64), 1).expect("writable");
-    let mut bytes = fs::read(path).expect("readable");
-    let entries = writer.entries();
-    for (name, _) in &entries {
-        writer.remove(name);
-    }
-    drop(writer);
-    let slots_at = 86_016;
-    let slots = 128_usize;
-    let mut table = bytes[slots_at..slots_at + slots * 128].to_vec();
-    bytes[slots_at..slots_at + slots * 128].fill(0);
-    for slot in table.chunks_mut(128) {
-        let length = usize::from(slot[8]);
-        if length == 0 {
-            continue;
-        }
-        let hash = layout::hash_name(0, &slot[56..56 + length]);
-        slot[..8].copy_from_slice(&hash.to_le_bytes());
-        let mut at = ((u128::from(hash) * slots as u128) >> 64) as usize;
-        while bytes[slots_at + at * 128..][..8] != [0; 8] {
-            at = (at + 1) % slots;
-        }
-        bytes[slots_at + at * 128..][..128].copy_from_slice(slot);
-    }
-    bytes[8] = 1;
-    bytes[24..32].copy_from_slice(&(slots as u64).to_le_bytes());
-    bytes[88..96].fill(0);
-    let checksum = layout::hash_name(0, &bytes[..56]);
-    bytes[56..64].copy_from_slice(&checksum.to_le_bytes());
-    fs::write(path, bytes).expect("writable");
-}
-
-#[test]
-fn a_layout_1_table_is_migrated_with_all_entries() {
-    let (_folder, path) = temp_table();
-    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("writable");
-    for n in 0..60_u64 {
-        writer
-            .set(format!("origin-{n}").as_bytes(), &numbered_entry(n))
-            .expect("it fits");
-    }
-    drop(writer);
-    rewrite_as_layout_1(&path);
-    let open_error = Reader::open(&path).expect_err("readers read their own layout");
-    let found = TableError::OtherVersion {
-        path: path.clone(),
-        found: 1,
-    };
-    assert_eq!(open_error, found);
-    let mut writer = Writer::open(&path, &writer_options(64), 1).expect("it takes over");
-    let expected = Notice::TakenOver { path: path.clone() };
-    assert_eq!(writer.take_notice(), Some(expected));
-    let reader = Reader::open(&path).expect("a table of this layout");
-    for n in 0..60_u64 {
-        let found = reader.get(format!("origin-{n}").as_bytes(), 1).entry();
-        assert_eq!(found, Some(numbered_entry(n)), "{n}");
-    }
-    assert_eq!(writer.view().generation(), 2);
-    assert!(Verification::of(&writer.view()).problems.is_empty());
 }
 
 /// Each table has its own hash seed, so no set of names can collide in every table.

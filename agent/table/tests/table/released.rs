@@ -1,13 +1,11 @@
-//! Tests that this build's readers and writers accept the tables that the releases wrote.
+//! Tests that this build's readers and writers accept the tables that the last release wrote.
 //!
-//! Each record holds a table's non-zero words with their offsets. `released.txt` has layout 2,
-//! `released_extension.txt` also has its extension, `released_current.txt` also marks an entry as
-//! not current, `released_avoided.txt` also has an avoided one, and `released_health_path.txt` also
-//! has one that lacks its health path. `released_written.txt` is that table after release 0.7.0 has
+//! Each record holds a table's non-zero words with their offsets. `released_health_path.txt` has layout 2
+//! with the extension and both marks. `released_written.txt` is that table after release 0.7.0 has
 //! adopted it and has made every kind of write, which this build must repeat byte for byte.
 //!
 //! To record a new format, run `WATCHFIRE_RECORD=FILE cargo test -p watchfire-table --test table TEST`
-//! in the release, with one of the first two tests.
+//! in the release, with one of these tests.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -99,11 +97,13 @@ fn format_table(path: &Path) -> String {
     text
 }
 
-/// Asserts that the table of `record` has every entry before and after this build's writer adopts
-/// it, and that a server on another host matches as `address`.
-fn assert_read_and_adopted(record: &str, address: AddressMatch) {
+#[test]
+fn a_table_of_the_last_release_is_read_and_adopted() {
+    if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
+        return record_table(Path::new(&file));
+    }
     let (_folder, path) = temp_table();
-    restore_table(record, &path);
+    restore_table(include_str!("../released_health_path.txt"), &path);
     let holds_all = |reader: &Reader| {
         let found = reader.entries();
         for (name, entry) in expected_entries() {
@@ -115,7 +115,14 @@ fn assert_read_and_adopted(record: &str, address: AddressMatch) {
     holds_all(&reader);
     let server = Server::new(b"", b"origin-6", b"192.0.2.2:80");
     let matched = reader.match_server(&server, monotonic_ns());
-    assert_eq!(matched.map(|it| it.address), Some(address));
+    assert_eq!(matched.map(|it| it.address), Some(AddressMatch::Other));
+    assert_marked(&reader, ["origin-6", "origin-3"], |found| {
+        found.is_unverified
+    });
+    assert_marked(&reader, ["avoided", "used"], |found| found.is_avoided);
+    assert_marked(&reader, ["pathless", "slow"], |found| {
+        found.lacks_health_path
+    });
     let mut writer = Writer::open(&path, &writer_options(16), 1).expect("this build takes it over");
     holds_all(&Reader::open(&path).expect("it is a table still"));
     writer.set(b"new", &numbered_entry(1)).expect("it fits");
@@ -123,27 +130,13 @@ fn assert_read_and_adopted(record: &str, address: AddressMatch) {
     assert_eq!(state, ExtensionState::Valid);
 }
 
-/// Asserts that the table of `record` is read and adopted, and that only the first of `names` has
-/// the mark.
-fn assert_marked(record: &str, names: [&str; 2], has_mark: fn(ServerMatch) -> bool) {
-    assert_read_and_adopted(record, AddressMatch::Other);
-    let (_folder, path) = temp_table();
-    restore_table(record, &path);
-    let reader = Reader::open(&path).expect("this build reads it");
+/// Asserts that only the first of `names` has the mark.
+fn assert_marked(reader: &Reader, names: [&str; 2], has_mark: fn(ServerMatch) -> bool) {
     let marks = names.map(|name| {
         let matched = reader.match_server(&Server::new(b"", name.as_bytes(), b""), 1);
         matched.map(has_mark)
     });
     assert_eq!(marks, [Some(true), Some(false)]);
-}
-
-#[test]
-fn a_table_of_the_last_release_is_read_and_adopted() {
-    if let Some(file) = std::env::var_os("WATCHFIRE_RECORD") {
-        return record_table(Path::new(&file));
-    }
-    let record = include_str!("../released_health_path.txt");
-    assert_marked(record, ["pathless", "slow"], |it| it.lacks_health_path);
 }
 
 /// Adopts the table at `path`, and writes each kind of entry, address, mark and header word.
@@ -214,29 +207,4 @@ fn this_build_writes_a_table_like_the_last_release() {
         assert_eq!(written, recorded, "the offset in words, and the word");
     }
     assert_eq!(written.len(), recorded.len());
-}
-
-#[test]
-fn a_table_with_avoided_origins_is_read_and_adopted() {
-    let record = include_str!("../released_avoided.txt");
-    assert_marked(record, ["avoided", "used"], |it| it.is_avoided);
-}
-
-#[test]
-fn a_table_with_current_verdicts_is_read_and_adopted() {
-    let record = include_str!("../released_current.txt");
-    assert_marked(record, ["origin-6", "origin-3"], |it| it.is_unverified);
-}
-
-#[test]
-fn a_table_with_the_first_extension_is_read_and_adopted() {
-    assert_read_and_adopted(
-        include_str!("../released_extension.txt"),
-        AddressMatch::Other,
-    );
-}
-
-#[test]
-fn a_table_without_the_extension_is_read_and_adopted() {
-    assert_read_and_adopted(include_str!("../released.txt"), AddressMatch::Same);
 }

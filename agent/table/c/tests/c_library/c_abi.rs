@@ -178,12 +178,9 @@ absent 4 0 0 0 0 1 1000  the origin answered as expected
 4 names of 21 bytes, end 0
 ";
     for link in [Link::Static, Link::Shared] {
-        // `layout1/` holds an unchanged program and header from the time of table layout 1.
-        for source in ["behaviour", "layout1/behaviour"] {
-            let program = compile_c_program(folder.path(), source, link, &[]);
-            let output = Command::new(program).arg(&path).output().expect("it runs");
-            assert_eq!(stdout_of_success(&output), expected, "{source}");
-        }
+        let program = compile_c_program(folder.path(), "behaviour", link, &[]);
+        let output = Command::new(program).arg(&path).output().expect("it runs");
+        assert_eq!(stdout_of_success(&output), expected);
     }
 }
 
