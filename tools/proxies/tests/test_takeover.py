@@ -112,21 +112,14 @@ class InitState(Case):
         if subprocess.run(["haproxy", "-cc", "version_atleast(3.1)"], check=False).returncode:
             self.skipTest("HAProxy has no init-state")
 
-    def test_an_earlier_hand_back_is_repaired_once_and_the_check_keeps_running(self):
+    def test_the_check_keeps_running_undisturbed(self):
         self.begin("check init-state fully-down")
         self.wait_for_states("up enabled", "up enabled")
-        self.haproxy.admin("disable health shop/s1; enable health shop/s1; disable health shop/s1")
-        self.reached()
-        self.haproxy.admin("enable health shop/s1")
-        time.sleep(1)
-        self.assertEqual(self.reached(), {FIRST})
         self.start()
-        wait_until("the repair", lambda: self.reached() == {FIRST, SECOND}, 0.1)
-        wait_until("the record", lambda: any("intact" in file.read_text() for file in self.edge.state_dir.glob("*.link-*json")))
         self.sync.restart()
         time.sleep(2)
         self.assertEqual(self.states(), ["up enabled"] * 2)
-        self.assertEqual(self.haproxy.log().count("shop/s1 is stopping"), 1)
+        self.assertNotIn("is stopping", self.haproxy.log())
 
     def assert_survives_a_hand_back(self, state):
         self.begin(f"check init-state {state}", origins=ROLE_CHECKS)

@@ -108,7 +108,6 @@ fn a_link_sends_and_reads_the_released_records() {
         [check.is_unconfirmed, check.is_agreed] = [name == "shop/c"; 2];
         assert_eq!(link.converted_check(name.as_bytes()), Some(check));
     }
-    assert!(link.has_init_state("shop/a"));
 
     let port = ("PORT".to_owned(), Some("8080".to_owned()));
     link.verify_variables(&BTreeMap::from([port, ("UNSET".to_owned(), None)]));

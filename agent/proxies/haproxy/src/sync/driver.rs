@@ -17,7 +17,7 @@ use watchfire_table::{
 
 use self::logging::Reported;
 use super::error::{Error, SocketError, excerpt};
-use super::init_state::{self, InheritedDamage};
+use super::init_state;
 use super::limits::{
     COUNTER_POLL_INTERVAL, PIPELINED_COMMANDS, RELOAD_POLL_INTERVAL, REPORT_INTERVAL,
     SOCKET_TIMEOUT, TABLE_POLL_INTERVAL, TABLE_RETRY_INTERVAL,
@@ -142,7 +142,6 @@ struct Driver<'a> {
     failures_before: HashMap<String, u64>,
     /// The backends in which a request has failed since the table became stale.
     failing_backends: HashSet<String>,
-    damage: InheritedDamage,
     reporter: Option<Reporter>,
     counters: Counters,
     reports_problem: Problem,
@@ -183,7 +182,6 @@ impl<'a> Driver<'a> {
             has_outdated_keywords: false,
             failures_before: HashMap::new(),
             failing_backends: HashSet::new(),
-            damage: InheritedDamage::default(),
             reporter: None,
             counters: Counters::default(),
             reports_problem: Problem::default(),
@@ -454,9 +452,7 @@ impl<'a> Driver<'a> {
                 self.haproxy_start_ms = load::report(&mut self.link, &mut session)?;
                 self.poll_link();
             }
-            if self.process.replace(session.process).is_some() {
-                self.damage.mark_intact(&mut self.link, pid);
-            }
+            self.process = Some(session.process);
             self.loads += 1;
             self.counters = Counters::default();
             info!("synchronizing {count} servers of HAProxy process {pid}");

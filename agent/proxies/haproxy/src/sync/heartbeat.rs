@@ -38,7 +38,7 @@ impl Heartbeat {
     }
 
     /// Sends this heartbeat to the agent of `table`, without waiting. A failure is ignored, because
-    /// the agent may be absent or may be a release that has no such socket.
+    /// the agent may be absent.
     pub(super) fn send(&self, table: &Path) {
         let state = if self.has_stopped {
             "stopped"

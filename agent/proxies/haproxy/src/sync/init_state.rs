@@ -6,10 +6,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use watchfire_table::link::Link;
-
 use super::error::SocketError;
-use super::servers::{self, Check, Health, Server};
+use super::servers::{self, Health, Server};
 use super::socket::Session;
 
 /// The first version of HAProxy that has `init-state`.
@@ -74,46 +72,4 @@ fn repair(session: &mut Session<'_>, server: &Server) -> Result<(), SocketError>
     let command = |state: &Health| format!("set server {} health {}", server.id, state.as_str());
     session.execute(&Vec::from_iter(states.iter().map(command)))?;
     Ok(())
-}
-
-/// The damage from a sync process of release 0.5.0 or earlier, which leaves no trace in the runtime API.
-#[derive(Default)]
-pub(super) struct InheritedDamage {
-    /// The process that is known to be intact. A repair takes a server out for a moment and restarts its
-    /// `slowstart`, so the agent remembers this for later sync processes.
-    intact_pid: Option<String>,
-}
-
-impl InheritedDamage {
-    const MEMORY: &str = "intact";
-
-    pub(super) fn mark_intact(&mut self, link: &mut Link, pid: u32) {
-        link.remember(Self::MEMORY, self.intact_pid.insert(pid.to_string()));
-    }
-
-    /// Returns whether the `servers` of process `pid` include one that may be broken.
-    pub(super) fn needs_repair(&mut self, link: &mut Link, pid: u32, servers: &[Server]) -> bool {
-        self.intact_pid = self.intact_pid.take().or_else(|| link.recall(Self::MEMORY));
-        self.intact_pid != Some(pid.to_string())
-            && servers.iter().any(|server| is_affected(link, server))
-    }
-
-    pub(super) fn repair(
-        &mut self,
-        link: &mut Link,
-        session: &mut Session<'_>,
-    ) -> Result<(), SocketError> {
-        let servers = servers::parse(&session.query(servers::COMMAND)?)?;
-        for server in servers.iter().filter(|server| is_affected(link, server)) {
-            repair(session, server)?;
-        }
-        self.mark_intact(link, session.process.pid);
-        Ok(())
-    }
-}
-
-fn is_affected(link: &Link, server: &Server) -> bool {
-    (link.has_init_state(&server.id) || link.has_init_state(server.backend()))
-        && server.check != Check::Absent
-        && server.has_valid_name()
 }

@@ -49,7 +49,6 @@ pub struct Link {
     /// Whether the table already has the origins of `checks`.
     is_applied: bool,
     assumptions: Vec<String>,
-    with_init_state: BTreeSet<String>,
     memory: HashMap<String, String>,
     /// The load for which connections were last tested, and the result of each origin's test.
     tested_load: u64,
@@ -305,13 +304,6 @@ impl Link {
         Some(check)
     }
 
-    /// Returns whether the server or the `server-template` with the origin `name` has HAProxy's `init-state`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_init_state(&self, name: &str) -> bool {
-        self.with_init_state.contains(name)
-    }
-
     /// Returns whether the checks and the table account for the proxy's last load.
     #[must_use]
     pub const fn is_settled(&self) -> bool {
@@ -416,7 +408,6 @@ impl Link {
             "checks" => {
                 self.checks = Some(HashMap::new());
                 self.assumptions.clear();
-                self.with_init_state.clear();
                 self.is_applied = false;
             }
             "check" => {
@@ -424,7 +415,6 @@ impl Link {
                     ConvertedCheck::parse(value).map(|check| (hash_name(0, key.as_bytes()), check));
                 self.checks.get_or_insert_default().extend(entry);
             }
-            "init-state" => _ = self.with_init_state.insert(key.to_owned()),
             "variable" => self.assumptions.push(key.to_owned()),
             "connection" => {
                 if let Some((load, result)) = value.split_once(' ')

@@ -19,7 +19,7 @@
 //! | agent | `welcome` | | Whether the agent accepts this user's records |
 //! | agent | `checks` | | Nothing; the next three kinds of records replace all earlier ones |
 //! | agent | `check` | The origin | A [`ConvertedCheck`] |
-//! | agent | `init-state` | The origin name of an HAProxy server with that keyword | Nothing |
+//! | agent | `init-state` | The origin name of an HAProxy server with that keyword | Nothing; the library ignores this record |
 //! | agent | `variable` | An assumption | Nothing |
 //! | agent | `connection` | The origin of a `connect` record | That number, and whether the origin has accepted the connection |
 //! | agent | `applied` | | The starts of the loads that the checks and the table account for |

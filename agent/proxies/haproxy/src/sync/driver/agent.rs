@@ -70,15 +70,6 @@ impl Driver<'_> {
             let mut session = self.open_session()?;
             load::verify_variables(&mut self.link, &mut session)?;
         }
-        if self.has_agent_update
-            && let Some(process) = self.process
-            && self
-                .damage
-                .needs_repair(&mut self.link, process.pid, self.planner.servers())
-        {
-            let mut session = self.open_session()?;
-            self.damage.repair(&mut self.link, &mut session)?;
-        }
         Ok(std::mem::take(&mut self.has_agent_update))
     }
 
