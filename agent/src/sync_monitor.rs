@@ -221,7 +221,7 @@ mod tests {
             "reader\nb\nx\n1\n",
             "reader\n",
         ] {
-            // Older agents have only this parser.
+            // Both formats arrive on one socket, so neither may parse as the other.
             assert_eq!(Heartbeat::parse(text.as_bytes()), None);
             monitor.record(text.as_bytes(), start);
         }

@@ -62,7 +62,7 @@ pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> 
 ///
 /// # Errors
 ///
-/// Fails like [`call_agent`]. An older agent rejects a path or a parameter that it does not know.
+/// Fails like [`call_agent`].
 pub fn fetch_route(socket: &Path, path: &str, query: &Value) -> Result<Value, AdminError> {
     let mut query = query.as_object().cloned().unwrap_or_default();
     query.retain(|_, value| !value.is_null());
@@ -73,7 +73,7 @@ pub fn fetch_route(socket: &Path, path: &str, query: &Value) -> Result<Value, Ad
 ///
 /// # Errors
 ///
-/// Fails like [`call_agent`]. An older agent rejects the request.
+/// Fails like [`call_agent`].
 pub fn fetch_host_diagnosis(socket: &Path) -> Result<HostDiagnosis, AdminError> {
     let request = (Method::GET, "/v1/host".to_owned(), String::new());
     serde_json::from_value(call_route(socket, request, TIMEOUT)?)
@@ -84,7 +84,7 @@ pub fn fetch_host_diagnosis(socket: &Path) -> Result<HostDiagnosis, AdminError> 
 ///
 /// # Errors
 ///
-/// Fails like [`call_agent`]. An older agent rejects the request.
+/// Fails like [`call_agent`].
 pub fn fetch_outages(socket: &Path, query: &OutagesQuery) -> Result<OutageReport, AdminError> {
     let request = with_query(Method::GET, "/v1/outages", to_json_value(query));
     serde_json::from_value(call_route(socket, request, TIMEOUT)?)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use watchfire_api::{AdminError, EventsAnswer, FlappingAnswer, Record, ServerHistory, fetch_route};
+use watchfire_api::{EventsAnswer, FlappingAnswer, Record, ServerHistory, fetch_route};
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
@@ -119,11 +119,7 @@ impl EventReader<'_> {
         let mut query = json!({ "since_ms": self.spans_since_ms, "until_ms": options.period.until, "name": options.name });
         let mut history = ServerHistory::default();
         if !options.kind.is_empty() || !options.client.format.json {
-            match fetch_route(&socket, "/v1/history", &query) {
-                // An older agent has only transitions.
-                Err(AdminError::Refused(_)) if options.includes(EventKind::Transition) => {}
-                answer => history = serde_json::from_value(answer?)?,
-            }
+            history = serde_json::from_value(fetch_route(&socket, "/v1/history", &query)?)?;
         }
         let mut events = Vec::new();
         while options.includes(EventKind::Transition) {

@@ -18,7 +18,7 @@ pub(super) struct Totals {
     summary: TrialSummary,
     /// The last counts of the most recent runs, which a run repeats when it reconnects.
     runs: VecDeque<(u64, [u64; 3])>,
-    /// The same for the counts about avoidance, which release 0.4.0 could not read in `runs`.
+    /// The same for the counts about avoidance. A stored file may lack them.
     #[serde(default)]
     avoidance_runs: VecDeque<(u64, [u64; 3])>,
 }

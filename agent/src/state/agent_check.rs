@@ -22,8 +22,7 @@ pub(crate) struct SentFiles {
     drains: NamesFile,
     downs: NamesFile,
     /// The origins that are Down in the previous agent instance's table. That instance may have
-    /// reported them to HAProxy without persisting their names, because it ran an earlier release
-    /// or its disk was full.
+    /// reported them to HAProxy without persisting their names, because its disk was full.
     inherited_downs: Vec<Vec<u8>>,
 }
 

@@ -17,14 +17,14 @@ use watchfire_wire::NodeId;
 use super::background;
 
 /// The start of the line that records the configuration under which the addresses were persisted.
-/// Releases before 0.2.0 do not write this line, and skip it.
+/// A file from a release before 0.2.0 lacks this line.
 const HEADER: &str = "# pop ";
 
 /// The maximum number of member addresses that are persisted for rejoining the POP. One responding
 /// member is enough to discover all others.
 const PEERS_MAX: usize = 8;
 
-/// The start of a line with a member's ID and its address. Releases before 0.7.0 skip such lines.
+/// The start of a line with a member's ID and its address.
 const NODE_PREFIX: &str = "# node ";
 
 /// Another member, as this agent currently lists it.

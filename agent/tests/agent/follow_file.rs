@@ -403,8 +403,6 @@ fn the_conversion_of_another_release_is_no_waiting_edit() {
             .remove("release")
             .unwrap();
         fs::write(&saved, conversion.to_string()).unwrap();
-        // After a rollback, this marker dates the load.
-        fs::remove_file(agent.home.join("table.nginx-loaded")).unwrap();
         if has_record {
             write(
                 agent,

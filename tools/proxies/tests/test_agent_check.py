@@ -127,7 +127,7 @@ class AgentCheck(unittest.TestCase):
             self.assertEqual([reply("untouched"), reply("typo")], ["", ""])
 
     def test_a_down_that_only_the_previous_table_records_is_reverted(self) -> None:
-        """Earlier releases did not persist the origins that they reported as down."""
+        """An agent whose disk is full cannot persist the origins that it reports as down."""
         servers = {"kept": DENIED, "removed": REFUSED}
         with Pop.run(origins_file(servers), agents=1, config=LISTENER) as pop, haproxy(pop, servers) as proxy:
             expect(proxy, removed=(False, 1))

@@ -66,10 +66,6 @@ fn add_origin_details(status: &Status, lines: &mut Vec<String>) {
             lines.push(format!("  warning: {notice}"));
         }
     }
-    // An agent of an earlier version reports only this field.
-    if let (Some(it), []) = (&status.origins_remote, status.origin_sources.as_slice()) {
-        lines.push(format_origin_source(&it.url, it.origins, it.answered_ms));
-    }
     let names = &status.names;
     if names.names > 0 {
         lines.push(format!(

@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
-use watchfire_api::{AgentSummary, Latency, MemberStatus, Overview, Record, Rows, Screen, Status};
+use watchfire_api::{AgentSummary, Latency, MemberStatus, Overview, Record, Screen};
 use watchfire_table::EntryName;
 
 use super::filter::Filter;
 use super::origin::OriginDetail;
-use crate::overview::{LISTED, summarize};
 
 /// The maximum number of transitions that the model keeps. The oldest are dropped first.
 const MAX_EVENTS: usize = 500;
@@ -233,41 +232,15 @@ impl Model {
         while self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }
-        self.update_overview(&screen.pop);
+        self.overview = screen.pop.local.overview.clone().unwrap_or_default();
+        // The rows are more recent than the overview.
+        self.overview.origins = self.verdict_counts();
         self.update_members(screen.pop);
         self.lateness = screen.lateness;
         self.now_ms = screen.now_ms;
         self.fresh = screen.fresh;
         self.left_out = screen.left_out;
         self.rebuild_shown_origins();
-    }
-
-    /// Adopts the overview in `pop`. An agent of release 0.3.0 sends none, so it is then derived from
-    /// the other fields.
-    fn update_overview(&mut self, pop: &AgentSummary) {
-        self.overview = pop.local.overview.clone().unwrap_or_else(|| {
-            let AgentSummary {
-                braked,
-                prober_ailment,
-                evictions,
-                evicted,
-                overrides,
-                local,
-                ..
-            } = pop.clone();
-            let status = Status {
-                braked,
-                overrides,
-                evictions,
-                evicted,
-                local,
-                prober_ailment,
-                ..Status::default()
-            };
-            summarize(&status, &Rows::default(), &[], LISTED)
-        });
-        // The rows are more recent than the overview.
-        self.overview.origins = self.verdict_counts();
     }
 
     /// Replaces the POP summary with `pop`, and keeps the cursor on the same member. Unhealthy

@@ -12,7 +12,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::conversion::{Conversion, differ_only_by_release};
 use super::coverage::Inventory;
-use super::load_marker_path;
 use super::loaded::{Doubt, Evidence, Loaded, Reporting};
 use super::memo::Memo;
 use super::origins::{Rendered, parse_origins, render_within_quotas};
@@ -125,19 +124,6 @@ impl Follower {
             let file = self.origins_file.with_extension("load");
             if !background::read(&file).is_ok_and(|old| old == record) {
                 background::write(&file, record, drop);
-            }
-            // All sections for one kind of proxy share a marker, so it cannot date one of several.
-            let kind = followed.proxy.kind;
-            if agent
-                .followed
-                .iter()
-                .filter(|other| other.proxy.kind == kind)
-                .count()
-                == 1
-            {
-                let _ = self
-                    .loaded
-                    .update_marker(&load_marker_path(&agent.table.path, kind));
             }
             self.update_held();
         }

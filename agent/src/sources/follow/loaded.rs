@@ -1,7 +1,6 @@
 //! Tracks the proxy's last load, and how well the agent knows its content.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -81,7 +80,7 @@ impl Loaded {
     pub(super) fn read(path: &Path, conversion: &Path) -> Self {
         let saved = std::fs::read(path).unwrap_or_default();
         let mut loaded = serde_json::from_slice(&saved).unwrap_or_else(|_| {
-            // Release 0.3.0 keeps no record, but it writes the conversion when the proxy loads it.
+            // The state of release 0.3.0 has no record, and its conversion was written when the proxy loaded it.
             let written_ms = modified_ms(conversion);
             Self {
                 began_ms: written_ms,
@@ -95,17 +94,6 @@ impl Loaded {
             loaded.agreed_paths = Some(BTreeSet::new());
         }
         loaded
-    }
-
-    /// Sets the time of the `marker` to that of this load, unless it is later. After a rollback, the
-    /// marker is the only evidence of the load that release 0.3.0 understands.
-    pub(super) fn update_marker(&self, marker: &Path) -> std::io::Result<()> {
-        if self.doubt != Doubt::None || modified_ms(marker) >= self.began_ms {
-            return Ok(());
-        }
-        // Root may own the file, but the agent owns its directory.
-        let _ = std::fs::remove_file(marker);
-        File::create_new(marker)?.set_modified(UNIX_EPOCH + Duration::from_millis(self.began_ms))
     }
 
     /// Adopts the last load in `evidence`, and returns whether it is new. A marker only proves that a

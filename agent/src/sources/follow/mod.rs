@@ -185,7 +185,7 @@ impl FollowedFiles {
             };
             load.ended_ms = load.began_ms;
         }
-        // The heartbeats cover a sync process that is older, or whose user is not trusted.
+        // The heartbeats cover a sync process whose user is not trusted.
         if reported.is_none() && proxy == Proxy::Haproxy {
             let began_ms = self
                 .sync_monitor

@@ -70,8 +70,7 @@ impl Reporter {
         self.report_finding(name, Finding::of_connections(Severity::Uncounted))
     }
 
-    /// Reports the `finding` that [`Outcomes`](crate::Outcomes) has returned for the origin `name`. An
-    /// agent before release 0.6.0 accepts the report, and ignores its severity.
+    /// Reports the `finding` that [`Outcomes`](crate::Outcomes) has returned for the origin `name`.
     ///
     /// # Errors
     /// Fails like [`report`](Self::report).

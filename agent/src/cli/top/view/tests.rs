@@ -18,7 +18,16 @@ fn render_to_string(model: &Model, width: u16, height: u16) -> String {
 #[test]
 fn problems_are_visible_on_an_80_by_24_terminal() {
     let mut next = screen_response(2, &[]);
-    next.pop.braked = Some(Braked { for_s: 75, held: 9 });
+    let status = watchfire_api::Status {
+        braked: Some(Braked { for_s: 75, held: 9 }),
+        ..Default::default()
+    };
+    next.pop.local.overview = Some(crate::overview::summarize(
+        &status,
+        &Default::default(),
+        &[],
+        5,
+    ));
     next.events = vec![transition_record("shop-2", "down")];
     let model = apply_event(model_with_three_origins(), UiEvent::Screen(Box::new(next)));
     let text = render_to_string(&model, 80, 24);
