@@ -15,7 +15,6 @@ UNDOCUMENTED = [
     "GET /page.js",
     "GET /icon.svg",
     "GET /openapi.json",
-    "POST /v1/look",
 ]
 
 

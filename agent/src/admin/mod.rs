@@ -67,9 +67,6 @@ use crate::credentials::admin_token::AdminToken;
 )]
 struct ApiDocument;
 
-/// The path at which older clients request `/v1/query`. It is served but not documented.
-const LEGACY_QUERY_PATH: &str = "/v1/look";
-
 /// Spawns a task that serves the admin API on the listener `limited`, and returns a handle that
 /// stops the task. TCP clients must present `token`.
 pub(crate) fn serve_admin_api<D: Acceptor>(
@@ -108,7 +105,6 @@ fn api_router(handles: Handles, token: Option<AdminToken>) -> Router {
         )
         .route("/v1/evictions", get(h::list_evictions))
         .route("/v1/query", post(h::probe_from_all_members))
-        .route(LEGACY_QUERY_PATH, post(h::probe_from_all_members))
         .route("/v1/diff", get(h::get_reload_diff))
         .route("/v1/reload", post(h::reload_config))
         .route("/v1/drain", post(h::start_drain))

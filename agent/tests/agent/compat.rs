@@ -67,7 +67,7 @@ fn a_build_without_a_released_flag_metric_field_key_or_route_fails() {
         "members_unable",
         "probe_length_mean",
         "down_at_once_status",
-        "/v1/look",
+        "/v1/evictions",
     ];
     let program = program_with_renamed(&names, directory.path());
     let parts = [
@@ -82,7 +82,7 @@ fn a_build_without_a_released_flag_metric_field_key_or_route_fails() {
         "metric watchfire_members_unable",
         "json table stat $.probe_length_mean",
         "config origins.origin[].down_at_once_status",
-        "route POST /v1/look",
+        "route GET /v1/evictions",
     ] {
         assert!(text.contains(&format!("removed: {entry}\n")), "{text}");
     }
