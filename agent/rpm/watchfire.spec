@@ -43,10 +43,6 @@ if [ -e /etc/watchfire/agent.toml ]; then
 fi
 
 %posttrans
-# An upgrade from a package that owned agent.toml renames the operator's file.
-if [ ! -e /etc/watchfire/agent.toml ] && [ -e /etc/watchfire/agent.toml.rpmsave ]; then
-    mv /etc/watchfire/agent.toml.rpmsave /etc/watchfire/agent.toml
-fi
 /usr/lib/watchfire/restart-services || :
 
 %preun
@@ -75,7 +71,7 @@ fi
 # Keys and origins files belong to the operator, and stay.
 if [ "$1" -eq 0 ]; then
     rm -rf /var/lib/watchfire /run/watchfire /run/watchfire-sync-haproxy /run/private/watchfire-sync-haproxy
-    # A unit that mounts /run/watchfire, as HAProxy's did with release 0.1.1, cannot start without it.
+    # An operator's unit that mounts /run/watchfire cannot start without it.
     if grep -qsE '^Bind[A-Za-z]*Paths=(.* )?/run/watchfire' /etc/systemd/system/*.d/*.conf; then
         mkdir -p /run/watchfire /etc/tmpfiles.d
         echo 'd /run/watchfire' > /etc/tmpfiles.d/watchfire-mount-point.conf

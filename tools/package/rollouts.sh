@@ -41,7 +41,7 @@ HAPROXY
     printf '[[origin]]\nname = "192.0.2.10:%s"\naddress = "192.0.2.10:%s"\n' "$port" "$port"
     printf 'kind = "tcp"\ninterval = "1s"\n'
   done | write shop.toml
-  # The manual of release 0.1.1 recommends this mount for reports from HAProxy's chroot.
+  # An operator may have added this mount for reports from HAProxy's chroot.
   there mkdir -p /etc/systemd/system/haproxy.service.d
   printf '[Service]\nBindReadOnlyPaths=/run/watchfire:/var/lib/haproxy/run/watchfire\n' |
     there tee /etc/systemd/system/haproxy.service.d/override.conf > /dev/null

@@ -40,20 +40,10 @@ COMMANDS = {
     "demo": ("tests.nginx_demo", "show requests leaving a dead origin in nginx"),
     "interfaces": ("tests.interfaces", "print the settings and JSON for the compatibility gate"),
 }
-# The links to this file, and their presets.
-ALIASES = {
-    "bench_failover.py": "failover",
-    "bench_duel.py": "duel",
-    "bench_pools.py": "pools",
-    "bench_follow.py": "follow",
-    "operator_day.py": "operations",
-}
 
 
 def main() -> int:
     words = sys.argv[1:]
-    if preset := ALIASES.get(Path(sys.argv[0]).name):
-        words = ["compare", preset, *words]
     for name, (module, _) in COMMANDS.items():
         length = len(name.split())
         if words[:length] == name.split():

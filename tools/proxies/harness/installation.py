@@ -11,7 +11,7 @@ import subprocess
 import time
 from typing import Any
 
-from proxies.fixtures.builds import THIS, Build
+from proxies.fixtures.builds import Build
 from proxies.fixtures.edge import AGENT_USER, replace_file
 from proxies.fixtures.network import ORIGIN_PORT
 from proxies.fixtures.sandbox import REPOSITORY, has_other_users, wait_until
@@ -116,7 +116,7 @@ class Installation:
         source = "--follow" if self.site.source == "followed" else "--snapshot"
         line = line.replace(" --follow", "").replace(" --from", f" {source} --from")
         unwanted = ["--avoid"] * (not self.site.avoids)
-        # An earlier release lacks some of the options.
+        # The last release lacks the options that were added since.
         usage = self.server.run("watchfire init --help")
         unwanted += [option for option in re.findall(r"--[\w-]+", line) if option not in usage]
         # The servers have two networks, so the gossip needs the option that the manual gives for that case.
@@ -127,12 +127,8 @@ class Installation:
         setup = f" --proxy-unit {self.site.proxy}" * (self.site.proxy != "haproxy")
         if program := EDITED_PROGRAMS.get(self.site.proxy):
             setup += f" --proxy-program {program}"
-        report = json.loads(self.server.run(line + setup * ("--proxy-unit" in usage), (0, 1)))
+        report = json.loads(self.server.run(line + setup, (0, 1)))
         assert report.get("follows") or "--follow" not in line, report["warnings"]
-        if "steps" not in report:
-            # Releases before 0.5.0 print their steps only for people.
-            current = f"'{THIS.program}' {line.partition(' ')[2]}{setup} --dir /run/steps"
-            report["steps"] = json.loads(self.server.run(current, (0, 1)))["steps"]
         return report
 
     def configure(self) -> None:
@@ -240,7 +236,6 @@ class ExampleInstallation(Installation):
 
 class InstalledSync(SyncUnit):
     def __init__(self, installation: Installation) -> None:
-        assert SYNC_UNIT in installation.units, "this release has no sync process for HAProxy; compare with a later one"
         super().__init__(installation.server.home, "", installation.units[SYNC_UNIT])
         self.installation = installation
         self.running = self.run()
