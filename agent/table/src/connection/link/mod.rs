@@ -34,7 +34,7 @@ pub struct Link {
     instance: String,
     channel: Option<Channel>,
     next_attempt_ns: u64,
-    /// Whether the agent listens, or has done so. Release 0.3.0 does not.
+    /// Whether the agent listens, or has done so. An agent that fails to create the socket still writes its table.
     has_agent: bool,
     is_welcomed: bool,
     is_trusted: bool,
@@ -288,7 +288,7 @@ impl Link {
     }
 
     /// Returns the check from which the table entry `name` was converted, or `None` if the operator
-    /// wrote it. Until the agent has replied, every entry has an unconfirmed check.
+    /// wrote it. Until a listening agent has replied, every entry has an unconfirmed check.
     #[must_use]
     pub fn converted_check(&self, name: &[u8]) -> Option<ConvertedCheck> {
         let Some(checks) = &self.checks else {
