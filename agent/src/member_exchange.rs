@@ -154,14 +154,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Exchange<'a, S> {
 
 /// Authenticates `frame`, and returns its token and payload if it is `step`.
 fn open<'a>(keys: &Sealing, frame: &'a mut [u8], step: Step) -> Option<(Token, &'a [u8])> {
-    let header = frame::peek(frame).ok()?;
+    let header = frame::parse_header(frame).ok()?;
     let seal = match (keys, header.key) {
         _ if header.protocol != PacketType::History.code() => return None,
         (Sealing::Sealed(ring), Some(id)) => Seal::Keyed(id, ring.get(id)?),
         (Sealing::Insecure, None) => Seal::Checksum,
         _ => return None,
     };
-    let (&code, rest) = frame::open(frame, seal).ok()?.split_first()?;
+    let (&code, rest) = frame::decrypt(frame, seal).ok()?.split_first()?;
     let (token, payload) = rest.split_first_chunk()?;
     (code == step as u8).then_some((*token, payload))
 }

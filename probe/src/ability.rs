@@ -38,9 +38,8 @@ pub struct Families {
 impl Families {
     /// Detects the families for which an interface has an address that is neither loopback nor
     /// link-local.
-    #[doc(alias = "detect")]
     #[must_use]
-    pub fn here() -> Self {
+    pub fn detect() -> Self {
         let Some(interfaces) = host::interface_addresses() else {
             // If the interfaces cannot be listed, assume that both families work.
             return Self { v4: true, v6: true };
@@ -98,9 +97,8 @@ impl HostCapabilities {
 
     /// Returns the prerequisite that this host lacks for probing `spec`, or `None` if the check can
     /// be probed.
-    #[doc(alias = "missing_prerequisite")]
     #[must_use]
-    pub fn lack(&self, spec: &CheckSpec) -> Option<MissingPrerequisite> {
+    pub fn missing_prerequisite(&self, spec: &CheckSpec) -> Option<MissingPrerequisite> {
         let needs_roots = spec.tls.as_ref().is_some_and(|tls| {
             tls.verify
                 && !tls
@@ -139,7 +137,7 @@ impl HostCapabilities {
     /// Returns the IP address families in which this host can reach other hosts.
     #[must_use]
     pub fn families(&self) -> Families {
-        *self.families.get_or_init(Families::here)
+        *self.families.get_or_init(Families::detect)
     }
 
     /// Returns whether any trusted CA certificate is available for TLS verification.
@@ -148,7 +146,7 @@ impl HostCapabilities {
             // An unusable `tls_roots` is reported elsewhere, because it prevents the prober from
             // starting.
             self.options.tls_roots.is_some()
-                || tls_roots::trusted(None).is_ok_and(|roots| !roots.is_empty())
+                || tls_roots::load_ca_certificates(None).is_ok_and(|roots| !roots.is_empty())
         })
     }
 
@@ -274,9 +272,9 @@ mod tests {
                 ..Egress::default()
             })
         };
-        assert_eq!(ability.lack(&from([127, 0, 0, 7])), None);
+        assert_eq!(ability.missing_prerequisite(&from([127, 0, 0, 7])), None);
         let lack = ability
-            .lack(&from([192, 0, 2, 77]))
+            .missing_prerequisite(&from([192, 0, 2, 77]))
             .expect("the address is not local");
         assert_eq!(lack.reason, Unmeasured::NoWay);
         assert!(lack.because.contains("192.0.2.77"), "{}", lack.because);
@@ -284,10 +282,13 @@ mod tests {
             interface: Some("nowhere0".to_owned()),
             ..Egress::default()
         });
-        let because = ability.lack(&nowhere).expect("no such interface").because;
+        let because = ability
+            .missing_prerequisite(&nowhere)
+            .expect("no such interface")
+            .because;
         assert!(because.contains("\"nowhere0\""), "{because}");
         assert_eq!(
-            ability.lack(
+            ability.missing_prerequisite(
                 &CheckDraft::tcp(([127, 0, 0, 1], 80).into())
                     .build()
                     .unwrap()

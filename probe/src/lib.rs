@@ -79,8 +79,8 @@ pub use options::{Backend, Options, OptionsError, THREADS_MAX, UnknownBackend};
 pub use prober::Prober;
 pub use start::{detect_fallbacks, try_port_range};
 pub use statistics::{Statistics, ThreadFault};
-pub use tls_roots::{TrustedRoots, trusted};
-pub use watchfire_probe_core::crowd::ThrottledDestinations;
+pub use tls_roots::{TrustedRoots, load_ca_certificates};
+pub use watchfire_probe_core::demand::ThrottledDestinations;
 pub use watchfire_probe_core::engine::{Inherited, Notification, Report, ReportKind, Start};
 pub use watchfire_probe_core::trace::{CheckHistory, Excerpt, PastProbe};
 pub use watchfire_probe_core::{

@@ -49,7 +49,7 @@ pub(crate) enum ThreadCommand {
     ProbeOnce {
         id: CheckId,
         spec: Arc<CheckSpec>,
-        ask: u64,
+        request_id: u64,
         caps: Caps,
     },
 }

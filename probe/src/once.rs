@@ -59,7 +59,7 @@ pub fn once(spec: CheckSpec, options: &Options) -> Result<OnceReport, StartError
     let until = clock::now() + spec.timeout * 2 + REPORT_GRACE_PERIOD;
     let recorder = Arc::<Recorder>::default();
     prober.start_recording(&recorder);
-    prober.ask(Tenant::NOBODY, Arc::new(spec), 0);
+    prober.probe_once(Tenant::NOBODY, Arc::new(spec), 0);
     prober.flush();
     let mut outcome = Outcome::NotMeasured(Unmeasured::Internal);
     let mut phases = Phases::default();

@@ -5,7 +5,7 @@ use core::str::FromStr;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use watchfire_probe_core::crowd::Limits;
+use watchfire_probe_core::demand::Limits;
 use watchfire_probe_core::limits::SLOTS;
 
 /// The settings with which a [`Prober`](crate::Prober) starts.
@@ -153,9 +153,8 @@ pub const THREADS_MAX: usize = 1_024;
 
 impl Options {
     /// Returns the per-address and per-prefix rate limits.
-    #[doc(alias = "rate_limits")]
     #[must_use]
-    pub const fn limits(&self) -> Limits {
+    pub const fn rate_limits(&self) -> Limits {
         Limits {
             per_address: self.rate_per_address,
             per_prefix: self.rate_per_prefix,

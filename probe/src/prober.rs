@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
-use watchfire_probe_core::crowd::ThrottledDestinations;
+use watchfire_probe_core::demand::ThrottledDestinations;
 use watchfire_probe_core::engine::{Notification, Pacing, Report, ReportKind, Start};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::tape::Recorder;
@@ -72,7 +72,7 @@ struct PendingCommands {
     stop: bool,
     start: Option<ThreadCommand>,
     retarget: Option<ThreadCommand>,
-    attend: bool,
+    reports_next_outcome: bool,
     expedite: bool,
 }
 
@@ -185,9 +185,10 @@ impl Prober {
 
     /// Requests a report of the next measured outcome of the check `id`, even if its verdict does
     /// not change. Takes effect with the next flush.
-    #[doc(alias = "report_next_outcome")]
-    pub fn attend(&mut self, id: CheckId) {
-        self.thread_for_check(id).pending_commands(id).attend = true;
+    pub fn report_next_outcome(&mut self, id: CheckId) {
+        self.thread_for_check(id)
+            .pending_commands(id)
+            .reports_next_outcome = true;
     }
 
     /// Brings the next probe of a check forward: see [`Engine::expedite`]. Takes effect with the
@@ -201,16 +202,14 @@ impl Prober {
     /// Applies the minimum probe intervals in `throttled_destinations`, which slow down the checks
     /// of destinations where the POP's total demand exceeds a rate limit. Running checks are also
     /// affected.
-    #[doc(alias = "set_destination_demand")]
-    pub fn share_out(&mut self, throttled_destinations: Arc<ThrottledDestinations>) {
+    pub fn set_destination_demand(&mut self, throttled_destinations: Arc<ThrottledDestinations>) {
         self.rate_limiters.set_min_intervals(throttled_destinations);
     }
 
     /// Sets whether a check uses its `fast_interval` while its verdict is Unknown or its last
     /// outcome contradicts the verdict. The default is `true`. Each thread applies the setting in
     /// its next loop iteration.
-    #[doc(alias = "set_fast_interval_enabled")]
-    pub fn set_hurry(&mut self, use_fast_interval: bool) {
+    pub fn set_fast_interval_enabled(&mut self, use_fast_interval: bool) {
         for handle in &self.threads {
             handle
                 .mailbox
@@ -222,8 +221,7 @@ impl Prober {
     /// Sets the number of seconds by which this host's wall clock is ahead of the true time.
     /// `ahead_s` is negative if the clock is behind. Certificates are validated against the
     /// corrected time. Each thread applies the offset within two seconds.
-    #[doc(alias = "set_clock_offset")]
-    pub fn correct_clock(&self, ahead_s: i64) {
+    pub fn set_clock_offset(&self, ahead_s: i64) {
         for handle in &self.threads {
             handle
                 .mailbox
@@ -233,10 +231,9 @@ impl Prober {
     }
 
     /// Probes `spec` once, immediately and independently of any schedule. The result is a
-    /// [`ReportKind::Opinion`] that carries the request ID `ask`. Takes effect with the next
+    /// [`ReportKind::Opinion`] that carries the request ID `request_id`. Takes effect with the next
     /// [`flush`](Self::flush).
-    #[doc(alias = "request_second_opinion")]
-    pub fn ask(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, ask: u64) {
+    pub fn probe_once(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, request_id: u64) {
         let id = spec.id();
         let caps = self.rate_limiters.caps_for(spec.target.ip(), tenant);
         let handle = self.thread_for_check(id);
@@ -244,7 +241,7 @@ impl Prober {
             handle.probe_requests.push_back(ThreadCommand::ProbeOnce {
                 id,
                 spec,
-                ask,
+                request_id,
                 caps,
             });
             return;
@@ -258,7 +255,7 @@ impl Prober {
             generation: 0,
             degraded: false,
             kind: ReportKind::Opinion {
-                ask,
+                request_id,
                 answer: Vote::Silent,
                 outcome: Outcome::NotMeasured(Unmeasured::InFlightFull),
                 phases: Phases::default(),
@@ -277,8 +274,7 @@ impl Prober {
 
     /// Makes new TLS sessions use the CA certificates in `trust`. Takes effect with the next flush.
     /// Existing keep-alive connections are not affected.
-    #[doc(alias = "set_trusted_roots")]
-    pub fn trust(&mut self, trust: &TrustedRoots) {
+    pub fn set_trusted_roots(&mut self, trust: &TrustedRoots) {
         for handle in &mut self.threads {
             handle.trust = Some(Arc::clone(&trust.context));
         }
@@ -395,9 +391,9 @@ impl ThreadHandle {
                 self.send_command(ThreadCommand::Trust(trust));
                 continue;
             }
-            if let Some(ask) = self.probe_requests.pop_front() {
+            if let Some(request_id) = self.probe_requests.pop_front() {
                 any = true;
-                self.send_command(ask);
+                self.send_command(request_id);
                 continue;
             }
             let Some(id) = self.order.pop_front() else {
@@ -416,7 +412,7 @@ impl ThreadHandle {
             if let Some(retarget) = pending.retarget {
                 self.send_command(retarget);
             }
-            if pending.attend {
+            if pending.reports_next_outcome {
                 self.send_command(ThreadCommand::ReportNextOutcome(id));
             }
             if pending.expedite {

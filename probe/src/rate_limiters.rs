@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use watchfire_probe_core::Tenant;
-use watchfire_probe_core::crowd::{Limits, ThrottledDestinations};
+use watchfire_probe_core::demand::{Limits, ThrottledDestinations};
 use watchfire_probe_core::rate::{Cap, Caps, RateLimiter, Share};
 
 use crate::limits::RATE_LIMITERS_BEFORE_SWEEP;
@@ -25,7 +25,7 @@ pub(crate) struct RateLimiters {
 impl RateLimiters {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
-            limits: options.limits(),
+            limits: options.rate_limits(),
             throttled_destinations: Arc::default(),
             addresses: Registry::default(),
             prefixes: Registry::default(),
@@ -40,11 +40,11 @@ impl RateLimiters {
         let throttled_destinations = &self.throttled_destinations;
         Caps {
             address: self.limits.per_address.map(|rate| {
-                let gap = throttled_destinations.at_address(addr, tenant);
+                let gap = throttled_destinations.address_min_interval(addr, tenant);
                 self.addresses.get_or_create_cap(addr, tenant, rate, gap)
             }),
             prefix: self.limits.per_prefix.map(|rate| {
-                let gap = throttled_destinations.in_prefix(prefix, tenant);
+                let gap = throttled_destinations.prefix_min_interval(prefix, tenant);
                 self.prefixes.get_or_create_cap(prefix, tenant, rate, gap)
             }),
             tenant,
@@ -54,10 +54,12 @@ impl RateLimiters {
     /// Applies the minimum probe intervals in `throttled_destinations` to both existing and future
     /// checks.
     pub(crate) fn set_min_intervals(&mut self, throttled_destinations: Arc<ThrottledDestinations>) {
-        self.addresses
-            .set_min_intervals(|addr, tenant| throttled_destinations.at_address(addr, tenant));
-        self.prefixes
-            .set_min_intervals(|addr, tenant| throttled_destinations.in_prefix(addr, tenant));
+        self.addresses.set_min_intervals(|addr, tenant| {
+            throttled_destinations.address_min_interval(addr, tenant)
+        });
+        self.prefixes.set_min_intervals(|addr, tenant| {
+            throttled_destinations.prefix_min_interval(addr, tenant)
+        });
         self.throttled_destinations = throttled_destinations;
     }
 }
@@ -85,7 +87,7 @@ impl Registry {
     fn set_min_intervals(&self, gap: impl Fn(IpAddr, Tenant) -> Duration) {
         for (&(key, tenant), share) in &self.shares {
             if let Some(share) = share.upgrade() {
-                share.set_gap(gap(key, tenant));
+                share.set_min_interval(gap(key, tenant));
             }
         }
     }
@@ -105,7 +107,7 @@ impl Registry {
                 pace
             });
             let share = Arc::new(Share::new(pace));
-            share.set_gap(gap);
+            share.set_min_interval(gap);
             *known = Arc::downgrade(&share);
             share
         });
@@ -132,7 +134,10 @@ mod tests {
         assert!(
             is_same_limiter(&a.address, &again.address) && is_same_limiter(&a.prefix, &b.prefix)
         );
-        let mapped = paces.caps_for("::ffff:192.0.2.1".parse().unwrap(), Tenant::of("other"));
+        let mapped = paces.caps_for(
+            "::ffff:192.0.2.1".parse().unwrap(),
+            Tenant::from_name("other"),
+        );
         assert!(
             is_same_limiter(&a.address, &mapped.address)
                 && is_same_limiter(&a.prefix, &mapped.prefix)

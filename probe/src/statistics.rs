@@ -74,7 +74,7 @@ impl Statistics {
     #[must_use]
     pub fn trace(&self, check: CheckId) -> Option<CheckHistory> {
         let mut each = self.mailboxes.iter();
-        each.find_map(|mailbox| mailbox.lock_trace().of(check))
+        each.find_map(|mailbox| mailbox.lock_trace().get(check))
     }
 
     /// Returns the memory that the probe traces use, in bytes, and the number of probes that were
@@ -83,7 +83,7 @@ impl Statistics {
     pub fn trace_size(&self) -> (usize, u64) {
         let each = self.mailboxes.iter();
         each.fold((0, 0), |(bytes, lost), it| {
-            let bytes = bytes + it.lock_trace().bytes();
+            let bytes = bytes + it.lock_trace().memory_usage();
             (bytes, lost + it.untraced.load(Ordering::Relaxed))
         })
     }
@@ -108,15 +108,14 @@ impl Statistics {
     }
 
     /// Returns the fault that prevents a probe thread from probing, or `None` if all are healthy.
-    #[doc(alias = "fault")]
     #[must_use]
-    pub fn ailment(&self) -> Option<ThreadFault> {
+    pub fn fault(&self) -> Option<ThreadFault> {
         let now = clock::now();
         let mut thread_health = self.thread_health();
         thread_health.find_map(|health| {
             if health.ended.load(Ordering::Relaxed) {
                 Some(ThreadFault::Ended)
-            } else if now.since(health.last_heartbeat()) >= STUCK_AFTER {
+            } else if now.saturating_duration_since(health.last_heartbeat()) >= STUCK_AFTER {
                 Some(ThreadFault::Stuck)
             } else if health.is_failing.load(Ordering::Relaxed) {
                 Some(ThreadFault::Failing)
@@ -136,15 +135,14 @@ impl Statistics {
 
     /// Returns the longest time since any probe thread began a loop iteration, or [`Duration::MAX`]
     /// if a thread has exited.
-    #[doc(alias = "max_heartbeat_age")]
     #[must_use]
-    pub fn oldest_beat(&self) -> Duration {
+    pub fn max_heartbeat_age(&self) -> Duration {
         let now = clock::now();
         let ages = self.thread_health().map(|health| {
             if health.ended.load(Ordering::Relaxed) {
                 Duration::MAX
             } else {
-                now.since(health.last_heartbeat())
+                now.saturating_duration_since(health.last_heartbeat())
             }
         });
         ages.max().unwrap_or_default()

@@ -27,8 +27,9 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
 /// # Errors
 ///
 /// Fails if `file` cannot be read or contains no usable certificate.
-#[doc(alias = "load_ca_certificates")]
-pub fn trusted(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, StartError> {
+pub fn load_ca_certificates(
+    file: Option<&Path>,
+) -> Result<Vec<CertificateDer<'static>>, StartError> {
     match file {
         Some(path) => read_pem_file(path).map_err(|cause| StartError::TlsRoots {
             path: path.to_owned(),
@@ -56,9 +57,9 @@ impl TrustedRoots {
     ///
     /// Fails if `options.tls_roots` cannot be read or contains no usable certificate.
     pub fn read(options: &Options) -> Result<Self, StartError> {
-        let certificates: Arc<[_]> = trusted(options.tls_roots.as_deref())?.into();
+        let certificates: Arc<[_]> = load_ca_certificates(options.tls_roots.as_deref())?.into();
         let system_roots = match options.tls_roots {
-            Some(_) => trusted(None)?.into(),
+            Some(_) => load_ca_certificates(None)?.into(),
             None => Arc::clone(&certificates),
         };
         let context = TlsContext::new(
@@ -67,7 +68,7 @@ impl TrustedRoots {
         )
         .map_err(|error| StartError::Tls(error.to_string()))?
         .with_system_roots(system_roots)
-        .resuming_by(tls_session::resume_session)
+        .with_resumption(tls_session::resume_session)
         .verifying_by(tls_verify::install_verify_callback);
         Ok(Self {
             context: Arc::new(context),

@@ -5,7 +5,7 @@ use watchfire_probe_core::stream::tls::ResumableSession;
 
 /// Sets the cached session `kept` on the new connection `ssl`. Returns `true` on success.
 pub(crate) fn resume_session(ssl: &mut SslRef, kept: &ResumableSession) -> bool {
-    if !kept.is_of(ssl) {
+    if !kept.has_same_context(ssl) {
         return false;
     }
     // SAFETY: `set_session` requires that the session was created in the same SSL context as the

@@ -11,8 +11,8 @@ use watchfire_probe_core::engine::{
     Engine, EngineConfig, Notification, Report, ReportKind, SocketAction,
 };
 use watchfire_probe_core::limits::TRACE_WAITING;
-use watchfire_probe_core::sickness::ThreadHealthTracker;
 use watchfire_probe_core::stream::tls::TlsContext;
+use watchfire_probe_core::thread_health::ThreadHealthTracker;
 use watchfire_probe_core::trace::EndedProbe;
 use watchfire_wire::{Time, Unmeasured};
 
@@ -68,7 +68,7 @@ impl<'a, D: Driver> Worker<'a, D> {
         let now = clock::now();
         let tls = config.tls.clone();
         let mut engine = Engine::new(config, now);
-        engine.tell_of_probes();
+        engine.enable_history();
         let faults = Arc::new(FaultMonitor::new(options, now));
         engine.set_fault_detector(faults.clone());
         Self {
@@ -133,8 +133,8 @@ impl<'a, D: Driver> Worker<'a, D> {
         self.driver.wait_for_events(timeout)?;
         let now = clock::now();
         // The delay is the time spent working since the last poll, plus any oversleep.
-        let overslept = now.since(ready).saturating_sub(timeout);
-        let late = ready.since(polled_at) + overslept;
+        let overslept = now.saturating_duration_since(ready).saturating_sub(timeout);
+        let late = ready.saturating_duration_since(polled_at) + overslept;
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         self.mailbox
             .health
@@ -155,7 +155,7 @@ impl<'a, D: Driver> Worker<'a, D> {
             return Duration::ZERO;
         }
         let wait = match self.engine.next_timeout() {
-            Some(next) => next.since(now).min(WAIT_MAX),
+            Some(next) => next.saturating_duration_since(now).min(WAIT_MAX),
             None => WAIT_MAX,
         };
         if all_reported {
@@ -167,7 +167,7 @@ impl<'a, D: Driver> Worker<'a, D> {
 
     fn process_commands(&mut self, now: Time) {
         let use_fast_interval = self.mailbox.use_fast_interval.load(Ordering::Relaxed);
-        self.engine.set_hurry(use_fast_interval);
+        self.engine.set_fast_interval_enabled(use_fast_interval);
         for _ in 0..COMMANDS_PER_ITERATION {
             let Some(command) = self.mailbox.commands.pop() else {
                 return;
@@ -195,23 +195,23 @@ impl<'a, D: Driver> Worker<'a, D> {
                 }
                 ThreadCommand::Trust(tls) => {
                     self.tls = Some(Arc::clone(&tls));
-                    self.engine.trust(tls);
+                    self.engine.set_tls_context(tls);
                 }
-                ThreadCommand::Record(recorder) => self.engine.record(recorder),
+                ThreadCommand::Record(recorder) => self.engine.set_recorder(recorder),
                 ThreadCommand::Retarget { id, spec, caps } => self.engine.retarget(id, &spec, caps),
                 ThreadCommand::Stop(id) => {
                     // The stop would discard the report of a probe that has just ended.
                     self.send_reports();
                     self.engine.stop(id);
                 }
-                ThreadCommand::ReportNextOutcome(id) => self.engine.attend(id),
+                ThreadCommand::ReportNextOutcome(id) => self.engine.report_next_outcome(id),
                 ThreadCommand::Expedite(id) => self.engine.expedite(id, now),
                 ThreadCommand::ProbeOnce {
                     id,
                     spec,
-                    ask,
+                    request_id,
                     caps,
-                } => self.engine.ask(id, &spec, ask, caps, now),
+                } => self.engine.probe_once(id, &spec, request_id, caps, now),
             }
         }
     }
@@ -241,7 +241,7 @@ impl<'a, D: Driver> Worker<'a, D> {
     /// Writes the finished probes to the trace. If a reader holds the lock, buffers them instead of
     /// blocking.
     fn record_finished_probes(&mut self) {
-        self.engine.take_probed(&mut self.finished_probes);
+        self.engine.take_finished_probes(&mut self.finished_probes);
         if self.finished_probes.is_empty() {
             return;
         }
@@ -269,7 +269,7 @@ impl<'a, D: Driver> Worker<'a, D> {
 
     fn publish_stats(&mut self, ticket: u64, now: Time) {
         self.served = ticket;
-        let (local_failures, outcomes) = self.engine.take_trouble();
+        let (local_failures, outcomes) = self.engine.take_local_error_counts();
         let mut faults = self.faults.poll_active_faults(now);
         if core::mem::take(&mut self.was_conntrack_full) {
             faults.push(HostFault::ConntrackTableFull);

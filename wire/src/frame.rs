@@ -62,9 +62,8 @@ impl FrameBuf {
     }
 
     /// Creates a buffer that contains a copy of `bytes`.
-    #[doc(alias = "from_slice")]
     #[must_use]
-    pub fn copied(bytes: &[u8]) -> Self {
+    pub fn from_slice(bytes: &[u8]) -> Self {
         let mut copy = Self::new();
         copy.copy_from(bytes);
         copy
@@ -110,7 +109,7 @@ pub enum Seal<'a> {
     Checksum,
 }
 
-/// The fields of a frame's header. They are not authenticated until [`open`] succeeds.
+/// The fields of a frame's header. They are not authenticated until [`decrypt`] succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The code of the body's [`PacketType`](crate::message::PacketType).
@@ -126,25 +125,23 @@ pub enum FrameError {
     #[error("the frame is too short to contain a header and an authentication tag")]
     Short,
     /// The data does not start with a Watchfire frame header.
-    #[doc(alias = "BadMagic")]
     #[error("the data is not a Watchfire frame")]
-    NotOurs,
+    BadMagic,
     /// The frame was modified, truncated, or sealed with a different key that has the same ID.
     #[error("the frame failed authentication")]
     Forged,
 }
 
 /// Parses the header of `frame` without authenticating it.
-#[doc(alias = "parse_header")]
 ///
 /// # Errors
 /// Fails if `frame` is too short or does not start with a Watchfire frame header.
-pub fn peek(frame: &[u8]) -> Result<Header, FrameError> {
+pub fn parse_header(frame: &[u8]) -> Result<Header, FrameError> {
     if frame.len() < OVERHEAD_BYTES {
         return Err(FrameError::Short);
     }
     if frame[..2] != MAGIC || frame[3] != 0 {
-        return Err(FrameError::NotOurs);
+        return Err(FrameError::BadMagic);
     }
     let key = [frame[4], frame[5], frame[6], frame[7]];
     Ok(Header {
@@ -156,7 +153,7 @@ pub fn peek(frame: &[u8]) -> Result<Header, FrameError> {
 /// Returns the nonce of `frame` without authenticating it, or `None` if the header is invalid.
 #[must_use]
 pub fn nonce(frame: &[u8]) -> Option<[u8; NONCE_BYTES]> {
-    peek(frame).ok()?;
+    parse_header(frame).ok()?;
     frame.get(8..HEADER_BYTES)?.try_into().ok()
 }
 
@@ -215,15 +212,14 @@ impl<'a> Unsealed<'a> {
 
 /// Verifies `frame` as `by` specifies, decrypts it in place if it is encrypted, and returns its
 /// body. After an error, the contents of `frame` are unspecified.
-#[doc(alias = "decrypt")]
 ///
 /// # Errors
 /// Fails if the header is invalid, or if the authentication tag or checksum does not match.
-pub fn open<'a>(frame: &'a mut [u8], by: Seal<'_>) -> Result<&'a mut [u8], FrameError> {
-    peek(frame)?;
+pub fn decrypt<'a>(frame: &'a mut [u8], by: Seal<'_>) -> Result<&'a mut [u8], FrameError> {
+    parse_header(frame)?;
     let (rest, tag) = frame
         .split_last_chunk_mut::<TAG_BYTES>()
-        .expect("`peek` has verified the length");
+        .expect("`parse_header` has verified the length");
     match by {
         Seal::Keyed(_, key) => {
             let (header, body) = rest.split_at_mut(HEADER_BYTES);
@@ -261,12 +257,12 @@ mod tests {
         let (one, two) = (Key::from_bytes(&[1; 32]), Key::from_bytes(&[2; 32]));
         let frame = sealed_frame(b"something", Seal::Keyed(KEY_ID, &one));
         assert_eq!(frame.as_slice().len(), 9 + OVERHEAD_BYTES);
-        let header = peek(frame.as_slice()).expect("a frame");
+        let header = parse_header(frame.as_slice()).expect("a frame");
         assert_eq!((header.protocol, header.key), (1, Some(KEY_ID)));
         assert!(!frame.as_slice().windows(9).any(|w| w == b"something"));
         for (key, good) in [(&one, true), (&two, false)] {
-            let mut copy = FrameBuf::copied(frame.as_slice());
-            let body = open(copy.as_mut_slice(), Seal::Keyed(KEY_ID, key));
+            let mut copy = FrameBuf::from_slice(frame.as_slice());
+            let body = decrypt(copy.as_mut_slice(), Seal::Keyed(KEY_ID, key));
             assert_eq!(body.is_ok(), good);
         }
     }
@@ -278,13 +274,13 @@ mod tests {
             let frame = sealed_frame(b"abcdefgh", by);
             let len = frame.as_slice().len();
             for bit in 0..len * 8 {
-                let mut copy = FrameBuf::copied(frame.as_slice());
+                let mut copy = FrameBuf::from_slice(frame.as_slice());
                 copy.as_mut_slice()[bit / 8] ^= 1 << (bit % 8);
-                assert!(open(copy.as_mut_slice(), by).is_err(), "bit {bit}");
+                assert!(decrypt(copy.as_mut_slice(), by).is_err(), "bit {bit}");
             }
             for cut in 0..len {
-                let mut copy = FrameBuf::copied(&frame.as_slice()[..cut]);
-                assert!(open(copy.as_mut_slice(), by).is_err(), "cut at {cut}");
+                let mut copy = FrameBuf::from_slice(&frame.as_slice()[..cut]);
+                assert!(decrypt(copy.as_mut_slice(), by).is_err(), "cut at {cut}");
             }
         }
     }
@@ -292,7 +288,7 @@ mod tests {
     #[test]
     fn a_body_is_as_aligned_as_its_frame() {
         let mut frame = sealed_frame(b"x", Seal::Checksum);
-        let body = open(frame.as_mut_slice(), Seal::Checksum).expect("our own");
+        let body = decrypt(frame.as_mut_slice(), Seal::Checksum).expect("our own");
         assert_eq!(body.as_ptr().align_offset(BUFFER_ALIGN), 0);
     }
 }

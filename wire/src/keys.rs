@@ -81,9 +81,8 @@ pub struct KeyRing {
 
 impl KeyRing {
     /// Creates a key ring whose only key, and therefore primary key, is `key`.
-    #[doc(alias = "new", alias = "with_primary")]
     #[must_use]
-    pub const fn of(id: KeyId, key: Key) -> Self {
+    pub const fn new(id: KeyId, key: Key) -> Self {
         Self {
             primary: (id, key),
             others: Vec::new(),
@@ -111,7 +110,7 @@ impl KeyRing {
                 fault,
             })?;
             match &mut ring {
-                None => ring = Some(Self::of(id, key)),
+                None => ring = Some(Self::new(id, key)),
                 Some(ring) => ring.add(id, key).map_err(|error| KeyFileError::Line {
                     line: line_number,
                     fault: LineFault::Ring(error),
@@ -157,11 +156,10 @@ impl KeyRing {
 
     /// Makes the key with the given `id` the primary key. The previous primary key stays in the
     /// ring.
-    #[doc(alias = "set_primary")]
     ///
     /// # Errors
     /// Fails if `id` is not in the ring. The ring is then unchanged.
-    pub fn use_key(&mut self, id: KeyId) -> Result<(), RingError> {
+    pub fn set_primary(&mut self, id: KeyId) -> Result<(), RingError> {
         if id != self.primary.0 {
             let key = self.remove_secondary(id)?;
             let former = core::mem::replace(&mut self.primary, key);
@@ -366,7 +364,7 @@ mod tests {
             .expect("the ring is not full");
         assert_eq!(ring.primary().0, key_id(1));
         assert_eq!(ring.remove(key_id(1)), Err(RingError::InUse(key_id(1))));
-        ring.use_key(key_id(2)).expect("key 2 is in the ring");
+        ring.set_primary(key_id(2)).expect("key 2 is in the ring");
         ring.remove(key_id(1))
             .expect("key 1 is not the primary key");
         assert_eq!(ring.remove(key_id(1)), Err(RingError::Missing(key_id(1))));

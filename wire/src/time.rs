@@ -43,9 +43,8 @@ impl Time {
     }
 
     /// Returns the duration from `earlier` to this time, or zero if `earlier` is later.
-    #[doc(alias = "saturating_duration_since")]
     #[must_use]
-    pub const fn since(self, earlier: Self) -> Duration {
+    pub const fn saturating_duration_since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 }

@@ -197,7 +197,7 @@ impl Quotas {
             let spare = |most| (most as f64 - used.probes_per_s).max(0.0);
             trigger.spare_per_s = quota.probes_per_s.map(spare);
             trigger.interval_min = quota.interval;
-            (Tenant::of(tenant), trigger)
+            (Tenant::from_name(tenant), trigger)
         });
         let limited = quotas.filter(|(_, quota)| *quota != TriggerQuota::default());
         limited.collect()

@@ -5,7 +5,7 @@
 
 use toml::Value;
 use watchfire_probe_core::keys::KeyError;
-use watchfire_probe_core::kind::{KIND_KEYS, usual_port};
+use watchfire_probe_core::kind::{KIND_KEYS, default_port};
 
 use crate::known_keys::{kinds_accepting_key, quoted_kind_names};
 
@@ -71,7 +71,7 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
     if authority.is_empty() {
         return Err(error("url has no host", form));
     }
-    let address = match usual_port(kind) {
+    let address = match default_port(kind) {
         _ if url.has_port => authority.to_owned(),
         Some(0) => authority.trim_matches(['[', ']']).to_owned(),
         Some(port) => format!("{authority}:{port}"),

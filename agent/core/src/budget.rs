@@ -411,7 +411,7 @@ mod tests {
                 for &(at, bytes) in &sent[first..] {
                     datagrams += 1;
                     bytes_sent += bytes as u64;
-                    let seconds = at.since(sent[first].0).as_secs_f64();
+                    let seconds = at.saturating_duration_since(sent[first].0).as_secs_f64();
                     let limit = (DATAGRAM_BURST + ACK_DEBT) as f64
                         + seconds * DATAGRAMS_PER_SECOND as f64 + 8.0;
                     prop_assert!(f64::from(datagrams) <= limit);

@@ -222,7 +222,7 @@ impl Gate {
         from: SocketAddr,
         bytes: &'a mut [u8],
     ) -> Result<&'a ArchivedPacket, FrameRefused> {
-        self.open_unless_replayed(from, bytes, PacketType::Base, message::access)
+        self.open_unless_replayed(from, bytes, PacketType::Base, message::decode)
     }
 
     /// Opens a datagram of `packet_type`, and reads its packet with `access`.
@@ -267,7 +267,7 @@ impl Gate {
             &self.keys,
             bytes,
             PacketType::Base,
-            message::access,
+            message::decode,
         ))
     }
 
@@ -317,17 +317,17 @@ impl Gate {
         packet_type: PacketType,
         access: fn(&[u8]) -> Result<&T, DecodeError>,
     ) -> Result<&'a T, FrameRefused> {
-        let header = frame::peek(bytes).map_err(FrameRefused::from)?;
+        let header = frame::parse_header(bytes).map_err(FrameRefused::from)?;
         if header.protocol != packet_type.code() {
             return Err(FrameRefused::Protocol(header.protocol));
         }
         let unknown_key = |id| FrameRefused::UnknownKey { id, due: false };
         let body = match (keys, header.key) {
-            (Sealing::Insecure, None) => frame::open(bytes, Seal::Checksum),
+            (Sealing::Insecure, None) => frame::decrypt(bytes, Seal::Checksum),
             (Sealing::Insecure, Some(id)) => return Err(unknown_key(id)),
             (Sealing::Sealed(_), None) => return Err(FrameRefused::Unsealed),
             (Sealing::Sealed(ring), Some(id)) => match ring.get(id) {
-                Some(key) => frame::open(bytes, Seal::Keyed(id, key)),
+                Some(key) => frame::decrypt(bytes, Seal::Keyed(id, key)),
                 None => return Err(unknown_key(id)),
             },
         };
@@ -379,7 +379,7 @@ impl From<FrameError> for FrameRefused {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::Short => Self::Short,
-            FrameError::NotOurs => Self::NotOurs,
+            FrameError::BadMagic => Self::NotOurs,
             FrameError::Forged => Self::Forged,
         }
     }

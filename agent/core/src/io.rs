@@ -155,7 +155,7 @@ pub struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportKind {
     /// A probe passed or failed. This report is sent for the first such probe after an
-    /// [`Output::Start`] or [`Output::Attend`]. It is also sent when the verdict changes, and when
+    /// [`Output::Start`] or [`Output::ReportNextOutcome`]. It is also sent when the verdict changes, and when
     /// outcomes start or stop contradicting the verdict.
     Measured {
         /// The verdict after the `rise` and `fall` thresholds were applied.
@@ -174,18 +174,18 @@ pub enum ReportKind {
         /// The number of consecutive probes that were not measured.
         in_a_row: u32,
     },
-    /// The result of a second-opinion probe that [`Output::Ask`] requested.
+    /// The result of a second-opinion probe that [`Output::ProbeOnce`] requested.
     Opinion {
-        /// The request ID from [`Output::Ask`].
-        ask: u64,
+        /// The request ID from [`Output::ProbeOnce`].
+        request_id: u64,
         /// The result of the probe, as a vote.
         answer: Vote,
     },
-    /// The detailed result of an [`Output::Ask`] whose request ID has
+    /// The detailed result of an [`Output::ProbeOnce`] whose request ID has
     /// the purpose [`Query`](crate::probe_purpose::ProbePurpose::Query).
     Summary {
-        /// The request ID from [`Output::Ask`].
-        ask: u64,
+        /// The request ID from [`Output::ProbeOnce`].
+        request_id: u64,
         /// The detailed result of the probe.
         summary: ProbeSummary,
     },
@@ -195,7 +195,7 @@ pub enum ReportKind {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Action {
-    /// Probe a check once, like [`Output::Ask`], which this variant replaces.
+    /// Probe a check once, like [`Output::ProbeOnce`], which this variant replaces.
     #[non_exhaustive]
     Probe {
         /// The check to probe.
@@ -203,7 +203,7 @@ pub enum Action {
         /// The reason for the probe.
         purpose: ProbePurpose,
         /// The request ID, which the reply must repeat.
-        ask: u64,
+        request_id: u64,
     },
     /// The check has entered or left the [avoided ones](crate::node::Node::avoided_checks).
     AvoidanceChanged(CheckId),
@@ -265,8 +265,7 @@ pub enum Output {
         check: CheckId,
     },
     /// Report the next measured outcome of a check, even if nothing has changed.
-    #[doc(alias = "ReportNextOutcome")]
-    Attend {
+    ReportNextOutcome {
         /// The check whose next outcome must be reported.
         check: CheckId,
     },
@@ -282,17 +281,15 @@ pub enum Output {
         /// The ID of the query.
         query: u64,
         /// The probe result of each member.
-        #[doc(alias = "results")]
-        said: QueryResults,
+        results: QueryResults,
     },
     /// Probe a check once, immediately and outside of its schedule. Reply with
     /// [`ReportKind::Opinion`], or with [`ReportKind::Summary`] for a POP-wide query.
-    #[doc(alias = "ProbeOnce")]
-    Ask {
+    ProbeOnce {
         /// The check to probe.
         check: CheckId,
         /// The request ID, which the reply must repeat.
-        ask: u64,
+        request_id: u64,
     },
     /// The POP's verdict for a check has changed, and the table must be updated.
     Publish {
@@ -324,8 +321,7 @@ pub enum Output {
     OverridesSettled,
     /// Persist this complete set of overrides before replying to any pending operator request. Pass
     /// the set to the next start in [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
-    #[doc(alias = "PersistOverrides")]
-    KeepOverrides(Arc<PersistedOverrides>),
+    PersistOverrides(Arc<PersistedOverrides>),
     /// The node has announced its departure, and the driver may exit.
     Left,
     /// Another running process has this node's name, and the driver must exit with an error.

@@ -87,7 +87,7 @@ impl PopClock {
         if self.at_zero_ms.is_some() {
             return;
         }
-        let waited = now.since(self.started) >= CLOCK_WAIT_TIMEOUT;
+        let waited = now.saturating_duration_since(self.started) >= CLOCK_WAIT_TIMEOUT;
         let all = others.is_some_and(|others| self.peer_clocks.len() >= others);
         if waited || all {
             self.recompute_median(Some(()));

@@ -1,6 +1,6 @@
 //! The purposes of one-off probes, and their encoding in a request ID.
 //!
-//! [`Output::Ask`](crate::io::Output::Ask) and the probe threads' commands are released types, which
+//! [`Output::ProbeOnce`](crate::io::Output::ProbeOnce) and the probe threads' commands are released types, which
 //! cannot get a further field. The high bits of their request ID therefore carry the purpose, which
 //! returns unchanged with the result. No other module knows these bits.
 
@@ -34,20 +34,20 @@ pub enum ProbePurpose {
 }
 
 impl ProbePurpose {
-    /// Returns the purpose in the request ID `ask`.
+    /// Returns the purpose in the request ID `request_id`.
     #[must_use]
-    pub const fn of(ask: u64) -> Self {
-        if ask & QUERY != 0 {
+    pub const fn of(request_id: u64) -> Self {
+        if request_id & QUERY != 0 {
             Self::Query
-        } else if ask & FAILOVER != 0 {
+        } else if request_id & FAILOVER != 0 {
             Self::Failover
-        } else if ask & LOCAL != 0 {
+        } else if request_id & LOCAL != 0 {
             Self::Local {
-                is_single_address: ask & SINGLE_ADDRESS != 0,
+                is_single_address: request_id & SINGLE_ADDRESS != 0,
             }
-        } else if ask & SINGLE_ADDRESS != 0 {
+        } else if request_id & SINGLE_ADDRESS != 0 {
             Self::PathTest {
-                is_repeat: ask & REPEAT != 0,
+                is_repeat: request_id & REPEAT != 0,
             }
         } else {
             Self::Vote
@@ -74,10 +74,10 @@ impl ProbePurpose {
             }
     }
 
-    /// Returns the number that was passed to [`request_id`](Self::request_id) to build `ask`.
+    /// Returns the number that was passed to [`request_id`](Self::request_id) to build `request_id`.
     #[must_use]
-    pub const fn number_of(ask: u64) -> u64 {
-        ask & !Self::of(ask).request_id(0)
+    pub const fn number_of(request_id: u64) -> u64 {
+        request_id & !Self::of(request_id).request_id(0)
     }
 
     /// Returns whether the probe goes to only one of its check's addresses.
@@ -119,10 +119,10 @@ mod tests {
             (ProbePurpose::Query, 0x8000 << 48),
         ] {
             for number in [0, 7, (1 << 48) - 1] {
-                let ask = purpose.request_id(number);
-                assert_eq!(ask, bits | number);
-                assert_eq!(ProbePurpose::of(ask), purpose);
-                assert_eq!(ProbePurpose::number_of(ask), number);
+                let request_id = purpose.request_id(number);
+                assert_eq!(request_id, bits | number);
+                assert_eq!(ProbePurpose::of(request_id), purpose);
+                assert_eq!(ProbePurpose::number_of(request_id), number);
             }
         }
     }

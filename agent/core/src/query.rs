@@ -14,7 +14,7 @@ use crate::limits::{
 use crate::probe_purpose::ProbePurpose;
 use crate::rate::TokenBucket;
 
-/// The flag in the request ID of an [`Output::Ask`](crate::io::Output::Ask) that requests a
+/// The flag in the request ID of an [`Output::ProbeOnce`](crate::io::Output::ProbeOnce) that requests a
 /// [`ReportKind::Summary`](crate::io::ReportKind::Summary) instead of a vote.
 pub const QUERY_FLAG: u64 = ProbePurpose::Query.request_id(0);
 
@@ -129,7 +129,7 @@ impl PopQueries {
         able: bool,
     ) -> Option<u64> {
         let Question {
-            ask: query,
+            request_id: query,
             check,
             wait_ms,
         } = question;
@@ -153,7 +153,7 @@ impl PopQueries {
         };
         if let Some(why) = refused {
             self.answers
-                .push((from, query, check, ProbeSummary::of(why.cause())));
+                .push((from, query, check, ProbeSummary::from_cause(why.cause())));
             return None;
         }
         let wait = Duration::from_millis(u64::from(wait_ms)).min(QUERY_GRACE_PERIOD * 10);
@@ -237,9 +237,10 @@ impl PopQueries {
                 }
                 let (node, summary) = round.results[at];
                 if summary.is_none() {
-                    let wait = u32::try_from(round.deadline.since(now).as_millis());
+                    let wait =
+                        u32::try_from(round.deadline.saturating_duration_since(now).as_millis());
                     let question = Question {
-                        ask: query,
+                        request_id: query,
                         check: round.check,
                         wait_ms: wait.unwrap_or(u32::MAX),
                     };
@@ -327,31 +328,37 @@ mod tests {
         }
         assert_eq!(asked, [2, 3, 2, 3], "requests are retried");
         assert!(now >= time_from_ms(500), "retries are paced: {now:?}");
-        queries.on_probe_finished(own, ProbeSummary::of(Cause::from_code(0)));
+        queries.on_probe_finished(own, ProbeSummary::from_cause(Cause::from_code(0)));
         queries.on_reply_received(
             NodeId(3),
             query,
             CHECK,
-            ProbeSummary::of(Cause::from_code(5)),
+            ProbeSummary::from_cause(Cause::from_code(5)),
         );
         queries.on_reply_received(
             NodeId(9),
             query,
             CHECK,
-            ProbeSummary::of(Cause::from_code(5)),
+            ProbeSummary::from_cause(Cause::from_code(5)),
         );
         queries.on_reply_received(
             NodeId(2),
             query,
             CheckId([8; 16]),
-            ProbeSummary::of(Cause::from_code(5)),
+            ProbeSummary::from_cause(Cause::from_code(5)),
         );
         assert_eq!(queries.take_finished(now), []);
         let deadline = time_from_ms(60_000);
         let results = vec![
-            (NodeId(1), Some(ProbeSummary::of(Cause::from_code(0)))),
+            (
+                NodeId(1),
+                Some(ProbeSummary::from_cause(Cause::from_code(0))),
+            ),
             (NodeId(2), None),
-            (NodeId(3), Some(ProbeSummary::of(Cause::from_code(5)))),
+            (
+                NodeId(3),
+                Some(ProbeSummary::from_cause(Cause::from_code(5))),
+            ),
         ];
         assert_eq!(queries.take_finished(deadline), [(query, results)]);
         assert_eq!(queries.next_timeout(), Time::NEVER, "no timer remains");
@@ -361,7 +368,7 @@ mod tests {
     fn a_repeated_request_is_answered_again_but_probed_once() {
         let mut queries = PopQueries::with_ids_after(0);
         let question = Question {
-            ask: 5,
+            request_id: 5,
             check: CHECK,
             wait_ms: 3_000,
         };
@@ -373,13 +380,13 @@ mod tests {
             None
         );
         assert_eq!(queries.take_pending_replies(), []);
-        queries.on_probe_finished(number, ProbeSummary::of(Cause::from_code(0)));
+        queries.on_probe_finished(number, ProbeSummary::from_cause(Cause::from_code(0)));
         queries.on_request_received(time_from_ms(2), make_actor(2), question, true);
         let answer = (
             make_actor(2),
             5,
             CHECK,
-            ProbeSummary::of(Cause::from_code(0)),
+            ProbeSummary::from_cause(Cause::from_code(0)),
         );
         assert_eq!(queries.take_pending_replies(), [answer, answer]);
     }
@@ -388,13 +395,13 @@ mod tests {
     fn probes_and_stored_queries_are_bounded() {
         let mut queries = PopQueries::with_ids_after(0);
         let mut probes = 0;
-        for ask in 0..10_000 {
+        for request_id in 0..10_000 {
             let question = Question {
-                ask,
+                request_id,
                 check: CHECK,
                 wait_ms: u32::MAX,
             };
-            let now = time_from_ms(ask * 10);
+            let now = time_from_ms(request_id * 10);
             probes += usize::from(
                 queries
                     .on_request_received(now, make_actor(2), question, true)

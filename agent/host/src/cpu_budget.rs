@@ -41,7 +41,7 @@ impl CpuBudget {
     /// since it started.
     pub fn charge_cpu_time(&mut self, now: Time, used: Duration) {
         let (then, used_then) = core::mem::replace(&mut self.last_charge, (now, used));
-        let earned = now.since(then) * CPU_PERCENT / 100;
+        let earned = now.saturating_duration_since(then) * CPU_PERCENT / 100;
         let debt = (self.debt + used.saturating_sub(used_then)).saturating_sub(earned);
         self.debt = debt.min(CPU_BURST + CPU_DEBT);
     }
@@ -112,7 +112,11 @@ mod tests {
                     self.used += TIME_PER_TURN;
                 }
                 self.now += TIME_PER_TURN;
-                if self.now.since(self.budget.last_charge.0) >= TABLE_HEARTBEAT {
+                if self
+                    .now
+                    .saturating_duration_since(self.budget.last_charge.0)
+                    >= TABLE_HEARTBEAT
+                {
                     self.budget.charge_cpu_time(self.now, self.used);
                 }
             }

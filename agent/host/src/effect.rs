@@ -56,8 +56,7 @@ pub enum Effect {
         /// The ID that [`Host::start_pop_query`](crate::Host::start_pop_query) returned.
         query: u64,
         /// The probe result from each member.
-        #[doc(alias = "responses")]
-        said: QueryResults,
+        responses: QueryResults,
     },
     /// The POP's verdict on a check has changed. The table has already been updated, so this effect
     /// serves only logs and tests.
@@ -65,20 +64,17 @@ pub enum Effect {
         /// The check whose verdict changed.
         check: CheckId,
         /// The new verdict, or `None` if the POP no longer has one.
-        #[doc(alias = "verdict")]
-        what: Option<Published>,
+        verdict: Option<Published>,
     },
     /// The verdict of an origin has changed, and no [`Published`](Self::Published) effect reports
     /// the change. This happens if the origin has several checks, if its definition changed, or if
     /// no member can measure it any longer.
-    #[doc(alias = "Transition")]
-    Turned(OriginTransition),
+    Transition(OriginTransition),
     /// Persist this epoch to disk, so that the next start of the agent uses a higher one.
     PersistEpoch(u64),
     /// Persist this complete set of overrides before replying to any waiting operator, and restore
     /// it at the next start.
-    #[doc(alias = "PersistOverrides")]
-    KeepOverrides(Arc<PersistedOverrides>),
+    PersistOverrides(Arc<PersistedOverrides>),
     /// The agent has announced that it is leaving the POP, so the process may exit.
     Left,
     /// Another running agent has the same node name, so this process must exit with an error.
@@ -91,8 +87,7 @@ pub enum Effect {
     /// An event from the core, for use in logs, metrics and tests.
     Event(Event),
     /// A problem with the verdict table that an operator should investigate.
-    #[doc(alias = "TableProblem")]
-    Trouble(TableProblem),
+    TableProblem(TableProblem),
     /// This server's own view of the origins has changed. The table has already been updated.
     Local(LocalChange),
 }
@@ -108,8 +103,7 @@ pub struct OriginTransition {
     /// The origin's previous verdict.
     pub from: Verdict,
     /// The origin's new verdict, taken from `check`.
-    #[doc(alias = "verdict")]
-    pub what: Published,
+    pub verdict: Published,
 }
 
 /// A command for the probe threads.
@@ -143,13 +137,11 @@ pub enum ProbeEffect {
     /// Stop probing the check.
     Stop(CheckId),
     /// Report the next pass or failure of this check, even if it does not change the verdict.
-    #[doc(alias = "ReportNext")]
-    Attend(CheckId),
+    ReportNextOutcome(CheckId),
     /// Start the check's next probe immediately, and report the outcome.
     Expedite(CheckId),
     /// Probe a check once, immediately, independently of its schedule.
-    #[doc(alias = "ProbeOnce")]
-    Ask {
+    ProbeOnce {
         /// The check to probe.
         check: CheckId,
         /// The check's definition.
@@ -157,8 +149,7 @@ pub enum ProbeEffect {
         /// The tenant to which the probe is charged.
         tenant: Tenant,
         /// The request ID, which the probe threads copy into the report.
-        #[doc(alias = "request_id")]
-        ask: u64,
+        request_id: u64,
     },
 }
 

@@ -24,7 +24,7 @@ use watchfire_core::prefetch::BATCH;
 use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_core::query::TooManyQueries;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
-use watchfire_probe_core::crowd::ThrottledDestinations;
+use watchfire_probe_core::demand::ThrottledDestinations;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::{Storage, Writer};
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
@@ -241,12 +241,12 @@ impl<H: Storage> Host<H> {
             let report = self.probes.handle_command(now, retarget, &mut self.out);
             self.finish_probe(now, report);
         }
-        for ask in self.demands.take_deferred_probes(check) {
+        for request_id in self.demands.take_deferred_probes(check) {
             if let Some(reason) = refusal {
                 let outcome = Outcome::NotMeasured(reason);
-                let report = opinion_report(check, ask, outcome, Phases::default());
+                let report = opinion_report(check, request_id, outcome, Phases::default());
                 self.finish_probe(now, Some(report));
-            } else if let Some(command) = self.one_off_probe_command(check, ask) {
+            } else if let Some(command) = self.one_off_probe_command(check, request_id) {
                 self.probes.handle_command(now, command, &mut self.out);
             }
         }
@@ -425,15 +425,16 @@ impl<H: Storage> Host<H> {
             Action::Probe {
                 check,
                 purpose,
-                ask,
+                request_id,
                 ..
             } => {
                 self.demands.request_name(now, check);
                 let is_path_test = matches!(purpose, ProbePurpose::PathTest { .. });
-                if is_path_test && !self.admit_path_probe(now, check, ask) {
+                if is_path_test && !self.admit_path_probe(now, check, request_id) {
                     return None;
                 }
-                self.one_off_probe_command(check, ask).map(Effect::Probe)
+                self.one_off_probe_command(check, request_id)
+                    .map(Effect::Probe)
             }
             Action::AvoidanceChanged(check) => {
                 self.publish_avoidance(now, check);
@@ -468,17 +469,25 @@ impl<H: Storage> Host<H> {
                     first,
                 })
             }
-            Output::Resolve { .. } | Output::Ask { .. } => return None,
+            Output::Resolve { .. } | Output::ProbeOnce { .. } => return None,
             Output::Stop { check } => {
                 self.publisher.view.owned.remove(&check);
                 Effect::Probe(ProbeEffect::Stop(check))
             }
-            Output::Attend { check } => Effect::Probe(ProbeEffect::Attend(check)),
+            Output::ReportNextOutcome { check } => {
+                Effect::Probe(ProbeEffect::ReportNextOutcome(check))
+            }
             Output::Expedite { check } if !self.admit(now, check, Purpose::EarlyProbe) => {
                 return None;
             }
             Output::Expedite { check } => Effect::Probe(ProbeEffect::Expedite(check)),
-            Output::Queried { query, said } => Effect::Queried { query, said },
+            Output::Queried {
+                query,
+                results: said,
+            } => Effect::Queried {
+                query,
+                responses: said,
+            },
             Output::Publish { check, what } => {
                 // The table must not show Up between a local Down and a shared one.
                 let is_up = what.is_some_and(|it| it.verdict == Verdict::Up);
@@ -505,7 +514,7 @@ impl<H: Storage> Host<H> {
                 self.publisher.mark_overrides_loaded(wall_ms);
                 return None;
             }
-            Output::KeepOverrides(kept) => Effect::KeepOverrides(kept),
+            Output::PersistOverrides(kept) => Effect::PersistOverrides(kept),
             Output::PersistEpoch(epoch) => Effect::PersistEpoch(epoch),
             Output::Left => Effect::Left,
             Output::Conflict { addr, actor } => Effect::Conflict { addr, actor },
@@ -530,7 +539,10 @@ impl<H: Storage> Host<H> {
             .or_else(|| self.publisher.retained_verdict(check))
             .or(what);
         self.publisher.publish_verdict(check, what, wall_ms);
-        Effect::Published { check, what }
+        Effect::Published {
+            check,
+            verdict: what,
+        }
     }
 
     /// Requests the resolution of any host name that the core's `output` needs. If `output` may
@@ -550,15 +562,15 @@ impl<H: Storage> Host<H> {
 
     /// Returns the command for a one-off probe of `check`. Returns `None` if the check is unknown,
     /// or if the probe is deferred until its host name is resolved.
-    fn one_off_probe_command(&mut self, check: CheckId, ask: u64) -> Option<ProbeEffect> {
+    fn one_off_probe_command(&mut self, check: CheckId, request_id: u64) -> Option<ProbeEffect> {
         let spec = self.catalogue().unpack_spec(check)?;
         // The probe thread reports a check without an address as not measured.
-        let waits = !spec.has_address() && self.demands.defer_probe(check, ask);
-        (!waits).then(|| ProbeEffect::Ask {
+        let waits = !spec.has_address() && self.demands.defer_probe(check, request_id);
+        (!waits).then(|| ProbeEffect::ProbeOnce {
             check,
             spec,
             tenant: self.tenant_of(check),
-            ask,
+            request_id,
         })
     }
 
@@ -569,7 +581,7 @@ impl<H: Storage> Host<H> {
 
     fn tenant_of(&self, check: CheckId) -> Tenant {
         let name = self.catalogue().tenant(check);
-        name.map_or(Tenant::NOBODY, |name| Tenant::of(name))
+        name.map_or(Tenant::NOBODY, |name| Tenant::from_name(name))
     }
 
     /// Stores the name of the member `id` in the table, so that readers can print it.
@@ -585,19 +597,19 @@ impl<H: Storage> Host<H> {
         for mut transition in self.publisher.transitions.drain(..) {
             // The owner delivers the transition's event. If the origin became Unknown and its last
             // owner is gone, this agent delivers the event instead.
-            let owner = self.node.member(transition.what.owner);
+            let owner = self.node.member(transition.verdict.owner);
             let is_living = owner.is_some_and(|it| self.node.membership().is_living(it.actor));
-            if transition.what.verdict == Verdict::Unknown && !is_living {
-                transition.what.owner = self.node.actor().node;
+            if transition.verdict.verdict == Verdict::Unknown && !is_living {
+                transition.verdict.owner = self.node.actor().node;
             }
-            self.out.push_back(Effect::Turned(transition));
+            self.out.push_back(Effect::Transition(transition));
         }
         let problems = self
             .publisher
             .writer
             .problems
             .drain(..)
-            .map(Effect::Trouble);
+            .map(Effect::TableProblem);
         self.out.extend(problems);
     }
 

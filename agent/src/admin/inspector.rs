@@ -92,7 +92,9 @@ impl Inspector {
             Some(traced.probes.last()?.cause.key().to_owned())
         };
         why.resolved = name_status(&self.names.lock_resolutions(), spec, last);
-        why.sent = spec.kind.sent(&self.user_agent, spec.tls.is_some());
+        why.sent = spec
+            .kind
+            .redacted_request(&self.user_agent, spec.tls.is_some());
         // If a check has several addresses, each address is probed under its own check ID.
         let parts: Vec<_> = spec.parts().map(|part| part.id()).collect();
         let probed = if parts.is_empty() {

@@ -44,7 +44,7 @@ impl OverridesHandle {
         input: OverrideRequest,
         user: &str,
     ) -> Result<OverrideResponse, String> {
-        let op = Op::from_word(&input.op)
+        let op = Op::parse(&input.op)
             .ok_or_else(|| format!("unknown override operation \"{}\"", input.op))?;
         if input.for_ms == Some(0) {
             return Err(

@@ -334,7 +334,7 @@ fn probe_origin(
     };
     let mut answers = Vec::new();
     let (mut passed, mut failed) = (0, 0);
-    for (id, called) in several.checks.iter().zip(&several.called) {
+    for (id, called) in several.checks.iter().zip(&several.check_names) {
         if !format.json {
             outln!("{called}:");
         }
@@ -384,9 +384,9 @@ fn probe_configured_check(
         let known = crate::dns::resolve_once(&config.resolver, host)?;
         match select_addresses(spec, &known, &config.refusal_checker()) {
             Ok(selection) => {
-                *spec = spec.rebuild(spec.at_all(&selection.active))?;
+                *spec = spec.rebuild(spec.with_addresses(&selection.active))?;
                 for address in selection.alternates {
-                    let moved = spec.rebuild(spec.at_all(&[address]))?;
+                    let moved = spec.rebuild(spec.with_addresses(&[address]))?;
                     let part = moved.parts().next();
                     alternates.push(part.unwrap_or(moved));
                 }
@@ -585,7 +585,7 @@ fn outcome_description(report: &OnceReport) -> &'static str {
     if report.phases.silent {
         Reason::Silent.words()
     } else {
-        report.outcome.words()
+        report.outcome.description()
     }
 }
 

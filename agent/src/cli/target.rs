@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Args;
 use watchfire_config::{AgentConfig, CheckUrl, ResolverConfig, key_value};
 use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
-use watchfire_probe_core::kind::{KINDS, usual_port};
+use watchfire_probe_core::kind::{KINDS, default_port};
 use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_probe_core::{HostName, KIND_KEYS, Kind, TlsSpec};
 
@@ -159,10 +159,13 @@ impl Target {
         Ok(Self {
             kind,
             host: host.trim_matches(['[', ']']).to_owned(),
-            port: uri.port_u16().or_else(|| usual_port(kind)).ok_or_else(|| {
-                let name = "to probe an origin by name, pass --config FILE";
-                format!("the target \"{text}\" has no port\n  help: {hint}; {name}")
-            })?,
+            port: uri
+                .port_u16()
+                .or_else(|| default_port(kind))
+                .ok_or_else(|| {
+                    let name = "to probe an origin by name, pass --config FILE";
+                    format!("the target \"{text}\" has no port\n  help: {hint}; {name}")
+                })?,
             path: format!("/{}", url.path.strip_prefix('/').unwrap_or(url.path)),
         })
     }
@@ -203,7 +206,7 @@ impl Target {
     /// Returns the value for the HTTP Host header, which includes the port unless it is the kind's
     /// default.
     pub(super) fn host_header(&self) -> String {
-        let default = usual_port(self.kind).unwrap_or(80);
+        let default = default_port(self.kind).unwrap_or(80);
         // Strip the IPv6 zone ID, which is meaningful only on this host.
         let host = self.host.split('%').next().unwrap_or_default();
         let host = if host.contains(':') {

@@ -136,13 +136,13 @@ fn format_captured_bytes(cut: &TruncatedBytes, kind: &Kind, direction: Direction
         Direction::Received => (None, &cut.head[..]),
     };
     let beyond = cut.bytes.saturating_sub(cut.head.len() as u64);
-    let head = kind.legible(rest).into_owned();
+    let head = kind.to_readable(rest).into_owned();
     let own = TruncatedBytes {
         bytes: head.len() as u64 + beyond,
         head,
     };
     let header = header.map(|header| format!("[PROXY header {}]", header.as_str()));
-    let own = format_payload_lines(&own, kind.has_heads(), direction);
+    let own = format_payload_lines(&own, kind.has_http_headers(), direction);
     header.into_iter().chain(own).collect()
 }
 

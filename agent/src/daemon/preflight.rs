@@ -272,7 +272,7 @@ fn check_events_file(file: &Path) -> Option<(String, String)> {
 }
 
 fn check_ca_file(to: &str, file: &Path) -> Option<(String, String)> {
-    let error = watchfire_probe::trusted(Some(file)).err()?;
+    let error = watchfire_probe::load_ca_certificates(Some(file)).err()?;
     Some((
         format!("events.{to}.ca_file: {error}"),
         "correct the path, or remove ca_file to trust the system's CA certificates".into(),

@@ -69,7 +69,7 @@ impl Names {
             announced: Announced::load(config, links),
             names_file,
             is_dirty: false,
-            families: Families::here(),
+            families: Families::detect(),
         })
     }
 
@@ -221,7 +221,7 @@ impl Names {
         origins: &mut Origins,
         probe_policy: ProbePolicy<'_>,
     ) -> Option<OriginChange> {
-        let here = Families::here();
+        let here = Families::detect();
         let same = std::mem::replace(&mut self.families, here) == here;
         let mut address_cache = lock_ignoring_poison(&self.address_cache);
         log_warnings(match same {

@@ -173,7 +173,8 @@ impl QueryDriver {
         poll_files.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let (due, has_names) = self.start_due_queries();
-            let sleep = tokio::time::sleep(due.since(clock::now()).min(FILES_POLL));
+            let sleep =
+                tokio::time::sleep(due.saturating_duration_since(clock::now()).min(FILES_POLL));
             tokio::select! {
                 () = self.shared.scheduled.notified() => {}
                 Some(ended) = self.tasks.join_next_with_id() => {

@@ -110,7 +110,7 @@ impl Datagrams {
         };
         // The timestamp uses the wall clock, which can jump, so the age is capped by the monotonic
         // time since the socket was last empty.
-        let max_age = clock::now().since(self.last_empty_at);
+        let max_age = clock::now().saturating_duration_since(self.last_empty_at);
         let age = stamped.map_or(max_age, |at| {
             clock::since_unix_epoch().saturating_sub(at).min(max_age)
         });
@@ -255,7 +255,7 @@ mod tests {
             let received = two.receive(&mut buffer).expect("read").expect("there");
             tries += 1;
             if received.age >= Duration::from_millis(29) || tries == 50 {
-                break (received, clock::now().since(before));
+                break (received, clock::now().saturating_duration_since(before));
             }
         };
         assert_eq!(received.from, one.local_addr().expect("bound"));

@@ -64,7 +64,9 @@ pub(super) struct GossipDriver {
 impl GossipDriver {
     /// Returns the number of seconds since the gossip thread started.
     pub(super) fn uptime_s(&self) -> u64 {
-        clock::now().since(self.started).as_secs()
+        clock::now()
+            .saturating_duration_since(self.started)
+            .as_secs()
     }
 
     /// Notifies the control thread of changes in the host names that must be resolved, if its queue

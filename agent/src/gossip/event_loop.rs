@@ -98,14 +98,16 @@ pub(super) fn run_event_loop(
         }
         // `late` is the wake-up delay, caused by CPU starvation or a long previous iteration.
         let began = clock::now();
-        let late = began.since(due).max(began.since(now).saturating_sub(sleep));
+        let late = began
+            .saturating_duration_since(due)
+            .max(began.saturating_duration_since(now).saturating_sub(sleep));
         if late >= LATE {
             state.driver.host.handle(began, Input::Late(late));
         }
         if let Err(ending) = state.run_iteration() {
             return ending;
         }
-        let took = clock::now().since(began);
+        let took = clock::now().saturating_duration_since(began);
         state.driver.observer.record_iteration_time(took);
         if took >= LATE {
             state.driver.host.handle(clock::now(), Input::Late(took));
@@ -150,7 +152,7 @@ impl LoopState {
             .next_timeout()
             .min(self.last_heartbeat + TABLE_HEARTBEAT_LATEST)
             .min(self.next_bulk_work_at())
-            .since(now);
+            .saturating_duration_since(now);
         if self.unflushed {
             return sleep.min(FLUSH_RETRY_DELAY);
         }
@@ -182,7 +184,7 @@ impl LoopState {
         if self.driver.recorder.flush_deadline() <= now {
             self.driver.recorder.flush();
         }
-        if now.since(self.last_heartbeat) >= TABLE_HEARTBEAT {
+        if now.saturating_duration_since(self.last_heartbeat) >= TABLE_HEARTBEAT {
             self.last_heartbeat = now;
             self.driver.host.write_heartbeat(clock::now_ns());
             self.driver
@@ -209,7 +211,7 @@ impl LoopState {
 
     fn fire_due_timers(&mut self) -> LoopResult {
         let now = clock::now();
-        if self.udp_unread && now.since(self.ticked) < TICK_WHILE_UNREAD {
+        if self.udp_unread && now.saturating_duration_since(self.ticked) < TICK_WHILE_UNREAD {
             return Ok(());
         }
         if self.driver.host.next_timeout() <= now {
@@ -301,7 +303,7 @@ impl LoopState {
                 }
             }
             self.execute_effects()?;
-            if clock::now().since(began) >= TIME_PER_TURN {
+            if clock::now().saturating_duration_since(began) >= TIME_PER_TURN {
                 break;
             }
         }
@@ -341,7 +343,7 @@ impl LoopState {
         while let Ok(command) = self.commands.queue.try_recv() {
             self.executor.handle_command(command, &mut self.driver);
             self.execute_effects()?;
-            if clock::now().since(began) >= TIME_PER_TURN {
+            if clock::now().saturating_duration_since(began) >= TIME_PER_TURN {
                 return Ok(());
             }
         }
@@ -367,6 +369,6 @@ impl TimeBudget {
     fn is_exhausted(&self, items_done: usize) -> bool {
         items_done > 0
             && items_done.is_multiple_of(ITEMS_PER_TIME_CHECK)
-            && clock::now().since(self.began) >= TIME_PER_TURN
+            && clock::now().saturating_duration_since(self.began) >= TIME_PER_TURN
     }
 }

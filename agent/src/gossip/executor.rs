@@ -65,19 +65,25 @@ impl Executor {
                 Effect::BulkSend { conn, bytes } => driver.streams.send(conn, &bytes, registry),
                 Effect::BulkClose { conn } => driver.streams.close(conn, registry),
                 Effect::Probe(what) => execute_probe_effect(&mut driver.prober, what),
-                Effect::Queried { query, said } => {
+                Effect::Queried {
+                    query,
+                    responses: said,
+                } => {
                     self.queries.on_query_finished(query, &said, driver);
                 }
-                Effect::Published { check, what } => self.observe_verdict(driver, check, what),
-                Effect::Turned(turned) => {
-                    let (check, from, what) = (turned.check, turned.from, turned.what);
+                Effect::Published {
+                    check,
+                    verdict: what,
+                } => self.observe_verdict(driver, check, what),
+                Effect::Transition(turned) => {
+                    let (check, from, what) = (turned.check, turned.from, turned.verdict);
                     let origins = [turned.origin].into();
                     record_transition(driver, clock::wall_ms(), check, origins, Some(from), what);
                 }
                 Effect::PersistEpoch(epoch) => {
                     driver.epoch.send_replace(epoch);
                 }
-                Effect::KeepOverrides(kept) => {
+                Effect::PersistOverrides(kept) => {
                     driver.kept.send_replace(kept);
                 }
                 Effect::Left => return Err(ExitReason::Left),
@@ -113,9 +119,9 @@ impl Executor {
                         log::log_event(event, &driver.host, &driver.rejected_senders);
                     }
                 }
-                Effect::Trouble(trouble) => log::log_host_error(trouble),
-                Effect::Local(LocalChange::ConnectionTested(ask, is_accepted)) => {
-                    if let Some(reply) = self.connection_tests.remove(&ask) {
+                Effect::TableProblem(trouble) => log::log_host_error(trouble),
+                Effect::Local(LocalChange::ConnectionTested(request_id, is_accepted)) => {
+                    if let Some(reply) = self.connection_tests.remove(&request_id) {
                         let _ = reply.send(is_accepted);
                     }
                 }
@@ -172,7 +178,7 @@ impl Executor {
                 driver
                     .host
                     .set_destination_limits(now, Arc::clone(&throttled_destinations));
-                driver.prober.share_out(throttled_destinations);
+                driver.prober.set_destination_demand(throttled_destinations);
             }
             Command::Announced(marks) => super::mark_templates(&mut driver.host, now, marks),
             Command::FailingAddresses(reply) => {
@@ -184,8 +190,8 @@ impl Executor {
             }
             Command::Unprobed(names) => driver.host.set_unprobed_servers(now, names),
             Command::TestConnection(name, reply) => {
-                if let Some(ask) = driver.host.test_connection(now, &name) {
-                    self.connection_tests.insert(ask, reply);
+                if let Some(request_id) = driver.host.test_connection(now, &name) {
+                    self.connection_tests.insert(request_id, reply);
                 }
             }
             Command::Failures(names) => {
@@ -205,7 +211,7 @@ impl Executor {
                 driver.host.handle(now, Input::Seeds(seeds));
             }
             Command::Keys(keys) => driver.host.handle(now, Input::Keys(keys)),
-            Command::Trust(trust) => driver.prober.trust(&trust),
+            Command::Trust(trust) => driver.prober.set_trusted_roots(&trust),
             Command::Drain(drain) => {
                 driver.draining = drain;
                 tracing::info!(
@@ -237,7 +243,9 @@ impl Executor {
             Command::Suggest(part, reply) => drop(reply.send(super::why::suggest(&part, driver))),
             Command::Query(name, reply) => self.queries.start_round(&name, reply, driver),
             Command::Leave => driver.host.handle(now, Input::Leave),
-            Command::Heartbeat(reply) => drop(reply.send(driver.prober.statistics().oldest_beat())),
+            Command::Heartbeat(reply) => {
+                _ = reply.send(driver.prober.statistics().max_heartbeat_age());
+            }
             // Sending a reply fails only if the requester has stopped waiting, which is harmless.
             Command::Status(reply) => {
                 let generations = self.periodic_tasks.config_generations(driver);
@@ -339,13 +347,13 @@ fn execute_probe_effect(prober: &mut Prober, what: ProbeEffect) {
             tenant,
         } => prober.retarget(tenant, spec),
         ProbeEffect::Stop(check) => prober.stop_check(check),
-        ProbeEffect::Attend(check) => prober.attend(check),
+        ProbeEffect::ReportNextOutcome(check) => prober.report_next_outcome(check),
         ProbeEffect::Expedite(check) => prober.expedite(check),
-        ProbeEffect::Ask {
+        ProbeEffect::ProbeOnce {
             check: _,
             spec,
             tenant,
-            ask,
-        } => prober.ask(tenant, spec, ask),
+            request_id,
+        } => prober.probe_once(tenant, spec, request_id),
     }
 }

@@ -34,7 +34,8 @@ pub(super) fn list_gossip_faults(node: &Node) -> Vec<GossipFault> {
         described.kind = key.map_or("unknown", |(_, key)| key).to_owned();
         (described.author, described.peer) = (name_of(fault.author), name_of(fault.peer));
         described.address = fault.addr.to_string();
-        let age_ms = u64::try_from(now.since(fault.since).as_millis()).unwrap_or(u64::MAX);
+        let age_ms = u64::try_from(now.saturating_duration_since(fault.since).as_millis())
+            .unwrap_or(u64::MAX);
         described.since_ms = clock::wall_ms().saturating_sub(age_ms);
         described
     };

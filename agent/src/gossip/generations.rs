@@ -40,7 +40,7 @@ impl Generations {
                 let since = self.appeared.get(&digest).copied().unwrap_or(now);
                 Generation {
                     digest: format_short_digest(digest),
-                    for_s: now.since(since).as_secs(),
+                    for_s: now.saturating_duration_since(since).as_secs(),
                     members,
                 }
             })

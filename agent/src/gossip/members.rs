@@ -45,7 +45,7 @@ pub(super) fn member_statuses(node: &Node) -> Vec<MemberStatus> {
                 clock_sample => clock_sample.map(|(off, _)| off),
             },
             answered_ms_ago: clock_sample(member.actor.node)
-                .map(|(_, at)| now.since(at).as_millis() as u64),
+                .map(|(_, at)| now.saturating_duration_since(at).as_millis() as u64),
             protocol: Some(member.profile.protocol_max),
         })
         .collect();

@@ -136,7 +136,7 @@ impl Gossip {
         host.set_unprobed_servers(crate::clock::now(), unprobed);
         let loaded = load(&mut |marks, change| {
             let now = crate::clock::now();
-            host.record_load_time(now, now.since(began));
+            host.record_load_time(now, now.saturating_duration_since(began));
             mark_templates(&mut host, now, marks);
             host.configure_origins(now, change);
         });

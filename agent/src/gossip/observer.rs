@@ -132,7 +132,7 @@ impl Observer {
             && previous != self.me
             && let Some(since) = self.suspected.get(&previous)
         {
-            let gap = now.since(*since);
+            let gap = now.saturating_duration_since(*since);
             self.timings.takeover_gap.observe(gap.as_secs_f64());
             took_over = true;
         }

@@ -196,7 +196,7 @@ impl PeriodicTasks {
         } else {
             0
         };
-        driver.prober.correct_clock(ahead_ms / 1_000);
+        driver.prober.set_clock_offset(ahead_ms / 1_000);
     }
 
     /// Passes the load of the probe threads to the core, and logs the start and the end of an
@@ -218,9 +218,9 @@ impl PeriodicTasks {
 
     /// Notifies the core, and logs it, when the probe threads lose or regain the ability to probe.
     fn monitor_prober_health(now: Time, driver: &mut GossipDriver) {
-        let ailment = driver.prober.statistics().ailment();
-        if driver.host.set_prober_healthy(now, ailment.is_none()) {
-            match ailment {
+        let fault = driver.prober.statistics().fault();
+        if driver.host.set_prober_healthy(now, fault.is_none()) {
+            match fault {
                 None => tracing::info!("this agent can probe again"),
                 Some(why) => tracing::warn!(
                     because = %why,

@@ -43,7 +43,7 @@ impl OpenQueries {
         let remaining_checks = match driver.host.catalogue().checks_of(name) {
             Some(OriginChecks::One(check)) => VecDeque::from([(*check, None)]),
             Some(OriginChecks::Several(several)) => {
-                let called = several.called.iter().cloned().map(Some);
+                let called = several.check_names.iter().cloned().map(Some);
                 several.checks.iter().copied().zip(called).collect()
             }
             None => {

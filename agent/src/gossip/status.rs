@@ -105,7 +105,7 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         prober_ailment: driver
             .prober
             .statistics()
-            .ailment()
+            .fault()
             .map(|why| why.key().to_owned()),
         ..Status::default()
     };

@@ -28,7 +28,7 @@ pub(super) fn build_summary(driver: &GossipDriver) -> AgentSummary {
         prober_ailment: driver
             .prober
             .statistics()
-            .ailment()
+            .fault()
             .map(|why| why.key().to_owned()),
         checks: driver.host.catalogue().check_count(),
         members: member_statuses(node),

@@ -151,7 +151,7 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
     let (decides, combine) = match checks {
         OriginChecks::One(_) => (all.pop()?, None),
         OriginChecks::Several(several) => {
-            for (check, called) in all.iter_mut().zip(&several.called) {
+            for (check, called) in all.iter_mut().zip(&several.check_names) {
                 check.called = Some(called.to_string());
             }
             let decides = find_deciding_check(name, &all, driver)?;
@@ -246,8 +246,8 @@ pub(super) fn suggest(part: &str, driver: &GossipDriver) -> Vec<String> {
 /// Returns the one of `checks` that determines the combined verdict of `name`.
 fn find_deciding_check(name: &str, checks: &[CheckWhy], driver: &GossipDriver) -> Option<CheckWhy> {
     match driver.host.publisher().combined_verdict(name)? {
-        CombinedVerdict::Is(index, _) => checks.get(index).cloned(),
-        CombinedVerdict::NotYet => explain_pending_verdict(checks),
+        CombinedVerdict::Decided(index, _) => checks.get(index).cloned(),
+        CombinedVerdict::Pending => explain_pending_verdict(checks),
     }
 }
 

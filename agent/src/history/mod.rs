@@ -290,7 +290,7 @@ impl RecorderWorker {
         let mut next_heartbeat = clock::now() + HISTORY_HEARTBEAT;
         loop {
             let again = after(match self.is_flushed() {
-                true => next_heartbeat.since(clock::now()),
+                true => next_heartbeat.saturating_duration_since(clock::now()),
                 false => FLUSH_INTERVAL,
             });
             let mut last = false;

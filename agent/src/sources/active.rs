@@ -11,7 +11,7 @@ use std::time::Duration;
 use watchfire_config::{OriginSet, Scope, merge};
 use watchfire_host::{OriginChange, Origins};
 use watchfire_probe::{Tenant, ThrottledDestinations};
-use watchfire_probe_core::crowd::{Demand, Limits};
+use watchfire_probe_core::demand::{Demand, Limits};
 
 use crate::file_list::{ExaminedFiles, FileList};
 
@@ -96,7 +96,10 @@ impl ActiveOrigins {
     fn add_fixed(&mut self, checks: &Origins) {
         let mut names = BTreeSet::new();
         names.extend(checks.tenants.values());
-        let names: HashMap<_, _> = names.into_iter().map(|it| (Tenant::of(it), it)).collect();
+        let names: HashMap<_, _> = names
+            .into_iter()
+            .map(|it| (Tenant::from_name(it), it))
+            .collect();
         for Demand {
             addr,
             tenant,
@@ -144,7 +147,7 @@ impl ActiveOrigins {
                 interval,
             })
         });
-        ThrottledDestinations::of(fixed.chain(variable.iter().copied()), limits)
+        ThrottledDestinations::from_demands(fixed.chain(variable.iter().copied()), limits)
     }
 
     /// Returns every tenant that can appear in the result of `rate_limited_destinations`. A tenant

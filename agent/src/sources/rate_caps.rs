@@ -19,9 +19,9 @@ pub(super) fn format_warnings<'a>(
     let names: BTreeSet<&Arc<str>> = tenants.collect();
     let names: HashMap<Tenant, &Arc<str>> = names
         .into_iter()
-        .map(|name| (Tenant::of(name), name))
+        .map(|name| (Tenant::from_name(name), name))
         .collect();
-    let mut all: Vec<_> = throttled_destinations.all().collect();
+    let mut all: Vec<_> = throttled_destinations.iter().collect();
     all.sort_by_key(|&(addr, tenant, gap)| (Reverse(gap), addr, tenant));
     let more = all.len().saturating_sub(RATE_LIMIT_WARNINGS_MAX);
     let one = |(addr, tenant, gap): (IpAddr, Tenant, Duration)| {

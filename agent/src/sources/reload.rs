@@ -167,7 +167,7 @@ impl Configuration {
         self.addresses_changed = false;
         let throttled_destinations = self
             .active
-            .rate_limited_destinations(&self.agent.probe.limits());
+            .rate_limited_destinations(&self.agent.probe.rate_limits());
         if throttled_destinations == *self.throttled_destinations {
             return;
         }
@@ -506,7 +506,7 @@ impl Configuration {
             gossip.send(Command::Capacity(agent.capacity)).await;
         }
         self.origin_sources.reconfigure(&agent);
-        self.addresses_changed |= agent.probe.limits() != self.agent.probe.limits();
+        self.addresses_changed |= agent.probe.rate_limits() != self.agent.probe.rate_limits();
         restart::apply_reloadable_settings(&mut self.agent, agent);
     }
 }

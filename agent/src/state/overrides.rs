@@ -179,7 +179,7 @@ fn parse_overrides(text: &str) -> Result<PersistedOverrides, String> {
                 epoch: row.epoch,
                 boot: row.boot,
             },
-            op: Op::from_word(&row.op)
+            op: Op::parse(&row.op)
                 .ok_or_else(|| format!("unknown override operation \"{}\"", row.op))?,
             at_ms: row.at_ms,
             until_ms: row.until_ms.unwrap_or(0),

@@ -73,9 +73,8 @@ impl ThrottledDestinations {
     }
 
     /// Computes the minimum intervals from the demands of all configured checks.
-    #[doc(alias = "from_demands")]
     #[must_use]
-    pub fn of(demands: impl Iterator<Item = Demand> + Clone, limits: &Limits) -> Self {
+    pub fn from_demands(demands: impl Iterator<Item = Demand> + Clone, limits: &Limits) -> Self {
         let at = |demand: Demand| Demand {
             addr: demand.addr.to_canonical(),
             ..demand
@@ -99,39 +98,35 @@ impl ThrottledDestinations {
 
     /// Returns the minimum interval that the per-address limit imposes on the checks of `tenant` at
     /// `addr`, or zero if they are not throttled.
-    #[doc(alias = "address_min_interval")]
     #[must_use]
-    pub fn at_address(&self, addr: IpAddr, tenant: Tenant) -> Duration {
+    pub fn address_min_interval(&self, addr: IpAddr, tenant: Tenant) -> Duration {
         let gap = self.addresses.get(&(addr, tenant));
         gap.copied().unwrap_or_default()
     }
 
     /// Returns the minimum interval that the per-prefix limit imposes on the checks of `tenant`, or
     /// zero if they are not throttled. `prefix` is the network address.
-    #[doc(alias = "prefix_min_interval")]
     #[must_use]
-    pub fn in_prefix(&self, prefix: IpAddr, tenant: Tenant) -> Duration {
+    pub fn prefix_min_interval(&self, prefix: IpAddr, tenant: Tenant) -> Duration {
         let gap = self.prefixes.get(&(prefix, tenant));
         gap.copied().unwrap_or_default()
     }
 
     /// Returns the minimum probe interval that the per-address and per-prefix rate limits impose on
     /// the checks of `tenant` at `addr`, or zero if these checks are not throttled.
-    #[doc(alias = "min_interval")]
     #[must_use]
-    pub fn gap(&self, addr: IpAddr, tenant: Tenant) -> Duration {
+    pub fn min_interval(&self, addr: IpAddr, tenant: Tenant) -> Duration {
         if self.is_empty() {
             return Duration::ZERO;
         }
         let addr = addr.to_canonical();
         let prefix = self.limits.prefix(addr);
-        self.at_address(addr, tenant)
-            .max(self.in_prefix(prefix, tenant))
+        self.address_min_interval(addr, tenant)
+            .max(self.prefix_min_interval(prefix, tenant))
     }
 
     /// Returns the address or prefix, the tenant and the minimum interval of every throttled entry.
-    #[doc(alias = "iter")]
-    pub fn all(&self) -> impl Iterator<Item = (IpAddr, Tenant, Duration)> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = (IpAddr, Tenant, Duration)> + '_ {
         let all = self.addresses.iter().chain(&self.prefixes);
         all.map(|(&(addr, tenant), &gap)| (addr, tenant, gap))
     }
@@ -228,7 +223,7 @@ mod tests {
     fn make_demands(count: u8, of: &str, host: u8, interval_ms: u64) -> Vec<Demand> {
         let one = |_| Demand {
             addr: [192, 0, 2, host].into(),
-            tenant: Tenant::of(of),
+            tenant: Tenant::from_name(of),
             interval: Duration::from_millis(interval_ms),
         };
         (0..count).map(one).collect()
@@ -239,7 +234,7 @@ mod tests {
         of: &str,
         host: u8,
     ) -> Duration {
-        throttled_destinations.gap([192, 0, 2, host].into(), Tenant::of(of))
+        throttled_destinations.min_interval([192, 0, 2, host].into(), Tenant::from_name(of))
     }
 
     #[test]
@@ -249,7 +244,7 @@ mod tests {
             make_demands(50, "b", 1, 100),
         ]
         .concat();
-        assert!(ThrottledDestinations::of(all.iter().copied(), &LIMITS).is_empty());
+        assert!(ThrottledDestinations::from_demands(all.iter().copied(), &LIMITS).is_empty());
     }
 
     #[test]
@@ -263,7 +258,8 @@ mod tests {
             per_prefix: None,
             ..LIMITS
         };
-        let throttled_destinations = ThrottledDestinations::of(all.concat().into_iter(), &limits);
+        let throttled_destinations =
+            ThrottledDestinations::from_demands(all.concat().into_iter(), &limits);
         assert_eq!(
             min_interval_for(&throttled_destinations, "little", 1),
             Duration::ZERO
@@ -286,7 +282,7 @@ mod tests {
             make_demands(100, "a", 1, 1_000),
         ]
         .concat();
-        let throttled_destinations = ThrottledDestinations::of(all.into_iter(), &LIMITS);
+        let throttled_destinations = ThrottledDestinations::from_demands(all.into_iter(), &LIMITS);
         // The minimum interval slows down the 10 ms checks, but not the 1 s checks.
         assert_eq!(
             min_interval_for(&throttled_destinations, "a", 1),
@@ -297,9 +293,10 @@ mod tests {
     #[test]
     fn the_prefix_limit_applies_independently() {
         let hosts = (0..20).flat_map(|host| make_demands(9, "a", host, 10));
-        let throttled_destinations = ThrottledDestinations::of(hosts.clone(), &LIMITS);
+        let throttled_destinations = ThrottledDestinations::from_demands(hosts.clone(), &LIMITS);
         assert_eq!(
-            throttled_destinations.at_address([192, 0, 2, 1].into(), Tenant::of("a")),
+            throttled_destinations
+                .address_min_interval([192, 0, 2, 1].into(), Tenant::from_name("a")),
             Duration::ZERO
         );
         // The 180 checks share 10,000 probes per second.
@@ -311,6 +308,6 @@ mod tests {
             per_prefix: None,
             ..LIMITS
         };
-        assert!(ThrottledDestinations::of(hosts, &none).is_empty());
+        assert!(ThrottledDestinations::from_demands(hosts, &none).is_empty());
     }
 }

@@ -18,9 +18,8 @@ pub struct Transition {
 impl Transition {
     /// Returns `true` if the response that caused this transition is worth storing for diagnosis.
     /// This excludes Unknown to Up, which every healthy check goes through at startup.
-    #[doc(alias = "is_notable")]
     #[must_use]
-    pub const fn is_news(self) -> bool {
+    pub const fn is_notable(self) -> bool {
         !matches!((self.from, self.to), (Verdict::Unknown, Verdict::Up))
     }
 }
@@ -153,11 +152,14 @@ impl Health {
     }
 
     /// Returns `true` if the next outcome can change the verdict, other than from Unknown to Up
-    /// (see [`Transition::is_news`]).
-    #[doc(alias = "may_transition")]
+    /// (see [`Transition::is_notable`]).
     #[must_use]
-    pub fn may_turn(&self) -> bool {
-        let turns = |pass| self.clone().record(pass).is_some_and(Transition::is_news);
+    pub fn may_transition(&self) -> bool {
+        let turns = |pass| {
+            self.clone()
+                .record(pass)
+                .is_some_and(Transition::is_notable)
+        };
         turns(false) || turns(true)
     }
 

@@ -150,8 +150,7 @@ pub fn number(
 /// # Errors
 ///
 /// Fails if the value is not one of the strings in `words`.
-#[doc(alias = "choice")]
-pub fn word<T: Copy>(
+pub fn choice<T: Copy>(
     keys: &mut dyn Keys,
     key: &'static str,
     words: &[(&str, T)],
@@ -179,8 +178,7 @@ pub fn word<T: Copy>(
 /// # Errors
 ///
 /// Fails if the value is not a table of strings.
-#[doc(alias = "string_table")]
-pub fn texts(
+pub fn string_table(
     keys: &mut dyn Keys,
     key: &'static str,
 ) -> Result<Option<Vec<(String, String)>>, KeyError> {

@@ -68,9 +68,7 @@
 )]
 
 pub mod check;
-#[doc(alias = "demand")]
-#[path = "demand.rs"]
-pub mod crowd;
+pub mod demand;
 mod egress;
 mod encoding;
 pub mod engine;
@@ -86,14 +84,12 @@ pub mod policy;
 pub mod rate;
 pub mod schedule;
 mod shelf;
-#[doc(alias = "thread_health")]
-#[path = "thread_health.rs"]
-pub mod sickness;
 mod socket_mode;
 pub mod stats;
 pub mod stream;
 pub mod tape;
 mod tenant;
+pub mod thread_health;
 pub mod trace;
 mod weak_cache;
 mod wheel;

@@ -50,9 +50,8 @@ impl Outcome {
     }
 
     /// Returns a human-readable description of the reason, phrased to follow "because".
-    #[doc(alias = "description")]
     #[must_use]
-    pub const fn words(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Pass => Reason::Passed.words(),
             Self::Fail(reason) => reason.words(),

@@ -279,12 +279,11 @@ impl Policy {
     /// # Errors
     ///
     /// Returns the rule that denies `target`.
-    #[doc(alias = "verify")]
-    pub fn judge(&self, target: SocketAddr) -> Result<(), Denial> {
+    pub fn verify(&self, target: SocketAddr) -> Result<(), Denial> {
         self.verify_for(target, None)
     }
 
-    /// Verifies `target` like [`judge`](Self::judge), for a check that the user `tenant_uid` defines.
+    /// Verifies `target` like [`verify`](Self::verify), for a check that the user `tenant_uid` defines.
     /// For a tenant, private addresses are denied by default too.
     ///
     /// # Errors
@@ -391,7 +390,7 @@ mod tests {
     }
 
     fn describe_decision(policy: &Policy, target: &str) -> String {
-        match policy.judge(target.parse().unwrap()) {
+        match policy.verify(target.parse().unwrap()) {
             Ok(()) => "allowed".to_owned(),
             Err(denial) => denial.to_string(),
         }

@@ -89,7 +89,7 @@ pub struct Share {
     /// The number of the tenant's checks at this destination.
     checks: AtomicU32,
     /// The minimum probe interval of the tenant's checks at this destination, in microseconds, as
-    /// computed by [`ThrottledDestinations`](crate::crowd::ThrottledDestinations).
+    /// computed by [`ThrottledDestinations`](crate::demand::ThrottledDestinations).
     gap_us: AtomicU64,
 }
 
@@ -107,8 +107,7 @@ impl Share {
     }
 
     /// Sets the minimum probe interval of the checks in this share.
-    #[doc(alias = "set_min_interval")]
-    pub fn set_gap(&self, gap: Duration) {
+    pub fn set_min_interval(&self, gap: Duration) {
         let gap_us = u64::try_from(gap.as_micros()).unwrap_or(u64::MAX);
         self.gap_us.store(gap_us, Ordering::Relaxed);
     }
@@ -239,9 +238,8 @@ pub struct Caps {
 
 impl Caps {
     /// Returns the minimum probe interval that the limits impose, or zero if there is none.
-    #[doc(alias = "min_interval")]
     #[must_use]
-    pub fn gap(&self) -> Duration {
+    pub fn min_interval(&self) -> Duration {
         let caps = self.address.iter().chain(&self.prefix);
         let gap_us = caps.map(|cap| cap.share.gap_us.load(Ordering::Relaxed));
         Duration::from_micros(gap_us.max().unwrap_or(0))
@@ -265,7 +263,7 @@ impl Caps {
                 .saturating_sub(now.0);
             used_us + pace.cost_us <= (BURST_US / 4).max(pace.cost_us)
         };
-        self.gap().is_zero() && self.address.iter().chain(&self.prefix).all(has_spare)
+        self.min_interval().is_zero() && self.address.iter().chain(&self.prefix).all(has_spare)
     }
 
     /// Charges one probe to the per-address and per-prefix rate limits. Returns `false`, and

@@ -73,8 +73,7 @@ impl Schedule {
     /// A batch has about [`GATHERED`] probes. It has more on a busy thread, and fewer if the rate
     /// is too low for even the coarsest granularity. A change of granularity can shift a check's
     /// next due time.
-    #[doc(alias = "set_batching_rate")]
-    pub fn gather(&mut self, per_1000_s: u64) {
+    pub fn set_batching_rate(&mut self, per_1000_s: u64) {
         let time_of_us = |starts: u64| starts * 1_000_000_000 / per_1000_s.max(1);
         // After a sleep, the kernel's network code runs with cold caches, which can cost as much
         // as 25 probes.
@@ -205,9 +204,8 @@ impl NextDue {
 /// Returns the probe interval for a check in the state `health`, and whether that is the base
 /// interval. Only probes at the base interval are aligned to a fixed offset. If `hurry` is `false`,
 /// the check's `fast_interval` is not used.
-#[doc(alias = "current_interval")]
 #[must_use]
-pub fn step(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) {
+pub fn current_interval(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) {
     let other = if health.in_doubt() && !hurry {
         None
     } else if health.in_doubt() {
@@ -311,7 +309,7 @@ mod tests {
         };
         // At 120 probes per second, the starts fall on ten instants per second.
         for (checks, seconds) in [(120, 1), (600, 5)] {
-            schedule.gather(120_000);
+            schedule.set_batching_rate(120_000);
             let seen = instants(&schedule, checks, SECOND * seconds);
             assert_eq!(seen.len() as u32, 10 * seconds);
             assert!(seen.iter().all(|due| due.0 % 100_000 == 77_777));
@@ -324,13 +322,13 @@ mod tests {
         assert!(odd.len() <= 21 && odd.iter().all(|due| due.0 % 50_000 == 27_777));
         // A busy thread uses the coarsest grid that keeps its batches within the limit.
         for (per_s, wake_ups) in [(1_600, 50), (15_000, 100), (50_000, 200)] {
-            schedule.gather(per_s * 1_000);
+            schedule.set_batching_rate(per_s * 1_000);
             assert_eq!(instants(&schedule, per_s, SECOND).len(), wake_ups);
         }
-        schedule.gather(200_000_000);
+        schedule.set_batching_rate(200_000_000);
         assert!(instants(&schedule, 1_600, SECOND).len() > 1_500);
         // At very low rates, the coarsest grid limits how far a start is moved.
-        schedule.gather(1);
+        schedule.set_batching_rate(1);
         assert_eq!(schedule.grid_us, GRIDS_US[0]);
     }
 
@@ -345,7 +343,7 @@ mod tests {
         ) {
             let plain = Schedule::new(Time(0), 77);
             let mut gathered = plain.shifted(shift);
-            gathered.gather(per_1000_s);
+            gathered.set_batching_rate(per_1000_s);
             let interval = Duration::from_micros(interval_us);
             let due = gathered.first(check_id(n), interval, Time(from));
             prop_assert!(due.0 >= from && due.0 - from < interval_us);

@@ -14,9 +14,8 @@ impl Tenant {
     pub const NOBODY: Self = Self(0);
 
     /// Returns the id of the tenant called `name`.
-    #[doc(alias = "from_name")]
     #[must_use]
-    pub fn of(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         Self(CheckId::of_canonical(name.as_bytes()).prefix())
     }
 }

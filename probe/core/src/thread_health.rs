@@ -40,7 +40,7 @@ impl ThreadHealthTracker {
     /// local errors. A sample that is too small is ignored.
     pub fn observe(&mut self, now: Time, local_errors: u64, outcomes: u64) -> bool {
         if outcomes < UNHEALTHY_MIN_OUTCOMES {
-            if self.is_unhealthy && now.since(self.since) >= self.retry_delay {
+            if self.is_unhealthy && now.saturating_duration_since(self.since) >= self.retry_delay {
                 self.mark_healthy(now);
             }
         } else if local_errors * 2 >= outcomes {
@@ -53,7 +53,7 @@ impl ThreadHealthTracker {
 
     fn mark_unhealthy(&mut self, now: Time) {
         if !self.is_unhealthy {
-            if now.since(self.since) >= UNHEALTHY_RETRY_DELAY_MAX {
+            if now.saturating_duration_since(self.since) >= UNHEALTHY_RETRY_DELAY_MAX {
                 self.retry_delay = Duration::ZERO;
             }
             let backoff = Backoff::new(UNHEALTHY_RETRY_DELAY, UNHEALTHY_RETRY_DELAY_MAX);
@@ -75,9 +75,8 @@ impl ThreadHealthTracker {
 /// Probes that were late, or that exceeded their tenant's share of the concurrency slots, do not
 /// count. A member already hands over any check that stays unmeasured for a long time, and the POP
 /// must keep probing even if all members are late.
-#[doc(alias = "is_local_error")]
 #[must_use]
-pub const fn is_ours(outcome: Outcome) -> bool {
+pub const fn is_local_error(outcome: Outcome) -> bool {
     matches!(
         outcome,
         Outcome::NotMeasured(
@@ -103,7 +102,7 @@ mod tests {
     /// A simulated thread that reports its outcomes once a second.
     struct Thread {
         now: Time,
-        sickness: ThreadHealthTracker,
+        tracker: ThreadHealthTracker,
     }
 
     impl Thread {
@@ -111,13 +110,13 @@ mod tests {
             let now = Time(7_000_000);
             Self {
                 now,
-                sickness: ThreadHealthTracker::new(now),
+                tracker: ThreadHealthTracker::new(now),
             }
         }
 
         fn advance_one_second(&mut self, (local_errors, outcomes): (u64, u64)) -> bool {
             self.now += SECOND;
-            self.sickness.observe(self.now, local_errors, outcomes)
+            self.tracker.observe(self.now, local_errors, outcomes)
         }
 
         /// Advances time without outcomes, and returns the seconds until the thread is healthy.

@@ -69,7 +69,7 @@ impl Benchmark {
         // Free the drafts, so that the memory measurement counts each check only once.
         drop(plan.specs);
         let spans = take_samples(&prober).map(Span::new).collect();
-        prober.set_hurry(false);
+        prober.set_fast_interval_enabled(false);
         for check in checks {
             prober.start_check(Tenant::NOBODY, Arc::new(check), Start::default());
         }

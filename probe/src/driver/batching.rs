@@ -66,7 +66,7 @@ impl Batching {
 
     /// Records that the driver handled `events` events at `now`.
     pub(super) fn on_events_dispatched(&mut self, events: usize, now: Time) {
-        let gap = now.since(self.reaped_at);
+        let gap = now.saturating_duration_since(self.reaped_at);
         self.reaped_at = now;
         self.is_dense = (1..BATCH_EVENTS_MAX).contains(&events)
             && gap * DENSE_EVENTS <= BATCH_WAIT * events as u32;
@@ -85,7 +85,7 @@ impl Batching {
         if !self.is_dense || self.earlier < BATCH_EVENTS_MAX {
             return None;
         }
-        let pause = BATCH_WAIT.saturating_sub(now().since(self.reaped_at));
+        let pause = BATCH_WAIT.saturating_sub(now().saturating_duration_since(self.reaped_at));
         Some(pause.min(timeout)).filter(|pause| !pause.is_zero())
     }
 

@@ -499,7 +499,7 @@ impl Driver for EpollDriver<'_> {
         loop {
             let left = match self.has_work() {
                 true => Duration::ZERO,
-                false => deadline.since(clock::now()),
+                false => deadline.saturating_duration_since(clock::now()),
             };
             self.poll_events(left)?;
             if self.has_work() || self.events.is_empty() || left.is_zero() {

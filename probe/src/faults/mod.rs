@@ -118,7 +118,7 @@ impl FaultDetector for FaultMonitor {
             _ => return None,
         };
         // A poll in the second half of the probe has seen the fault that dropped its first packet.
-        let midpoint = started + now.since(started) / 2;
+        let midpoint = started + now.saturating_duration_since(started) / 2;
         let state = &mut *self.lock();
         if state.links_polled_at < Some(midpoint) {
             state.poll_links(now);

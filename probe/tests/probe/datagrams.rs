@@ -331,7 +331,8 @@ fn echoes_want_a_right(backend: Backend) {
     for addr in ["127.0.0.1:0", "[::1]:0"] {
         let spec = probe("icmp", addr.parse().expect("an address"), Vec::new());
         assert_eq!(bench.ask(&spec).0, ours(Unmeasured::NoPing), "{backend}");
-        let lack = HostCapabilities::new(&options(backend)).lack(&spec.clone().build().unwrap());
+        let lack = HostCapabilities::new(&options(backend))
+            .missing_prerequisite(&spec.clone().build().unwrap());
         let lack = lack.expect("it is known");
         assert_eq!(lack.reason, Unmeasured::NoPing);
         assert!(

@@ -252,7 +252,7 @@ fn an_interface_without_a_link_measures_nothing(backend: Backend, far: &FarHost)
         assert!(reports.iter().all(is_unmeasured), "{reports:?}");
         run(&format!("{} ip link set vo up", far.enter()));
         // Nothing listens on the port, so the origin now refuses the connection.
-        bench.prober.attend(id);
+        bench.prober.report_next_outcome(id);
         bench.reports_through(id, |kind| {
             matches!(kind, ReportKind::Measured { verdict, .. } if *verdict == Verdict::Down)
         });

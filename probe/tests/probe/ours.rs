@@ -189,7 +189,7 @@ fn files_run_out(backend: Backend) {
             stats.by_unmeasured
         );
         assert!(
-            bench.prober.statistics().ailment().is_some(),
+            bench.prober.statistics().fault().is_some(),
             "out of files and healthy"
         );
     }

@@ -125,9 +125,9 @@ fn trust_changes_while_probes_run() {
         std::fs::write(roots.path(), both).unwrap();
         let after = TrustedRoots::read(&options).unwrap();
         assert!(!after.is_same(&before) && after.count() == 2);
-        bench.prober.trust(&after);
+        bench.prober.set_trusted_roots(&after);
         assert_eq!(bench.ask(&spec).0, Outcome::Pass, "{backend}");
-        bench.prober.trust(&before);
+        bench.prober.set_trusted_roots(&before);
         assert_eq!(bench.ask(&spec).0, unknown, "{backend}");
         std::fs::write(roots.path(), "no certificate\n").unwrap();
         assert!(TrustedRoots::read(&options).is_err());

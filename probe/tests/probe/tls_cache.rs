@@ -50,7 +50,7 @@ impl Warm {
 
     /// Sets the prober's clock, and waits until all probes have the `expected` outcome.
     fn expect_after_days(&mut self, days: i64, expected: Outcome) {
-        self.bench.prober.correct_clock(-days * 86_400);
+        self.bench.prober.set_clock_offset(-days * 86_400);
         // A probe thread reads the clock only periodically.
         let deadline = Instant::now() + Duration::from_secs(10);
         loop {
@@ -81,7 +81,7 @@ fn a_cached_chain_fails_for_another_name_or_trust_store() {
 
     let file = warm.dir.path().join("two-ca.pem");
     let other_roots = TrustedRoots::read(&trusting(Backend::Epoll, &file)).unwrap();
-    warm.bench.prober.trust(&other_roots);
+    warm.bench.prober.set_trusted_roots(&other_roots);
     assert_eq!(warm.probe("origin.test", &[]), unknown_issuer);
 }
 

@@ -144,7 +144,9 @@ fn after_a_fail_or_another_trust_the_certificate_is_looked_at_again() {
                 seen[from..].iter().filter(|it| it[0] == "r").count()
             };
             assert!(resumed(before, LOOK) > 0, "{backend}, {name}");
-            bench.prober.trust(&TrustedRoots::read(&roots).unwrap());
+            bench
+                .prober
+                .set_trusted_roots(&TrustedRoots::read(&roots).unwrap());
             let told = nginx.log(place).len();
             bench.prober.flush();
             let seen = nginx.log_beyond(place, told + LOOK);

@@ -160,7 +160,7 @@ fn certificates_are_judged_by_the_time_and_not_by_this_servers_clock() {
             (-MONTH_S, Outcome::Fail(Reason::TlsExpired)),
             (0, Outcome::Pass),
         ] {
-            bench.prober.correct_clock(ahead_s);
+            bench.prober.set_clock_offset(ahead_s);
             // A probe thread reads the clock only periodically.
             let deadline = Instant::now() + crate::common::TIMEOUT;
             loop {

@@ -31,7 +31,7 @@ pub(crate) fn respond(spec: &Arc<CheckSpec>, tls: &Arc<TlsContext>, input: &[u8]
         usize::from(input.first().copied().unwrap_or(0)) * 16 + 1
     };
     let mut engine = Engine::new(config, now);
-    engine.ask(spec.id(), spec, 1, Caps::default(), now);
+    engine.probe_once(spec.id(), spec, 1, Caps::default(), now);
     engine.advance(now);
     let mut actions = Vec::new();
     let mut pieces = input.chunks(size);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use watchfire_probe_core::keys::{KeyValue, Keys};
-use watchfire_probe_core::kind::{KINDS, usual_port};
+use watchfire_probe_core::kind::{KINDS, default_port};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckDraft, CheckSpec, Egress, Kind, ProxyHeader, TlsSpec};
 
@@ -270,7 +270,7 @@ fn check(text: &str) -> Option<CheckSpec> {
         Some(KeyValue::Text(name)) => name,
         _ => KINDS[0].names[0].to_owned(),
     };
-    let target = SocketAddr::from(([192, 0, 2, 7], usual_port(&name).unwrap_or(80)));
+    let target = SocketAddr::from(([192, 0, 2, 7], default_port(&name).unwrap_or(80)));
     let (kind, in_tls) = Kind::read(&name, &mut keys, &target)?.ok()?;
     let tls = if in_tls {
         let host = kind.server_name().map(str::to_owned);

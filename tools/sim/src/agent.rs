@@ -46,7 +46,7 @@ pub struct AgentConfig {
     pub sealed: bool,
     /// The number of replicated records (slots) that each member may write for checks that no
     /// member has configured. `None` selects the production default.
-    pub foreign_least: Option<usize>,
+    pub min_foreign_quota: Option<usize>,
     /// The deliberate bug to enable, if any.
     pub mutation: Option<Mutation>,
     /// Whether the brake is enabled, which suspends Down verdicts when many origins fail at once.
@@ -60,7 +60,7 @@ pub fn shared_keys(sealed: bool) -> Sealing {
         return Sealing::Insecure;
     }
     let id = KeyId::new(1).expect("1 is a valid key ID");
-    Sealing::Sealed(KeyRing::of(id, Key::from_bytes(&[7; 32])))
+    Sealing::Sealed(KeyRing::new(id, Key::from_bytes(&[7; 32])))
 }
 
 /// Checks that this build supports mutations.
@@ -112,8 +112,8 @@ impl Agent {
         config.ownership.brake.enabled = boot.brake;
         config.mutations = boot.mutation.map_or(Mutations::NONE, enable_mutation);
         config.keys = shared_keys(boot.sealed);
-        if let Some(least) = boot.foreign_least {
-            config.replica.foreign_least = least;
+        if let Some(least) = boot.min_foreign_quota {
+            config.replica.min_foreign_quota = least;
         }
         edit(&mut config);
         let node = Node::new(config, now);

@@ -58,7 +58,7 @@ impl NamedPop {
             let draft = CheckDraft {
                 name: HostName::parse(&name).ok(),
                 addresses: AddressMode::Each.encode(),
-                ..specs[0].at(([0; 4], 80).into())
+                ..specs[0].with_target(([0; 4], 80).into())
             };
             let template = Arc::new(draft.build().expect("the name is valid"));
             templates.push(template.id());
@@ -193,9 +193,13 @@ pub fn measure(
                 pop.now()
             }
         });
-        (0..nodes)
-            .any(shows)
-            .then_some(times.clone().max()?.since(times.min()?).as_millis() as u64)
+        (0..nodes).any(shows).then_some(
+            times
+                .clone()
+                .max()?
+                .saturating_duration_since(times.min()?)
+                .as_millis() as u64,
+        )
     }));
     spreads.sort_unstable();
     let probes_per_interval = |checks: BTreeSet<CheckId>| {

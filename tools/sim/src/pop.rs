@@ -85,7 +85,7 @@ impl Pop {
             }
             self.run_for(Duration::from_millis(1));
         }
-        Some(self.now().since(start))
+        Some(self.now().saturating_duration_since(start))
     }
 
     /// Starts or restarts the agent on `host`, with `checks` configured.
@@ -349,9 +349,9 @@ impl Pop {
     pub fn longest_probe_gap(&self, check: CheckId, from: Time) -> Duration {
         let (mut last, mut gap) = (from, Duration::ZERO);
         for (at, _) in self.probes().filter(|&(at, it)| it == check && at >= from) {
-            (last, gap) = (at, gap.max(at.since(last)));
+            (last, gap) = (at, gap.max(at.saturating_duration_since(last)));
         }
-        gap.max(self.now().since(last))
+        gap.max(self.now().saturating_duration_since(last))
     }
 
     /// Asserts that since `from`, none of `checks` has gone longer than `most` without a probe.

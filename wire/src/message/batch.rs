@@ -176,7 +176,7 @@ impl BatchPacket {
         serialize_into_frame(self, max_bytes, frame)
     }
 
-    /// Validates `body` and returns the packet in it, like [`access`](super::access).
+    /// Validates `body` and returns the packet in it, like [`decode`](super::decode).
     ///
     /// # Errors
     /// Fails if `body` is not aligned or is not a packet of this type.
@@ -235,7 +235,7 @@ mod tests {
         let mut frame = FrameBuf::new();
         let limit = BatchPacket::EMPTY_BYTES + 16;
         assert_eq!(packet.encode(limit, &mut frame).unwrap().body(), expected);
-        let body = FrameBuf::copied(&expected);
+        let body = FrameBuf::from_slice(&expected);
         let read = BatchPacket::access(body.as_slice()).unwrap();
         assert_eq!(read.heads[0].seq, 8);
     }

@@ -42,7 +42,7 @@ impl EvidencePacket {
         serialize_into_frame(self, max_bytes, frame)
     }
 
-    /// Validates `body` and returns the packet in it, like [`access`](super::access).
+    /// Validates `body` and returns the packet in it, like [`decode`](super::decode).
     ///
     /// # Errors
     /// Fails if `body` is not aligned or is not a packet of this type.
@@ -69,7 +69,7 @@ mod tests {
         };
         let packet = EvidencePacket::new(from, [ipv4, FailureShare::default()]);
         let mut frame = FrameBuf::new();
-        let mut body = FrameBuf::copied(packet.encode(512, &mut frame).unwrap().body());
+        let mut body = FrameBuf::from_slice(packet.encode(512, &mut frame).unwrap().body());
         let reserved = &mut body.as_mut_slice()[24..104];
         assert_eq!(reserved, [0; 80]);
         reserved.fill(0xff);

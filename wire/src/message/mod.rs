@@ -50,7 +50,7 @@ impl PacketType {
     /// Returns the type that the unauthenticated header of `frame` names, if this build knows it.
     #[must_use]
     pub fn of_frame(frame: &[u8]) -> Option<Self> {
-        match frame::peek(frame).ok()?.protocol {
+        match frame::parse_header(frame).ok()?.protocol {
             2 => Some(Self::Base),
             4 => Some(Self::Evidence),
             5 => Some(Self::Batch),
@@ -167,8 +167,7 @@ pub enum DecodeError {
 ///
 /// # Errors
 /// Fails if `body` is not aligned or is not a valid packet.
-#[doc(alias = "decode")]
-pub fn access(body: &[u8]) -> Result<&ArchivedPacket, DecodeError> {
+pub fn decode(body: &[u8]) -> Result<&ArchivedPacket, DecodeError> {
     validate_archived(body)
 }
 

@@ -121,9 +121,8 @@ impl Op {
     }
 
     /// Returns the operation whose [name](Self::as_str) is `word`, if there is one.
-    #[doc(alias = "parse")]
     #[must_use]
-    pub fn from_word(word: &str) -> Option<Self> {
+    pub fn parse(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|op| op.as_str() == word)
     }
 }

@@ -73,12 +73,11 @@ pub enum Replica {
         hops: u8,
     },
     /// Requests second opinions: the receiver probes each listed check once and returns its vote.
-    #[doc(alias = "SecondOpinionRequest")]
-    Ask {
+    SecondOpinionRequest {
         /// One request per check to probe.
         questions: Vec<Question>,
     },
-    /// Returns the votes that a [`Replica::Ask`] requested.
+    /// Returns the votes that a [`Replica::SecondOpinionRequest`] requested.
     Opinion {
         /// One vote per answered request.
         opinions: Vec<Opinion>,
@@ -172,9 +171,8 @@ pub struct ProbeSummary {
 
 impl ProbeSummary {
     /// Creates a summary that has only `cause`, without a status code or timings.
-    #[doc(alias = "from_cause")]
     #[must_use]
-    pub const fn of(cause: Cause) -> Self {
+    pub const fn from_cause(cause: Cause) -> Self {
         Self {
             cause,
             degraded: false,
@@ -187,13 +185,12 @@ impl ProbeSummary {
     }
 }
 
-/// A request to probe one check once, in a [`Replica::Ask`] or a [`Replica::Query`].
+/// A request to probe one check once, in a [`Replica::SecondOpinionRequest`] or a [`Replica::Query`].
 #[doc(alias = "ProbeRequest")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Question {
     /// The request ID, which the reply echoes.
-    #[doc(alias = "request_id")]
-    pub ask: u64,
+    pub request_id: u64,
     /// The check to probe.
     pub check: CheckId,
     /// The time for which the requester will still wait for the reply, in milliseconds. If the highest
@@ -205,8 +202,7 @@ pub struct Question {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Opinion {
     /// The ID of the request that this vote answers.
-    #[doc(alias = "request_id")]
-    pub ask: u64,
+    pub request_id: u64,
     /// The check that was probed.
     pub check: CheckId,
     /// The result of the member's probe.

@@ -52,8 +52,7 @@ pub enum Swim {
         window_us: u32,
     },
     /// A relay's report that the target of a [`Swim::PingReq`] answered.
-    #[doc(alias = "IndirectAck")]
-    Relayed {
+    IndirectAck {
         /// The sequence number of the [`Swim::PingReq`].
         seq: u32,
         /// The member that answered the relay's ping.
@@ -66,14 +65,13 @@ pub enum Swim {
     },
     /// Starts the join handshake. The reply is a [`Swim::JoinToken`], which is no larger than this
     /// request.
-    #[doc(alias = "JoinRequest")]
-    JoinAsk {
+    JoinRequest {
         /// A value that the joining agent chooses, and that the [`Swim::JoinToken`] echoes.
         nonce: u64,
     },
     /// Challenges a joining agent to prove that it can receive packets at its source address.
     JoinToken {
-        /// The nonce of the [`Swim::JoinAsk`] that this message answers.
+        /// The nonce of the [`Swim::JoinRequest`] that this message answers.
         nonce: u64,
         /// The token that the joining agent must return in its [`Swim::Join`].
         token: u64,
@@ -81,7 +79,7 @@ pub enum Swim {
     /// Proves the joining agent's address by returning the token. The agent's profile is
     /// piggybacked as a rumor.
     Join {
-        /// The nonce of the initial [`Swim::JoinAsk`].
+        /// The nonce of the initial [`Swim::JoinRequest`].
         nonce: u64,
         /// The token from the [`Swim::JoinToken`].
         token: u64,

@@ -124,7 +124,7 @@ impl TrafficPacket {
         serialize_into_frame(self, max_bytes, frame)
     }
 
-    /// Validates `body` and returns the packet in it, like [`access`](super::access).
+    /// Validates `body` and returns the packet in it, like [`decode`](super::decode).
     ///
     /// # Errors
     /// Fails if `body` is not aligned or is not a packet of this type.
@@ -157,7 +157,8 @@ mod tests {
             ] {
                 let packet = TrafficPacket::new(from, body);
                 let mut frame = FrameBuf::new();
-                let bytes = FrameBuf::copied(packet.encode(max_bytes, &mut frame).unwrap().body());
+                let bytes =
+                    FrameBuf::from_slice(packet.encode(max_bytes, &mut frame).unwrap().body());
                 let read = TrafficPacket::access(bytes.as_slice()).unwrap();
                 assert_eq!(
                     rkyv::deserialize::<TrafficPacket, rkyv::rancor::Failure>(read),

@@ -11,7 +11,7 @@ use watchfire_wire::message::overrides::{Decision, Op, OverridesBody};
 use watchfire_wire::message::replica::{Claim, Delta, Hold, Replica, Slot, Value};
 use watchfire_wire::message::swim::{ArchivedNews, News, Profile, Rumor, Swim, rumor_bytes};
 use watchfire_wire::message::{
-    ArchivedBody, Body, EncodeError, PACKET_BYTES, Packet, access, encode,
+    ArchivedBody, Body, EncodeError, PACKET_BYTES, Packet, decode, encode,
 };
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
@@ -151,8 +151,8 @@ fn encode_and_seal(packet: &Packet, by: Seal<'_>) -> FrameBuf {
 /// Opens and decodes the frame in `bytes` as a receiving agent does. Returns whether it contains a
 /// valid packet.
 fn is_valid_frame(bytes: &mut [u8], by: Seal<'_>) -> bool {
-    match frame::open(bytes, by) {
-        Ok(body) => access(body).is_ok(),
+    match frame::decrypt(bytes, by) {
+        Ok(body) => decode(body).is_ok(),
         Err(_) => false,
     }
 }
@@ -163,8 +163,8 @@ fn an_encoded_packet_is_read_in_place() {
     let by = Seal::Keyed(KEY_ID, &frame_key);
     let packet = &sample_packets()[1];
     let mut frame = encode_and_seal(packet, by);
-    let body = frame::open(frame.as_mut_slice(), by).expect("our own frame");
-    let read = access(body).expect("our own packet");
+    let body = frame::decrypt(frame.as_mut_slice(), by).expect("our own frame");
+    let read = decode(body).expect("our own packet");
     assert_eq!(Actor::from(&read.from), packet.from);
     let ArchivedBody::Swim(_) = &read.body else {
         panic!("expected a membership message")
@@ -242,11 +242,11 @@ fn reading_and_refusing_allocate_nothing() {
     let by = Seal::Keyed(KEY_ID, &ours);
     for packet in sample_packets() {
         let good = encode_and_seal(&packet, by);
-        let mut read = FrameBuf::copied(good.as_slice());
-        let mut foreign = FrameBuf::copied(good.as_slice());
-        let mut cut = FrameBuf::copied(&good.as_slice()[..good.as_slice().len() / 2]);
+        let mut read = FrameBuf::from_slice(good.as_slice());
+        let mut foreign = FrameBuf::from_slice(good.as_slice());
+        let mut cut = FrameBuf::from_slice(&good.as_slice()[..good.as_slice().len() / 2]);
         // This body is not a valid packet.
-        let mut broken = FrameBuf::copied(encode_and_seal(&packet, Seal::Checksum).as_slice());
+        let mut broken = FrameBuf::from_slice(encode_and_seal(&packet, Seal::Checksum).as_slice());
         let end = broken.as_slice().len() - frame::TAG_BYTES;
         broken.as_mut_slice()[frame::HEADER_BYTES..end].fill(0xee);
         let mut results = [true; 4];
@@ -255,7 +255,7 @@ fn reading_and_refusing_allocate_nothing() {
                 is_valid_frame(read.as_mut_slice(), by),
                 is_valid_frame(foreign.as_mut_slice(), Seal::Keyed(KEY_ID, &theirs)),
                 is_valid_frame(cut.as_mut_slice(), by),
-                access(&broken.as_slice()[frame::HEADER_BYTES..end]).is_ok(),
+                decode(&broken.as_slice()[frame::HEADER_BYTES..end]).is_ok(),
             ];
         });
         assert_eq!(results, [true, false, false, false]);
@@ -304,7 +304,7 @@ fn mutated_body() -> impl Strategy<Value = Vec<u8>> {
 /// Decodes `body` and reads the fields of its rumors, as a receiver would. Returns a sum of the
 /// values read, or 0 if the body is invalid.
 fn read_rumor_fields(body: &[u8]) -> usize {
-    let Ok(packet) = access(body) else { return 0 };
+    let Ok(packet) = decode(body) else { return 0 };
     let mut seen = 1;
     for rumor in packet.rumors.iter() {
         seen += Actor::from(&rumor.about).epoch as usize & 1;
@@ -322,7 +322,7 @@ proptest! {
     fn any_bytes_are_refused_without_the_key(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
         let key = sample_key();
         for by in [Seal::Keyed(KEY_ID, &key), Seal::Checksum] {
-            let mut frame = FrameBuf::copied(&bytes);
+            let mut frame = FrameBuf::from_slice(&bytes);
             prop_assert!(!is_valid_frame(frame.as_mut_slice(), by));
         }
     }
@@ -334,19 +334,19 @@ proptest! {
         let real = encode_and_seal(&sample_packets()[0], by);
         let mut bytes = real.as_slice()[..frame::HEADER_BYTES].to_vec();
         bytes.extend_from_slice(&tail);
-        let mut frame = FrameBuf::copied(&bytes);
+        let mut frame = FrameBuf::from_slice(&bytes);
         prop_assert!(!is_valid_frame(frame.as_mut_slice(), by));
     }
 
     #[test]
     fn a_mutated_body_is_read_without_a_panic(body in mutated_body()) {
-        let aligned = FrameBuf::copied(&body);
+        let aligned = FrameBuf::from_slice(&body);
         prop_assert!(read_rumor_fields(aligned.as_slice()) <= body.len() + (1 << 17) * 128);
     }
 
     #[test]
     fn any_body_is_read_without_a_panic(body in prop::collection::vec(any::<u8>(), 0..300)) {
-        let aligned = FrameBuf::copied(&body);
+        let aligned = FrameBuf::from_slice(&body);
         prop_assert!(read_rumor_fields(aligned.as_slice()) < 1 << 26);
     }
 
@@ -361,5 +361,5 @@ proptest! {
 
 #[test]
 fn an_empty_body_is_rejected() {
-    assert!(access(&[]).is_err());
+    assert!(decode(&[]).is_err());
 }

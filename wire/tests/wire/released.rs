@@ -93,9 +93,9 @@ fn sample_swim_messages() -> Vec<Swim> {
             target,
             window_us: 8,
         },
-        Swim::Relayed { seq, target },
+        Swim::IndirectAck { seq, target },
         Swim::Nack { seq },
-        Swim::JoinAsk { nonce },
+        Swim::JoinRequest { nonce },
         Swim::JoinToken { nonce, token },
         Swim::Join {
             nonce,
@@ -139,7 +139,7 @@ fn sample_replica_messages() -> Vec<Replica> {
         epoch: 2,
     }];
     let question = Question {
-        ask,
+        request_id: ask,
         check: CHECK,
         wait_ms: 4,
     };
@@ -183,13 +183,13 @@ fn sample_replica_messages() -> Vec<Replica> {
             }],
             hops: 3,
         },
-        Replica::Ask {
+        Replica::SecondOpinionRequest {
             questions: vec![question],
         },
         Replica::Opinion {
             opinions: [Vote::Pass, Vote::Fail, Vote::Silent]
                 .map(|answer| Opinion {
-                    ask,
+                    request_id: ask,
                     check: CHECK,
                     answer,
                 })
@@ -266,9 +266,9 @@ fn recorded_name(body: &Body) -> &'static str {
             Swim::Ping { .. } => "ping",
             Swim::Ack { .. } => "ack",
             Swim::PingReq { .. } => "ping-req",
-            Swim::Relayed { .. } => "relayed",
+            Swim::IndirectAck { .. } => "relayed",
             Swim::Nack { .. } => "nack",
-            Swim::JoinAsk { .. } => "join-ask",
+            Swim::JoinRequest { .. } => "join-ask",
             Swim::JoinToken { .. } => "join-token",
             Swim::Join { .. } => "join",
             Swim::Welcome { .. } => "welcome",
@@ -282,7 +282,7 @@ fn recorded_name(body: &Body) -> &'static str {
             Replica::BulkOffer { .. } => "bulk-offer",
             Replica::BulkHello { .. } => "bulk-hello",
             Replica::Notify { .. } => "notify",
-            Replica::Ask { .. } => "ask",
+            Replica::SecondOpinionRequest { .. } => "ask",
             Replica::Opinion { .. } => "opinion",
             Replica::Query { .. } => "look",
             Replica::QueryResponse { .. } => "seen",

@@ -100,7 +100,7 @@ pub(super) fn parse_checks(
         _ => OriginChecks::Several(Arc::new(CombinedChecks {
             combine,
             checks: ids.into(),
-            called: called.into(),
+            check_names: called.into(),
         })),
     };
     Ok(ParsedChecks {

@@ -461,7 +461,7 @@ pub(crate) fn refusal_reason(
             because: denial.to_string().into(),
         });
     }
-    let lack = ability.lack(spec)?;
+    let lack = ability.missing_prerequisite(spec)?;
     Some(Refusal {
         reason: lack.reason,
         because: lack.because.into(),

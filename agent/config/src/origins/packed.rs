@@ -206,7 +206,7 @@ reference = [{ name = "uplink", address = "192.0.2.7:80", kind = "tcp" }]
         let file = parse_example_file();
         let mut set = merge(&[&file], &|_| None).unwrap();
         let named = set.origins.names["named-1"].ids()[0];
-        let resolved = set.origins.checks[&named].at(([192, 0, 2, 9], 80).into());
+        let resolved = set.origins.checks[&named].with_target(([192, 0, 2, 9], 80).into());
         let resolved = Arc::new(resolved.build().unwrap());
         set.origins.checks.insert(named, resolved);
         let complete = set.origins.clone();

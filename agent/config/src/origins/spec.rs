@@ -6,7 +6,7 @@ use std::time::Duration;
 use watchfire_host::per_address::AddressMode;
 use watchfire_probe_core::check::{Addresses, CheckSpec, DEFAULT_INTERVAL, HealthRule, SpecError};
 use watchfire_probe_core::keys::{self, KeyError, KeyValue, Keys};
-use watchfire_probe_core::kind::usual_port;
+use watchfire_probe_core::kind::default_port;
 use watchfire_probe_core::limits::{RISE_FALL_MAX, WINDOW_MAX};
 use watchfire_probe_core::limits::{TIMEOUT_MAX, TIMEOUT_MIN};
 use watchfire_probe_core::{CheckDraft, Egress, HostName, Kind, ProxyHeader, TlsSpec};
@@ -77,7 +77,7 @@ fn parse_http2_reuse(layers: &mut Layers<'_>, draft: &CheckDraft) -> Result<bool
     if !draft.is_http2() || !layers.is_set_by_check("connection") {
         return Ok(false);
     }
-    let reuses = keys::word(layers, "connection", &[("new", false), ("reuse", true)])?;
+    let reuses = keys::choice(layers, "connection", &[("new", false), ("reuse", true)])?;
     Ok(reuses == Some(true))
 }
 
@@ -124,7 +124,7 @@ fn parse_check_draft(
 ) -> Result<CheckDraft, KeyError> {
     let mut kind = keys::text(layers, "kind")?.unwrap_or_else(|| "http".to_owned());
     kind.make_ascii_lowercase();
-    let has_ports = usual_port(&kind) != Some(0);
+    let has_ports = default_port(&kind) != Some(0);
     let ParsedAddress { name, target, zone } = ParsedAddress::read(layers, has_ports)?;
     let mut named = KeysWithDefaultHost {
         host: name
@@ -313,7 +313,7 @@ fn parse_addresses_key(layers: &mut Layers<'_>, has_name: bool) -> Result<Addres
         ("each", AddressMode::Each),
         ("announced", AddressMode::Announced),
     ];
-    let which = keys::word(layers, "addresses", &words)?;
+    let which = keys::choice(layers, "addresses", &words)?;
     if !has_name {
         if layers.is_set_by_origin("addresses") {
             return Err(KeyError::new(
@@ -338,7 +338,7 @@ fn certificate_domain(name: &HostName) -> &str {
 fn host_header(name: &HostName, port: u16, kind: &str) -> String {
     if let Some(domain) = name.service_of() {
         domain.to_owned()
-    } else if usual_port(kind) == Some(port) {
+    } else if default_port(kind) == Some(port) {
         name.to_string()
     } else {
         format!("{name}:{port}")
@@ -379,7 +379,7 @@ fn parse_health_rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
         ("down", Verdict::Down),
         ("unknown", Verdict::Unknown),
     ];
-    let initial = keys::word(layers, "initial", &initials)?.unwrap_or(Verdict::Unknown);
+    let initial = keys::choice(layers, "initial", &initials)?.unwrap_or(Verdict::Unknown);
     match (counts, windows) {
         (Some(counts), Some(windows)) if counts == windows => Err(KeyError::new(
             if layers.has(counts, "rise") {

@@ -13,7 +13,7 @@ fn key_id(id: u32) -> KeyId {
 }
 
 fn make_key_ring(id: u32, byte: u8) -> KeyRing {
-    KeyRing::of(key_id(id), Key::from_bytes(&[byte; 32]))
+    KeyRing::new(key_id(id), Key::from_bytes(&[byte; 32]))
 }
 
 fn make_gate(keys: Sealing) -> Gate {
@@ -33,7 +33,7 @@ fn sample_packet() -> Packet {
 }
 
 fn seal_sample_packet(gate: &mut Gate) -> FrameBuf {
-    FrameBuf::copied(
+    FrameBuf::from_slice(
         &gate
             .seal(&sample_packet(), DATAGRAM_BYTES)
             .expect("the packet fits"),
@@ -48,7 +48,7 @@ fn every_kind_of_refusal_has_its_own_counter() {
         gate.open(frame.as_mut_slice())
             .map(|packet| Actor::from(&packet.from))
     };
-    let copy = || FrameBuf::copied(good.as_slice());
+    let copy = || FrameBuf::from_slice(good.as_slice());
     let altered = |at: usize| {
         let mut frame = copy();
         frame.as_mut_slice()[at] ^= 1;
@@ -56,14 +56,14 @@ fn every_kind_of_refusal_has_its_own_counter() {
     };
 
     assert_eq!(open(&mut ours, copy()), Ok(sample_packet().from));
-    let short = FrameBuf::copied(&good.as_slice()[..20]);
+    let short = FrameBuf::from_slice(&good.as_slice()[..20]);
     assert_eq!(open(&mut ours, short), Err(FrameRefused::Short));
     assert_eq!(open(&mut ours, altered(0)), Err(FrameRefused::NotOurs));
     assert_eq!(
         open(&mut ours, altered(2)),
         Err(FrameRefused::Protocol(PacketType::Base.code() ^ 1))
     );
-    let cut = FrameBuf::copied(&good.as_slice()[..good.as_slice().len() - 1]);
+    let cut = FrameBuf::from_slice(&good.as_slice()[..good.as_slice().len() - 1]);
     assert_eq!(open(&mut ours, cut), Err(FrameRefused::Forged));
     let foreign = seal_sample_packet(&mut make_gate(Sealing::Sealed(make_key_ring(1, 2))));
     assert_eq!(open(&mut ours, foreign), Err(FrameRefused::Forged));
@@ -106,7 +106,7 @@ fn a_replayed_datagram_is_rejected() {
     let (known_addr, elsewhere) = (([192, 0, 2, 1], 1).into(), ([192, 0, 2, 2], 1).into());
     let frames: Vec<_> = (0..3).map(|_| seal_sample_packet(&mut one)).collect();
     let open = |two: &mut Gate, at: usize, from| {
-        let mut copy = FrameBuf::copied(frames[at].as_slice());
+        let mut copy = FrameBuf::from_slice(frames[at].as_slice());
         two.open_datagram(from, copy.as_mut_slice()).map(drop)
     };
     assert_eq!(open(&mut two, 1, known_addr), Ok(()));
@@ -125,7 +125,7 @@ fn a_replayed_datagram_is_rejected() {
         }
     }
     // A forged frame number with a known sender ID must not advance the replay window.
-    let mut forged = FrameBuf::copied(frames[0].as_slice());
+    let mut forged = FrameBuf::from_slice(frames[0].as_slice());
     forged.as_mut_slice()[24..32].fill(0xff);
     let refused = two
         .open_datagram(known_addr, forged.as_mut_slice())
@@ -164,7 +164,7 @@ fn an_authentic_frame_without_a_valid_packet_is_malformed() {
     bytes[frame::HEADER_BYTES..end].fill(0xff);
     let tag = xxhash_rust::xxh3::xxh3_128(&bytes[..end]).to_le_bytes();
     bytes[end..].copy_from_slice(&tag);
-    let mut frame = FrameBuf::copied(&bytes);
+    let mut frame = FrameBuf::from_slice(&bytes);
     let refused = ours.open(frame.as_mut_slice()).err();
     assert_eq!(refused, Some(FrameRefused::Malformed));
 }
@@ -185,7 +185,7 @@ fn a_rotation_in_three_steps_never_shuts_a_node_out() {
     type Step<'a> = &'a dyn Fn(&mut KeyRing) -> Result<(), RingError>;
     let steps: [Step<'_>; 3] = [
         &|ring| ring.add(new, Key::from_bytes(&[2; 32])),
-        &|ring| ring.use_key(new),
+        &|ring| ring.set_primary(new),
         &|ring| ring.remove(old),
     ];
     let mut keys = make_key_ring(1, 1);

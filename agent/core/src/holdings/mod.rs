@@ -36,31 +36,26 @@ use crate::limits::{
 pub struct HoldingsConfig {
     /// The delay from a change of this node's set until its new hash is advertised. Further changes
     /// within the delay are batched.
-    #[doc(alias = "advertise_delay")]
-    pub gather: Duration,
+    pub advertise_delay: Duration,
     /// The time that this node waits, after a member advertises an unknown hash of its checks,
     /// before it requests that member's list of checks.
-    #[doc(alias = "query_delay")]
-    pub settle: Duration,
+    pub query_delay: Duration,
     /// The delay between a partial reply and the request for the next part of the same set.
-    #[doc(alias = "request_interval")]
-    pub pace: Duration,
+    pub request_interval: Duration,
     /// The initial timeout of a request for a member's set of checks. It doubles with each retry.
-    #[doc(alias = "retry_timeout")]
-    pub repeat: Duration,
+    pub retry_timeout: Duration,
     /// The maximum timeout of a request for a member's set of checks.
-    #[doc(alias = "max_retry_timeout")]
-    pub repeat_max: Duration,
+    pub max_retry_timeout: Duration,
 }
 
 impl Default for HoldingsConfig {
     fn default() -> Self {
         Self {
-            gather: Duration::from_millis(150),
-            settle: Duration::from_millis(300),
-            pace: Duration::from_millis(20),
-            repeat: Duration::from_millis(200),
-            repeat_max: Duration::from_secs(10),
+            advertise_delay: Duration::from_millis(150),
+            query_delay: Duration::from_millis(300),
+            request_interval: Duration::from_millis(20),
+            retry_timeout: Duration::from_millis(200),
+            max_retry_timeout: Duration::from_secs(10),
         }
     }
 }
@@ -297,7 +292,7 @@ impl Holdings {
                 .map(|hash| self.known.remove(&hash));
         }
         self.enforce_prefix_limit();
-        self.advertise_at = self.advertise_at.min(now + self.config.gather);
+        self.advertise_at = self.advertise_at.min(now + self.config.advertise_delay);
         let own = self.own.hash();
         self.set_differing_members(self.members.values().filter(|&&hash| hash != own).count());
         self.schedule_unknown_set_queries(now);
@@ -410,7 +405,7 @@ impl Holdings {
         let Some(&holder) = holders.get(at) else {
             return;
         };
-        let backoff = Backoff::new(self.config.repeat, self.config.repeat_max);
+        let backoff = Backoff::new(self.config.retry_timeout, self.config.max_retry_timeout);
         asked.next = now + backoff.delay(asked.tries.min(8));
         asked.tries += 1;
         let from = asked.from;
@@ -520,7 +515,7 @@ impl Holdings {
         if last < u64::MAX {
             asked.from = last + 1;
             asked.tries = 0;
-            asked.next = now + self.config.pace;
+            asked.next = now + self.config.request_interval;
             return;
         }
         if let Some(asked) = self.asked.remove(&set) {
@@ -543,7 +538,7 @@ impl Holdings {
             let open = hash != 0 && hash != own && !self.known.contains_key(&hash);
             if open && self.asked.len() < SETS_ASKED && !self.asked.contains_key(&hash) {
                 let asked = SetQuery {
-                    next: now + self.config.settle,
+                    next: now + self.config.query_delay,
                     tries: 0,
                     from: 0,
                     base: own,

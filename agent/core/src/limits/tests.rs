@@ -32,12 +32,12 @@ fn the_largest_messages_fit_in_their_datagrams() {
             digest: 2,
         };
         let question = Question {
-            ask: 1,
+            request_id: 1,
             check,
             wait_ms: 1,
         };
         let opinion = Opinion {
-            ask: 1,
+            request_id: 1,
             check,
             answer: Vote::Pass,
         };
@@ -77,7 +77,7 @@ fn the_largest_messages_fit_in_their_datagrams() {
                 ],
                 hops: 1,
             },
-            Replica::Ask {
+            Replica::SecondOpinionRequest {
                 questions: vec![question; questions_per_datagram(bytes)],
             },
             Replica::Opinion {

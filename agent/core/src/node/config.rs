@@ -39,11 +39,9 @@ pub struct NodeConfig {
     /// The keys with which gossip frames are encrypted and authenticated.
     pub keys: Sealing,
     /// The time after which a node that could not join the POP starts probing alone.
-    #[doc(alias = "join_timeout")]
     pub join_patience: Duration,
     /// The time without a newly discovered member after which a joined node starts probing.
-    #[doc(alias = "join_settle_time")]
-    pub join_calm: Duration,
+    pub join_settle_time: Duration,
     /// The maximum size of a datagram that the node sends, in bytes.
     pub datagram_bytes: usize,
     /// The seed of the node's random number generator. Agents take it from the operating system.
@@ -82,8 +80,7 @@ pub struct Retention {
     /// The time for which the log of a replaced agent instance is kept if it provides no verdict.
     pub superseded: Duration,
     /// The time for which the log of a departed instance is kept if it sent implausible data.
-    #[doc(alias = "suspended")]
-    pub lied: Duration,
+    pub suspension: Duration,
     /// The longest time for which the log of a departed agent instance is kept.
     pub departed: Duration,
 }
@@ -97,7 +94,7 @@ impl Default for Retention {
             quiet: Duration::from_secs(600),
             orphan: Duration::from_secs(600),
             superseded: Duration::from_secs(30),
-            lied: Duration::from_secs(5),
+            suspension: Duration::from_secs(5),
             departed: Duration::from_secs(600),
         }
     }
@@ -120,7 +117,7 @@ impl NodeConfig {
             capacity: 100,
             keys: Sealing::Insecure,
             join_patience: Duration::from_secs(3),
-            join_calm: Duration::from_millis(400),
+            join_settle_time: Duration::from_millis(400),
             datagram_bytes: DATAGRAM_BYTES,
             rng_seed: [0; 32],
             swim: SwimConfig::default(),

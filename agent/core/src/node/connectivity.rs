@@ -69,7 +69,7 @@ impl Node {
         };
         let mut faults = Vec::new();
         if let Some(reply) = self.swim.unfinished_join(now)
-            && now.since(reply.since) >= TRANSFER_TIMEOUT
+            && now.saturating_duration_since(reply.since) >= TRANSFER_TIMEOUT
         {
             let kind = match reply.is_from_seed {
                 true => GossipFaultKind::JoinUnfinished,
@@ -78,7 +78,7 @@ impl Node {
             faults.push(fault(kind, reply.from, reply.since));
         }
         for (actor, addr, since) in self.swim.wrong_sources() {
-            if now.since(since) >= SOURCE_GRACE {
+            if now.saturating_duration_since(since) >= SOURCE_GRACE {
                 faults.push(GossipFault {
                     author: Some(actor.node),
                     peer: Some(actor.node),
@@ -129,7 +129,7 @@ impl Node {
 
     /// Updates the members whose verdicts do not arrive, if a review is due.
     pub(super) fn review_connectivity(&mut self, now: Time) {
-        let elapsed = now.since(self.reviewed_at);
+        let elapsed = now.saturating_duration_since(self.reviewed_at);
         if elapsed < REVIEW_INTERVAL {
             return;
         }
@@ -175,8 +175,10 @@ impl Node {
     /// Returns whether `fault` justifies private probes. If no member's requests are answered, all of them
     /// would probe every check, so silence alone counts only if the other members agree with each other.
     fn needs_private_probes(&self, now: Time, fault: GossipFault) -> bool {
-        let has_agreed =
-            |at: Time| at >= fault.since + TRANSFER_TIMEOUT && now.since(at) < AGREEMENT_MEMORY;
+        let has_agreed = |at: Time| {
+            at >= fault.since + TRANSFER_TIMEOUT
+                && now.saturating_duration_since(at) < AGREEMENT_MEMORY
+        };
         matches!(
             fault.kind,
             GossipFaultKind::TransferStalled | GossipFaultKind::WrongSource

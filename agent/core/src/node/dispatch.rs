@@ -65,7 +65,7 @@ impl Node {
         // Record a stall before running the timers, so that the node does not blame its peers for
         // replies that it missed meanwhile. The caller reports shorter delays. A joining node
         // records the delay only so that it does not conclude that it is alone.
-        let late = now.since(self.swim.next_timeout());
+        let late = now.saturating_duration_since(self.swim.next_timeout());
         if late >= self.config.swim.period && self.is_ready() {
             self.record_scheduling_delay(now, late);
             if late > limits::OWNERLESS_GRACE {
@@ -190,7 +190,7 @@ impl Node {
                 joining.next_deadline(
                     admitted,
                     self.is_admitted_and_synced(),
-                    self.config.join_calm,
+                    self.config.join_settle_time,
                 )
             }
             Phase::HandingOver { until } => until,
@@ -208,17 +208,19 @@ impl Node {
                     self.sync_with_random_peer(now);
                     joining.next_sync = now + self.config.swim.period;
                 }
-                let join_timeout = self.config.join_patience;
+                let join_patience = self.config.join_patience;
                 let known = StartupFacts {
                     is_synced,
                     answer_expected: self.ownership.stalled_members().is_empty()
                         && (self.swim).had_peer_contact_within(
                             now,
-                            join_timeout * limits::JOIN_PATIENCE_TIMES,
+                            join_patience * limits::JOIN_PATIENCE_TIMES,
                         ),
                 };
-                let (quiet_period, extension) = (self.config.join_calm, self.config.swim.period);
-                if joining.should_start_probing(now, known, quiet_period, join_timeout, extension) {
+                let (quiet_period, extension) =
+                    (self.config.join_settle_time, self.config.swim.period);
+                if joining.should_start_probing(now, known, quiet_period, join_patience, extension)
+                {
                     self.phase = Phase::Ready;
                     self.with_ownership(now, Ownership::set_ready);
                 } else {

@@ -86,7 +86,7 @@ impl Node {
     fn dispatch_replica_message(&mut self, now: Time, peer: Peer, body: &ArchivedReplica) {
         let node = peer.actor.node;
         match body {
-            ArchivedReplica::Ask { questions } => {
+            ArchivedReplica::SecondOpinionRequest { questions } => {
                 let questions = rkyv::deserialize::<Vec<Question>, Failure>(questions);
                 self.with_ownership(now, |ownership, ctx| {
                     for question in questions.unwrap_or_default() {
@@ -106,11 +106,11 @@ impl Node {
                 if let Ok(question) = rkyv::deserialize::<Question, Failure>(question) {
                     let check = question.check;
                     let able = self.prober_healthy && self.ownership.checks().can_probe(check);
-                    if let Some(ask) = self
+                    if let Some(request_id) = self
                         .queries
                         .on_request_received(now, peer.actor, question, able)
                     {
-                        self.out.push_back(Output::Ask { check, ask });
+                        self.out.push_back(Output::ProbeOnce { check, request_id });
                     }
                 }
             }

@@ -49,7 +49,7 @@ impl LoadMeter {
         self.late_until = Some(now + LATE_HOLD);
         let due = self
             .counted
-            .is_none_or(|counted| now.since(counted) >= LATE_HOLD);
+            .is_none_or(|counted| now.saturating_duration_since(counted) >= LATE_HOLD);
         if due {
             self.counted = Some(now);
         }
@@ -86,7 +86,7 @@ impl LoadMeter {
     pub(super) fn lateness_level(&self, now: Time) -> u32 {
         if !self.is_behind_schedule(now) {
             0
-        } else if now.since(self.late_since) < LATE_LONG {
+        } else if now.saturating_duration_since(self.late_since) < LATE_LONG {
             1
         } else {
             2

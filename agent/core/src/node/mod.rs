@@ -242,9 +242,13 @@ impl Node {
                 });
             }
             Input::Report(Report {
-                kind: ReportKind::Summary { ask, summary },
+                kind:
+                    ReportKind::Summary {
+                        request_id,
+                        summary,
+                    },
                 ..
-            }) => self.queries.on_probe_finished(ask, summary),
+            }) => self.queries.on_probe_finished(request_id, summary),
             Input::Report(report) => {
                 self.record_probe_result(now, &report);
                 self.with_ownership(now, |ownership, ctx| {
@@ -289,7 +293,7 @@ impl Node {
     }
 
     /// Applies an operator's override `request` and queues the resulting outputs. The caller must
-    /// write [`Output::KeepOverrides`] to disk before it replies to the operator.
+    /// write [`Output::PersistOverrides`] to disk before it replies to the operator.
     ///
     /// # Errors
     /// Returns an error if the request is invalid or not allowed on this node. Nothing is changed
@@ -337,12 +341,14 @@ impl Node {
     ) -> Result<u64, TooManyQueries> {
         let me = self.own.actor.node;
         let others = self.swim.living_ids().iter().copied();
-        let (query, ask) = self.queries.start_query(now, check, timeout, me, others)?;
+        let (query, request_id) = self.queries.start_query(now, check, timeout, me, others)?;
         if self.ownership.checks().can_probe(check) {
-            self.out.push_back(Output::Ask { check, ask });
+            self.out.push_back(Output::ProbeOnce { check, request_id });
         } else {
-            self.queries
-                .on_probe_finished(ask, ProbeSummary::of(Unmeasured::NotYet.cause()));
+            self.queries.on_probe_finished(
+                request_id,
+                ProbeSummary::from_cause(Unmeasured::NotYet.cause()),
+            );
         }
         Ok(query)
     }
@@ -357,10 +363,10 @@ impl Node {
     #[inline]
     pub fn poll_action(&mut self) -> Option<Action> {
         match self.poll_output() {
-            Some(Output::Ask { check, ask }) => Some(Action::Probe {
+            Some(Output::ProbeOnce { check, request_id }) => Some(Action::Probe {
                 check,
-                purpose: ProbePurpose::of(ask),
-                ask,
+                purpose: ProbePurpose::of(request_id),
+                request_id,
             }),
             Some(output) => Some(Action::Output(output)),
             None => self.poll_avoidance_change().map(Action::AvoidanceChanged),

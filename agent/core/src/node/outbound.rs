@@ -88,7 +88,11 @@ impl MessageSender<'_> {
         let mut datagrams = 0;
         for (peer, questions) in ownership.take_vote_requests() {
             for questions in questions.chunks(most).map(<[_]>::to_vec) {
-                self.send_to_live_member(peer, Class::Opinion, Replica::Ask { questions });
+                self.send_to_live_member(
+                    peer,
+                    Class::Opinion,
+                    Replica::SecondOpinionRequest { questions },
+                );
                 datagrams += 1;
             }
         }
@@ -114,7 +118,10 @@ impl MessageSender<'_> {
             self.send_to_live_member(node, Class::Opinion, Replica::Query { question });
         }
         for (query, said) in queries.take_finished(self.now) {
-            self.out.push_back(Output::Queried { query, said });
+            self.out.push_back(Output::Queried {
+                query,
+                results: said,
+            });
         }
     }
 

@@ -50,7 +50,9 @@ impl Node {
         // A test can pass between two stalls, so the silence in gossip is the better evidence.
         let silence = self.swim.last_isolation(due_at);
         if failures.is_timeout()
-            && silence.is_some_and(|(ended, _)| due_at.since(ended) < ISOLATION_LINGER)
+            && silence.is_some_and(|(ended, _)| {
+                due_at.saturating_duration_since(ended) < ISOLATION_LINGER
+            })
         {
             return Clearance::Denied;
         }

@@ -36,10 +36,10 @@ impl ProbeRates {
     /// Adds this member's rate to `sum`, if it has been measured for long enough.
     fn add_own(&self, mut sum: RateSum) -> RateSum {
         if let Some((first, last)) = self.counts.front().zip(self.counts.back())
-            && last.0.since(first.0) >= WINDOW / 2
+            && last.0.saturating_duration_since(first.0) >= WINDOW / 2
         {
             let per_hour = last.1.saturating_sub(first.1) * 3_600_000
-                / last.0.since(first.0).as_millis() as u64;
+                / last.0.saturating_duration_since(first.0).as_millis() as u64;
             sum.per_hour = sum.per_hour.saturating_add(per_hour);
             sum.members = sum.members.saturating_add(1);
         }
@@ -55,15 +55,15 @@ impl Node {
         if rates
             .counts
             .back()
-            .is_some_and(|last| now.since(last.0) < STEP)
+            .is_some_and(|last| now.saturating_duration_since(last.0) < STEP)
         {
             return;
         }
         rates
             .counts
-            .retain(|reading| now.since(reading.0) <= WINDOW);
+            .retain(|reading| now.saturating_duration_since(reading.0) <= WINDOW);
         rates.counts.push_back((now, count));
-        if now.since(rates.received_at) > WINDOW / 2 {
+        if now.saturating_duration_since(rates.received_at) > WINDOW / 2 {
             rates.partial = RateSum::default();
             rates.total = rates.add_own(RateSum::default());
         }
@@ -73,7 +73,7 @@ impl Node {
         } else {
             2 * ROUND
         };
-        if now.since(rates.sent_at) >= period {
+        if now.saturating_duration_since(rates.sent_at) >= period {
             self.pass_probe_rates(now);
         }
     }
@@ -105,7 +105,7 @@ impl Node {
         }
         rates.partial = partial;
         rates.total = total;
-        if now.since(rates.sent_at) >= STEP {
+        if now.saturating_duration_since(rates.sent_at) >= STEP {
             self.pass_probe_rates(now);
         }
     }

@@ -72,23 +72,24 @@ impl Collector {
         let mut superseded_seq = 0;
         let mut orphaned_seq = 0;
         for &(at, seq) in &self.marks {
-            if now.since(at) >= config.released {
+            if now.saturating_duration_since(at) >= config.released {
                 superseded_seq = seq;
             }
-            if now.since(at) >= config.orphan {
+            if now.saturating_duration_since(at) >= config.orphan {
                 orphaned_seq = seq;
             }
         }
         // Of the samples that are older than both retention periods, only the newest is needed.
         while self.marks.get(1).is_some_and(|&(at, _)| {
-            now.since(at) >= config.orphan && now.since(at) >= config.released
+            now.saturating_duration_since(at) >= config.orphan
+                && now.saturating_duration_since(at) >= config.released
         }) {
             self.marks.pop_front();
         }
         let seq = own_seq(store);
         let wrote = self.marks.back().is_none_or(|&(_, marked)| marked != seq);
         self.marks.push_back((now, seq));
-        let waited = now.since(self.collected_at);
+        let waited = now.saturating_duration_since(self.collected_at);
         if waited < config.between || (!wrote && waited < config.quiet) {
             return;
         }
@@ -162,13 +163,13 @@ impl Collector {
         swim: &Membership,
     ) -> bool {
         let since = self.departed.get(&actor).copied().unwrap_or(now);
-        let gone = now.since(since);
+        let gone = now.saturating_duration_since(since);
         let is_superseded = || {
             let present = swim.member(actor.node).map(|member| member.actor);
             actor.node == me.node || present.is_some_and(|present| present.epoch > actor.epoch)
         };
         // A log with implausible data is not needed, and may use up the quota of its node's name.
-        let was_suspended = || replicator.was_suspended(actor) && gone >= self.config.lied;
+        let was_suspended = || replicator.was_suspended(actor) && gone >= self.config.suspension;
         gone >= self.config.departed
             || was_suspended()
             || (gone >= self.config.superseded

@@ -66,12 +66,12 @@ impl Node {
 }
 
 impl Startup {
-    pub(super) fn new(now: Time, join_timeout: Duration) -> Self {
+    pub(super) fn new(now: Time, join_patience: Duration) -> Self {
         Self {
             started: now,
             last_join_at: now,
             next_sync: now,
-            begin_at: now + join_timeout,
+            begin_at: now + join_patience,
             has_handled_input: false,
             was_late: false,
             setup: Duration::ZERO,
@@ -80,13 +80,13 @@ impl Startup {
 
     /// Restarts the join timeout on the first call, and has no effect afterwards. On a busy
     /// machine, the node may send its first join request only seconds after it was created.
-    pub(super) fn start_timeout_on_first_input(&mut self, now: Time, join_timeout: Duration) {
+    pub(super) fn start_timeout_on_first_input(&mut self, now: Time, join_patience: Duration) {
         if !self.has_handled_input {
             *self = Self {
                 has_handled_input: true,
                 was_late: self.was_late,
                 setup: self.setup,
-                ..Self::new(now, join_timeout)
+                ..Self::new(now, join_patience)
             };
         }
     }
@@ -97,7 +97,7 @@ impl Startup {
     pub(super) fn record_scheduling_delay(&mut self, now: Time, delay: Duration) {
         self.was_late |= delay >= LATE;
         // Only a stall that began at startup indicates how long other nodes need to start.
-        if now.since(self.started) <= delay + FIRST_TIMER {
+        if now.saturating_duration_since(self.started) <= delay + FIRST_TIMER {
             self.setup = self.setup.max(delay).min(JOIN_SETUP_MAX);
         }
     }
@@ -108,18 +108,19 @@ impl Startup {
     }
 
     /// Returns whether the node should begin to probe, because it is synchronized and no member has
-    /// appeared for `quiet_period`, or because the timeout `join_timeout` has passed. If the node
+    /// appeared for `quiet_period`, or because the timeout `join_patience` has passed. If the node
     /// is behind schedule or expects a reply, extends the timeout by `extension`, up to a limit.
     pub(super) fn should_start_probing(
         &mut self,
         now: Time,
         known: StartupFacts,
         quiet_period: Duration,
-        join_timeout: Duration,
+        join_patience: Duration,
         extension: Duration,
     ) -> bool {
         if known.is_synced
-            && now.since(self.last_join_at) >= self.effective_quiet_period(quiet_period)
+            && now.saturating_duration_since(self.last_join_at)
+                >= self.effective_quiet_period(quiet_period)
         {
             return true;
         }
@@ -127,7 +128,7 @@ impl Startup {
             return false;
         }
         let last =
-            self.started + join_timeout * JOIN_PATIENCE_TIMES + self.setup * JOIN_SETUP_TIMES;
+            self.started + join_patience * JOIN_PATIENCE_TIMES + self.setup * JOIN_SETUP_TIMES;
         let waits = self.was_late || known.answer_expected && !known.is_synced;
         if !waits || now >= last {
             return true;

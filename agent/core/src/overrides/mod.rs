@@ -572,7 +572,7 @@ impl Overrides {
     fn persist_overrides(&mut self, now: Time, out: &mut VecDeque<Output>) {
         self.is_dirty = false;
         self.next_persist = now + PERSIST_INTERVAL;
-        out.push_back(Output::KeepOverrides(Arc::new(self.snapshot_for_disk())));
+        out.push_back(Output::PersistOverrides(Arc::new(self.snapshot_for_disk())));
     }
 
     fn queue_message(&mut self, class: Class, to: SocketAddr, body: Body) {

@@ -63,7 +63,7 @@ impl Repair {
             return false;
         }
         let since = *self.differs_since.get_or_insert(now);
-        if now.since(since) < MISMATCH_GRACE_PERIOD || now < self.next_compare {
+        if now.saturating_duration_since(since) < MISMATCH_GRACE_PERIOD || now < self.next_compare {
             return false;
         }
         let soon = self.compared < FAST_COMPARISONS;

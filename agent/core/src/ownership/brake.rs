@@ -25,6 +25,6 @@ impl Brake {
             .iter()
             .flatten()
             .min()
-            .map(|&since| now.since(since))
+            .map(|&since| now.saturating_duration_since(since))
     }
 }

@@ -22,14 +22,12 @@ pub struct OwnershipConfig {
     pub gather_joining: Duration,
     /// The time for which all members are assumed to have a check after it is added on this node.
     /// Their announcements of a configuration reload take time to arrive.
-    #[doc(alias = "propagation_grace")]
-    pub news_grace: Duration,
+    pub propagation_grace: Duration,
     /// The time for which the POP counts as overloaded after the last sign of overload.
     pub strained: Duration,
     /// The minimum time for which this node must rank first for a check before it takes the check
     /// over from another member. The handover also waits for `settle` and `settle_rollout`.
-    #[doc(alias = "handover_delay")]
-    pub standing: Duration,
+    pub handover_delay: Duration,
     /// The time after the last join before handovers start, so that a starting POP moves each check
     /// once and not with every join.
     pub settle: Duration,
@@ -48,12 +46,10 @@ pub struct OwnershipConfig {
     pub budget_retry: Duration,
     /// How long before a check's regular probe time its new owner sends the first probe in a
     /// handover. It is capped at a tenth of the interval.
-    #[doc(alias = "handover_lead")]
-    pub aside: Duration,
+    pub handover_lead: Duration,
     /// The time that backups wait for a check's new owner to publish a verdict, if the previous
     /// owner named that member as its successor.
-    #[doc(alias = "successor_timeout")]
-    pub handover_news: Duration,
+    pub successor_timeout: Duration,
     /// The longest time that a draining or leaving node waits for others to take over its checks.
     pub handover_bound: Duration,
     /// The time beyond a probe's timeout within which the probe thread must report a requested
@@ -101,7 +97,7 @@ impl OwnershipConfig {
     /// Returns for how long all members are assumed to have a new check while the POP is
     /// overloaded.
     pub(super) fn strained_grace(&self) -> Duration {
-        10 * self.news_grace
+        10 * self.propagation_grace
     }
 
     /// Returns this configuration with the seeded bugs in `mutations` enabled.
@@ -121,16 +117,16 @@ impl Default for OwnershipConfig {
             first_within: Duration::from_secs(5),
             gather: Duration::from_millis(150),
             gather_joining: Duration::from_secs(5),
-            news_grace: Duration::from_secs(3),
+            propagation_grace: Duration::from_secs(3),
             strained: Duration::from_secs(10),
-            standing: Duration::from_secs(1),
+            handover_delay: Duration::from_secs(1),
             settle: Duration::from_millis(1_500),
             settle_rollout: Duration::from_secs(10),
             standing_max: Duration::from_secs(60),
             pace: Duration::from_millis(20),
             budget_retry: Duration::from_secs(1),
-            aside: Duration::from_millis(400),
-            handover_news: Duration::from_secs(5),
+            handover_lead: Duration::from_millis(400),
+            successor_timeout: Duration::from_secs(5),
             handover_bound: Duration::from_secs(3),
             outcome_slack: Duration::from_millis(500),
             unmeasured_limit: 3,
@@ -171,8 +167,7 @@ pub struct BrakeConfig {
     /// cannot be distinguished from a failure of the uplink.
     pub networks: u32,
     /// The period at which this node sends its failure counts to peers.
-    #[doc(alias = "report_period")]
-    pub telling: Duration,
+    pub report_period: Duration,
     /// The number of peers that receive the failure counts in each period.
     pub peers: usize,
     /// The minimum number of failing networks that engages the brake for one address family alone.
@@ -187,7 +182,7 @@ pub struct BrakeConfig {
 impl BrakeConfig {
     /// Returns the time for which another member's failure counts stay valid.
     pub(super) fn peer_counts_ttl(&self) -> Duration {
-        6 * self.telling
+        6 * self.report_period
     }
 }
 
@@ -201,7 +196,7 @@ impl Default for BrakeConfig {
             few: 6,
             many: 20,
             networks: 3,
-            telling: Duration::from_millis(500),
+            report_period: Duration::from_millis(500),
             peers: 4,
             networks_of_family: 8,
             hold: Duration::from_secs(300),

@@ -139,7 +139,7 @@ impl Ctx<'_> {
             return;
         }
         let slowdown = self.broadcast.slowdown;
-        let jitter = config.echo_spacing / 64 * self.rng.random_below(64) as u32;
+        let jitter = config.repeat_interval / 64 * self.rng.random_below(64) as u32;
         let submission = (self.broadcast.submission).unwrap_or((now, BATCH_TIMEOUT + jitter));
         let Turn {
             collector,
@@ -164,7 +164,8 @@ impl Ctx<'_> {
             let seq = self.store.claim_for_actor(actor).seq;
             let slots_max = BatchPacket::slot_capacity(bytes);
             let delta = is_batched.then(|| self.store.delta_above(actor, update.above, slots_max));
-            let is_lost = slowdown.is_submission_lost(now.since(update.submitted_at));
+            let is_lost =
+                slowdown.is_submission_lost(now.saturating_duration_since(update.submitted_at));
             let is_new = collector.is_none() || seq > update.submitted || is_lost;
             if is_new {
                 (update.submitted, update.submitted_at) = (seq, now);

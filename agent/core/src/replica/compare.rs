@@ -94,14 +94,20 @@ impl Comparison {
         self.matched_at = self.matched_at.max(self.own_digests.last_seen(digest));
         // Compare less often as the send budget is depleted.
         let spacing = ctx.config.sync_spacing * (1 + 2 * ctx.budget_used_tenths());
-        let early = self.last.is_some_and(|last| now.since(last) < spacing);
+        let early = self
+            .last
+            .is_some_and(|last| now.saturating_duration_since(last) < spacing);
         // During a mass event all digests differ, and the updates are already propagating.
         let busy =
             ctx.is_mass_event() && !self.has_not_started_within(now, ctx.config.sync_overdue);
         let is_expected = ctx.are_batches_flowing() && !self.is_lasting(ctx);
         if self.mismatch.is_none() && !self.is_running() && !early && !busy && !is_expected {
             self.mismatch = Some(DigestMismatch {
-                due: now + ctx.config.digest_patience.max(ctx.batch_interval() / 2),
+                due: now
+                    + ctx
+                        .config
+                        .mismatch_grace_period
+                        .max(ctx.batch_interval() / 2),
                 peer,
                 digest: ctx.store.digest(),
             });
@@ -120,7 +126,8 @@ impl Comparison {
     /// Returns whether no digest has matched for too long to blame updates that are in flight.
     fn is_lasting(&self, ctx: &Ctx<'_>) -> bool {
         let period = ctx.config.sync_spacing * 5 * (1 + ctx.broadcast.extra_waits);
-        ctx.now.since(self.matched_at) >= period && self.has_not_started_within(ctx.now, period)
+        ctx.now.saturating_duration_since(self.matched_at) >= period
+            && self.has_not_started_within(ctx.now, period)
     }
 
     /// Records the start of a comparison and returns the traffic class for its pulls. Returns
@@ -173,6 +180,7 @@ impl Comparison {
 
     /// Returns whether no comparison has started within `duration` before `now`.
     fn has_not_started_within(&self, now: Time, duration: Duration) -> bool {
-        self.last.is_none_or(|last| now.since(last) >= duration)
+        self.last
+            .is_none_or(|last| now.saturating_duration_since(last) >= duration)
     }
 }

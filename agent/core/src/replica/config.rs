@@ -24,15 +24,12 @@ pub struct ReplicaConfig {
     /// notifications during pull rounds.
     pub mass_spacing: Duration,
     /// The delay of a pull round that must wait for the reply to an earlier one.
-    #[doc(alias = "batch_interval")]
-    pub mass_gathering: Duration,
+    pub batch_interval: Duration,
     /// The upper limit of the random delay that keeps authors from all replacing a collector.
-    #[doc(alias = "repeat_interval")]
-    pub echo_spacing: Duration,
+    pub repeat_interval: Duration,
     /// The time for which a peer's digest must differ from this node's, without any local change,
     /// before the two compare their version vectors.
-    #[doc(alias = "mismatch_grace_period")]
-    pub digest_patience: Duration,
+    pub mismatch_grace_period: Duration,
     /// The minimum interval between two comparisons of version vectors with a peer (anti-entropy).
     pub sync_spacing: Duration,
     /// The time without a comparison of version vectors after which the next comparison gets a
@@ -42,8 +39,7 @@ pub struct ReplicaConfig {
     pub max_parts: usize,
     /// The minimum quota of verdict records per member for checks that this node has not
     /// configured.
-    #[doc(alias = "min_foreign_quota")]
-    pub foreign_least: usize,
+    pub min_foreign_quota: usize,
     /// The maximum size of a datagram, in bytes.
     pub datagram_bytes: usize,
 }
@@ -56,13 +52,13 @@ impl Default for ReplicaConfig {
             bulk_timeout: Duration::from_secs(10),
             notify_spacing: Duration::from_millis(4),
             mass_spacing: Duration::from_millis(100),
-            mass_gathering: Duration::from_millis(20),
-            echo_spacing: Duration::from_millis(60),
-            digest_patience: Duration::from_millis(10),
+            batch_interval: Duration::from_millis(20),
+            repeat_interval: Duration::from_millis(60),
+            mismatch_grace_period: Duration::from_millis(10),
             sync_spacing: Duration::from_millis(100),
             sync_overdue: Duration::from_secs(2),
             max_parts: limits::PARTS,
-            foreign_least: limits::FOREIGN_LEAST,
+            min_foreign_quota: limits::FOREIGN_LEAST,
             datagram_bytes: DATAGRAM_BYTES,
         }
     }

@@ -26,8 +26,7 @@ pub struct PullReply {
     pub unequal: Vec<Actor>,
     /// Whether the requester claims a higher sequence number of this node's own log than this node
     /// has written.
-    #[doc(alias = "claims_unwritten_own_slots")]
-    pub beyond_own: bool,
+    pub claims_unwritten_own_slots: bool,
 }
 
 impl PullReply {
@@ -142,7 +141,7 @@ impl<'a> PullRequest<'a> {
                 return None;
             }
             if actor == self.me {
-                answer.beyond_own = true;
+                answer.claims_unwritten_own_slots = true;
             } else {
                 let seq = claim.seq;
                 answer.behind.push(Head { actor, seq });

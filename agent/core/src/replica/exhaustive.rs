@@ -342,7 +342,7 @@ impl World {
                 let answer = self
                     .store_mut(to)
                     .build_pull_reply(requester, &claims, Some(cover));
-                if answer.beyond_own {
+                if answer.claims_unwritten_own_slots {
                     let me = self.store_mut(to).local_actor();
                     self.switch_epoch(to, me.epoch + 1);
                 }

@@ -151,8 +151,10 @@ impl Fetcher {
     /// a pull over UDP remains unanswered, also starts rounds over TCP, because peers may have no
     /// send budget left when many nodes join at once.
     pub(super) fn start_initial_comparison(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
-        let is_unanswered =
-            |pull: &Pull| pull.conn.is_none() && ctx.now.since(pull.sent) >= limits::ROUND_PATIENCE;
+        let is_unanswered = |pull: &Pull| {
+            pull.conn.is_none()
+                && ctx.now.saturating_duration_since(pull.sent) >= limits::ROUND_PATIENCE
+        };
         if self.pulls.open.values().any(is_unanswered) {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
@@ -317,7 +319,7 @@ impl Fetcher {
         if self.pulls.should_delay_round(ctx.now) {
             return ctx
                 .rounds
-                .postpone_next_round(ctx.now + ctx.config.mass_gathering);
+                .postpone_next_round(ctx.now + ctx.config.batch_interval);
         }
         let Some(peer) = ctx
             .rounds

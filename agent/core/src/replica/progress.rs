@@ -120,7 +120,8 @@ impl Progress {
 
     pub(super) fn on_pull_sent(&mut self, now: Time, peer: Peer) {
         let earlier = self.unanswered.filter(|earlier| {
-            now.since(earlier.last) <= PULL_GAP_MAX || earlier.waited >= TRANSFER_TIMEOUT
+            now.saturating_duration_since(earlier.last) <= PULL_GAP_MAX
+                || earlier.waited >= TRANSFER_TIMEOUT
         });
         let (since, waited) = earlier.map_or((now, Duration::ZERO), |it| (it.since, it.waited));
         self.unanswered = Some(Unanswered {
@@ -167,12 +168,12 @@ impl Progress {
         });
         self.unanswered.take_if(|_| !has_peers);
         if let Some(unanswered) = &mut self.unanswered
-            && now.since(unanswered.last) <= PULL_GAP_MAX
+            && now.saturating_duration_since(unanswered.last) <= PULL_GAP_MAX
         {
             unanswered.waited += elapsed;
         }
         self.connections
-            .retain(|_, (_, last)| now.since(*last) < CONNECTION_MEMORY);
+            .retain(|_, (_, last)| now.saturating_duration_since(*last) < CONNECTION_MEMORY);
     }
 
     pub(super) fn stalled_logs(&self, now: Time) -> impl Iterator<Item = StalledLog> + '_ {
@@ -181,7 +182,9 @@ impl Progress {
         stalled.map(move |(actor, lag)| {
             let is_silent = |peer: &NodeId| {
                 let connections = self.connections.get(peer);
-                connections.is_some_and(|&(first, _)| now.since(first) >= CONNECTION_REPLY)
+                connections.is_some_and(|&(first, _)| {
+                    now.saturating_duration_since(first) >= CONNECTION_REPLY
+                })
             };
             let peers = [actor.node, lag.source].into_iter();
             let silent = peers

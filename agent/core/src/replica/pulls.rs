@@ -167,7 +167,10 @@ impl Pull {
     /// attributed to it. Otherwise every loss would count as a slow reply and lengthen the next
     /// timeout.
     pub(super) fn round_trip_sample(&self, now: Time) -> Duration {
-        let (first, last) = (now.since(self.sent), now.since(self.last_sent));
+        let (first, last) = (
+            now.saturating_duration_since(self.sent),
+            now.saturating_duration_since(self.last_sent),
+        );
         if last < first / 8 { last } else { first }
     }
 
@@ -183,7 +186,7 @@ impl Pull {
         let silence = ctx
             .config
             .bulk_timeout
-            .saturating_sub(self.deadline.since(ctx.now));
+            .saturating_sub(self.deadline.saturating_duration_since(ctx.now));
         self.conn.is_some()
             && !self.stage.parts.is_empty()
             && silence < limits::TRANSFER_TIMEOUT / 2
@@ -381,7 +384,8 @@ impl Pulls {
         // A new round would fetch the same slots as a reply that is still arriving.
         let is_coming = |pull: &Pull| {
             let slots = u32::try_from(pull.stage.slots).unwrap_or(u32::MAX);
-            now.since(pull.sent) < limits::ROUND_PATIENCE + limits::ROUND_PATIENCE_PER_SLOT * slots
+            now.saturating_duration_since(pull.sent)
+                < limits::ROUND_PATIENCE + limits::ROUND_PATIENCE_PER_SLOT * slots
         };
         rounds().any(is_coming) || rounds().count() >= limits::PULLS
     }

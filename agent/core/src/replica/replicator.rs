@@ -50,7 +50,7 @@ impl Replicator {
     #[must_use]
     pub fn new(config: ReplicaConfig, me: Actor, mutations: Mutations, rng: Rng) -> Self {
         Self {
-            store: Store::new(me, mutations).with_min_foreign_quota(config.foreign_least),
+            store: Store::new(me, mutations).with_min_foreign_quota(config.min_foreign_quota),
             config,
             mutations,
             rng,
@@ -331,7 +331,7 @@ impl Replicator {
             ArchivedReplica::BulkHello { .. }
             | ArchivedReplica::SetAsk { .. }
             | ArchivedReplica::SetPart { .. }
-            | ArchivedReplica::Ask { .. }
+            | ArchivedReplica::SecondOpinionRequest { .. }
             | ArchivedReplica::Opinion { .. }
             | ArchivedReplica::Query { .. }
             | ArchivedReplica::QueryResponse { .. }

@@ -72,7 +72,7 @@ impl PullRounds {
     /// Postpones the next round to `until`, and extends the schedule by the same delay so that no
     /// round is lost.
     pub(super) fn postpone_next_round(&mut self, until: Time) {
-        self.until += until.since(self.next);
+        self.until += until.saturating_duration_since(self.next);
         self.next = self.next.max(until);
     }
 

@@ -39,7 +39,7 @@ impl PeerHeads {
     /// Moves the logs to fetch from the peer `by` out of `answer`. Requests a new epoch if the peer
     /// claims more of this node's log than this node has written.
     fn take_from_reply(ctx: &mut Ctx<'_>, by: Peer, answer: &mut PullReply) -> Self {
-        if answer.beyond_own {
+        if answer.claims_unwritten_own_slots {
             ctx.request_higher_epoch();
         }
         let repairs = answer.unequal.drain(..).map(|actor| {
@@ -87,7 +87,7 @@ impl PullServer {
         ctx: &mut Ctx<'_>,
         queued: WaitingPull,
     ) -> Option<PeerHeads> {
-        let stale = ctx.now.since(queued.at) >= limits::PULL_STALE;
+        let stale = ctx.now.saturating_duration_since(queued.at) >= limits::PULL_STALE;
         if stale || !ctx.spare.allows(Class::Pull) {
             ctx.counters.pulls_dropped += 1;
             return None;

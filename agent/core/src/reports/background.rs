@@ -115,7 +115,8 @@ impl Series {
         } else {
             5 * MINUTE
         };
-        self.reported_at.is_none_or(|at| now.since(at) >= memory)
+        self.reported_at
+            .is_none_or(|at| now.saturating_duration_since(at) >= memory)
             && self.known_until(severity) <= now
     }
 
@@ -123,7 +124,7 @@ impl Series {
     fn advance(&mut self, now: Time) {
         if self
             .incident
-            .take_if(|began| now.since(*began) >= INCIDENT)
+            .take_if(|began| now.saturating_duration_since(*began) >= INCIDENT)
             .is_some()
         {
             self.refuted = self.refuted.saturating_add(1);
@@ -141,7 +142,7 @@ impl Series {
             self.window_end = now + SURGE_WINDOW;
         }
         self.in_window = self.in_window.saturating_add(1);
-        let second_of = |time: Time| time.since(Time::ZERO).as_secs();
+        let second_of = |time: Time| time.saturating_duration_since(Time::ZERO).as_secs();
         let elapsed = second_of(now).saturating_sub(self.reported_at.map_or(0, second_of));
         let shift = elapsed.min(COUNTED_SECONDS as u64) as usize;
         self.counts.rotate_right(shift);
@@ -167,7 +168,7 @@ impl Series {
     fn confirm(&mut self, now: Time) {
         if self
             .reported_at
-            .is_none_or(|at| now.since(at) > SURGE_WINDOW)
+            .is_none_or(|at| now.saturating_duration_since(at) > SURGE_WINDOW)
         {
             return;
         }
@@ -220,7 +221,9 @@ impl Backgrounds {
             };
         }
         let series = self.observed.entry(key).or_default();
-        let ends_pause = series.reported_at.is_none_or(|at| now.since(at) >= PAUSE);
+        let ends_pause = series
+            .reported_at
+            .is_none_or(|at| now.saturating_duration_since(at) >= PAUSE);
         series.record(now);
         if !is_known {
             Assessment::Unusual
@@ -297,7 +300,12 @@ impl Backgrounds {
             {
                 return None;
             }
-            let minutes = series.known_until(finding.severity).since(now).as_secs() / 60 / 3;
+            let minutes = series
+                .known_until(finding.severity)
+                .saturating_duration_since(now)
+                .as_secs()
+                / 60
+                / 3;
             Some(KnownBackground::new(check, finding, minutes as u8))
         })
     }

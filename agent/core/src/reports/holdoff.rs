@@ -107,8 +107,9 @@ impl<T> Holdoffs<T> {
 
     /// Returns whether a report about `check` was accepted within the initial hold-off.
     pub(super) fn has_just_accepted(&self, now: Time, check: CheckId) -> bool {
-        self.get(now, check)
-            .is_some_and(|series| now.since(series.last_at) < self.backoff.delay(0))
+        self.get(now, check).is_some_and(|series| {
+            now.saturating_duration_since(series.last_at) < self.backoff.delay(0)
+        })
     }
 
     /// Records a report that [`check_admission`](Self::check_admission) has allowed.
@@ -174,7 +175,7 @@ impl<T> Holdoffs<T> {
 
 impl<T> ReportSeries<T> {
     fn is_unexpired(&self, now: Time) -> bool {
-        now.since(self.last_at) < REPORT_MEMORY
+        now.saturating_duration_since(self.last_at) < REPORT_MEMORY
     }
 }
 

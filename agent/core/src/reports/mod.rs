@@ -156,9 +156,9 @@ impl FailureReports {
         now: Time,
     ) -> impl Iterator<Item = (CheckId, &ReportSeries<NodeId>)> {
         self.forwarded.iter(now).filter(move |(_, series)| {
-            let span = series.last_at.since(series.first_at);
+            let span = series.last_at.saturating_duration_since(series.first_at);
             span >= REPORTS_FAILING_FOR
-                && now.since(series.first_at) <= PERSISTENT_GAP * series.count
+                && now.saturating_duration_since(series.first_at) <= PERSISTENT_GAP * series.count
         })
     }
 

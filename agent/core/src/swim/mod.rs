@@ -361,7 +361,7 @@ impl Membership {
         let heard =
             (self.living_count() > 0).then_some(self.router.detector.isolation.last_received());
         let last = self.router.identity.joining.last_seed_reply().max(heard);
-        last.is_some_and(|last| now.since(last) < time)
+        last.is_some_and(|last| now.saturating_duration_since(last) < time)
     }
 
     /// Returns the living members that answer from another address than they advertise, each with that
@@ -482,7 +482,7 @@ impl Membership {
     /// Extends or restarts timeouts if this call is much later than expected. A timeout that
     /// expired while this node could not read its socket is not evidence of a failure.
     fn detect_late_wakeup(&mut self, now: Time) {
-        let delay = now.since(self.due);
+        let delay = now.saturating_duration_since(self.due);
         if delay >= limits::LATE && !self.router.shared.is_stall_protection_disabled() {
             self.router.on_late_wakeup(now, delay);
             self.due = now;

@@ -50,7 +50,7 @@ impl Router {
             ..
         } = self.borrow_parts(now, out);
         match body {
-            ArchivedSwim::JoinAsk { nonce } => {
+            ArchivedSwim::JoinRequest { nonce } => {
                 identity
                     .admission
                     .send_join_token(&mut outbox, addr, nonce.to_native());
@@ -125,7 +125,7 @@ impl Router {
         }
         let is_evidence = match body {
             ArchivedSwim::Ping { to, .. } => NodeId::from(to) == me.node,
-            ArchivedSwim::JoinAsk { .. } => true,
+            ArchivedSwim::JoinRequest { .. } => true,
             _ => false,
         };
         if is_evidence {
@@ -201,7 +201,7 @@ impl Router {
                 let relays = &mut detector.relays;
                 relays.on_ping_request(&mut outbox, request, timeout);
             }
-            ArchivedSwim::Relayed { seq, target } => {
+            ArchivedSwim::IndirectAck { seq, target } => {
                 let (target, seq) = (NodeId::from(target), seq.to_native());
                 detector.on_relayed_ack_received(&mut outbox, sender, target, seq);
             }

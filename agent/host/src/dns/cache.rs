@@ -358,7 +358,7 @@ impl NameState {
             self.troubled_since = None;
             return;
         }
-        let troubled_for = now.since(*self.troubled_since.get_or_insert(now));
+        let troubled_for = now.saturating_duration_since(*self.troubled_since.get_or_insert(now));
         let is_missing = self.known.missing.is_some();
         let delay = match self.demand {
             NameDemand::Fallback => troubled_for.max(RETRY_DELAY_MAX),
@@ -396,7 +396,7 @@ fn update_resolution(
     if lookup.addresses.is_empty() {
         if known.failing.is_none() {
             let since = *known.missing.get_or_insert(now);
-            let has_expired = was_idle || now.since(since) >= missing_after;
+            let has_expired = was_idle || now.saturating_duration_since(since) >= missing_after;
             if has_expired && !known.addresses.is_empty() {
                 (known.addresses, known.backups) = Default::default();
                 (known.since, known.source) = (now, None);

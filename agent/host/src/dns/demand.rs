@@ -102,14 +102,14 @@ impl NameDemands {
         }
     }
 
-    /// Defers the one-off probe `ask` until the host name of `check` is resolved. Returns `false`
+    /// Defers the one-off probe `request_id` until the host name of `check` is resolved. Returns `false`
     /// if the check is not tracked or too many probes are waiting.
-    pub(crate) fn defer_probe(&mut self, check: CheckId, ask: u64) -> bool {
+    pub(crate) fn defer_probe(&mut self, check: CheckId, request_id: u64) -> bool {
         let tracked = self.checks.get_mut(&check);
         let Some(tracked) = tracked.filter(|_| self.waiting < WAITING_PROBES) else {
             return false;
         };
-        tracked.waiting.push(ask);
+        tracked.waiting.push(request_id);
         self.waiting += 1;
         true
     }

@@ -91,7 +91,7 @@ impl RecordSet {
         let limit = (ABSENCE_FACTOR * whole).checked_div(subset).unwrap_or(0);
         self.absent.retain_mut(|it| {
             it.answers += 1;
-            it.answers <= limit && now.since(it.since) < ABSENCE_MAX
+            it.answers <= limit && now.saturating_duration_since(it.since) < ABSENCE_MAX
         });
         let excess = self.absent.len().saturating_sub(RECORDS);
         self.absent.drain(..excess);
@@ -105,7 +105,8 @@ impl RecordSet {
     ) -> bool {
         let before = self.absent.len();
         self.absent.retain(|absent| {
-            now.since(absent.since) < FAILING_ABSENCE_MAX || !is_failing(&absent.record)
+            now.saturating_duration_since(absent.since) < FAILING_ABSENCE_MAX
+                || !is_failing(&absent.record)
         });
         self.absent.len() < before
     }

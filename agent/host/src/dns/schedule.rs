@@ -162,7 +162,10 @@ impl Questions {
         if let Some(state) = self.states.get_mut(&question) {
             state.queued = None;
         }
-        let earliest = Time::ZERO + now.since(Time::ZERO).saturating_sub(BURST);
+        let earliest = Time::ZERO
+            + now
+                .saturating_duration_since(Time::ZERO)
+                .saturating_sub(BURST);
         self.next_query = self.next_query.max(earliest) + self.pace;
         Some(question)
     }

@@ -47,7 +47,7 @@ impl<H: Storage> Host<H> {
         for &(check, _) in &change.refused {
             let record = self.catalogue().check_record(check);
             let judgement =
-                record.map(|record| self.own_addresses.policy.judge(record.spec().target()));
+                record.map(|record| self.own_addresses.policy.verify(record.spec().target()));
             if let Some(Err(Denial::Member(_))) = judgement {
                 self.own_addresses.listed.insert(check);
                 self.node.set_listed(now, check, true);

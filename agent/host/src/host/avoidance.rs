@@ -65,7 +65,7 @@ impl<H: Storage> Host<H> {
         }
         while let Some(vote) = self.node.poll_prompt_vote() {
             let suspect = self.publisher.view.suspect(vote.check);
-            if suspect.is_some_and(|suspect| suspect.vote_request == vote.ask) {
+            if suspect.is_some_and(|suspect| suspect.vote_request == vote.request_id) {
                 self.advance_suspect(now, vote.check, Event::Vote(Some(vote.answer)));
             }
         }
@@ -224,10 +224,10 @@ impl<H: Storage> Host<H> {
             return Some(());
         };
         let view = &mut self.publisher.view;
-        let ask = self
+        let request_id = self
             .node
             .request_prompt_vote(check, view.suspect(check)?.limit, rank)?;
-        view.update_suspect(check, |suspect| suspect.vote_request = ask)
+        view.update_suspect(check, |suspect| suspect.vote_request = request_id)
     }
 
     /// Returns whether this agent or its path has a fault, for IPv4 and for IPv6.

@@ -41,10 +41,14 @@ pub(super) struct CauseCounts {
 impl CauseCounts {
     /// Counts `report` if it is the result of a one-off probe that reached its origin.
     pub(super) fn record_report(&mut self, report: &Report) {
-        if let ReportKind::Opinion { ask, outcome, .. } = report.kind
+        if let ReportKind::Opinion {
+            request_id,
+            outcome,
+            ..
+        } = report.kind
             && !matches!(outcome, Outcome::NotMeasured(_))
         {
-            let index = match ProbePurpose::of(ask) {
+            let index = match ProbePurpose::of(request_id) {
                 ProbePurpose::PathTest { .. } => 1,
                 ProbePurpose::Local { .. } => 2,
                 ProbePurpose::Failover => 3,

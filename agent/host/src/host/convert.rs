@@ -49,12 +49,12 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
             in_a_row,
         },
         engine::ReportKind::Opinion {
-            ask,
+            request_id,
             outcome,
             phases,
             ..
-        } if ProbePurpose::of(ask) == ProbePurpose::Query => ReportKind::Summary {
-            ask,
+        } if ProbePurpose::of(request_id) == ProbePurpose::Query => ReportKind::Summary {
+            request_id,
             summary: ProbeSummary {
                 cause: outcome.cause(),
                 degraded: phases.degraded,
@@ -66,11 +66,11 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
             },
         },
         engine::ReportKind::Opinion {
-            ask,
+            request_id,
             answer,
             outcome,
             phases,
-        } if is_path_probe(ask) => {
+        } if is_path_probe(request_id) => {
             let has_lost_nothing = |reason| {
                 Symptom::of(reason) != Some(Symptom::Silence)
                     && phases.connect_us < Some(SYN_RETRANSMISSION_US)
@@ -78,7 +78,7 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
             let answer = match outcome {
                 Outcome::Fail(reason) if reason.is_answer() => Vote::Pass,
                 Outcome::Fail(reason)
-                    if is_repeated_path_probe(ask) && has_lost_nothing(reason) =>
+                    if is_repeated_path_probe(request_id) && has_lost_nothing(reason) =>
                 {
                     Vote::Pass
                 }
@@ -87,9 +87,11 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
                 }
                 _ => answer,
             };
-            ReportKind::Opinion { ask, answer }
+            ReportKind::Opinion { request_id, answer }
         }
-        engine::ReportKind::Opinion { ask, answer, .. } => ReportKind::Opinion { ask, answer },
+        engine::ReportKind::Opinion {
+            request_id, answer, ..
+        } => ReportKind::Opinion { request_id, answer },
         // Certificate expiry times do not affect verdicts.
         engine::ReportKind::Certificate { .. } => return None,
     };

@@ -43,14 +43,14 @@ impl<H: Storage> Host<H> {
             purpose: Purpose::ConnectionTest,
             deadline: now + 2 * CONNECTION_TEST_TIMEOUT,
         };
-        let ask = self.publisher.view.register_probe(probe, true);
-        self.out.push_back(Effect::Probe(ProbeEffect::Ask {
+        let request_id = self.publisher.view.register_probe(probe, true);
+        self.out.push_back(Effect::Probe(ProbeEffect::ProbeOnce {
             check,
             spec,
             tenant: self.tenant_of(check),
-            ask,
+            request_id,
         }));
-        Some(ask)
+        Some(request_id)
     }
 
     /// Returns whether the quotas allow an extra probe or vote of `check` for `purpose`.
@@ -70,8 +70,8 @@ impl<H: Storage> Host<H> {
         is_admitted
     }
 
-    /// Returns whether the probe `ask` of the path is admitted. If it is not, the core receives an abstention.
-    pub(super) fn admit_path_probe(&mut self, now: Time, check: CheckId, ask: u64) -> bool {
+    /// Returns whether the probe `request_id` of the path is admitted. If it is not, the core receives an abstention.
+    pub(super) fn admit_path_probe(&mut self, now: Time, check: CheckId, request_id: u64) -> bool {
         let record = self.catalogue().check_record(check);
         let target = record.map(|record| record.spec().target().ip());
         let is_admitted = target.is_none_or(|ip| self.admit(now, check, Purpose::PathTest(ip)));
@@ -80,7 +80,7 @@ impl<H: Storage> Host<H> {
             let abstention = Report {
                 check,
                 generation: 0,
-                kind: ReportKind::Opinion { ask, answer },
+                kind: ReportKind::Opinion { request_id, answer },
             };
             self.node.handle(now, Input::Report(abstention));
         }
@@ -102,20 +102,26 @@ impl<H: Storage> Host<H> {
             purpose,
             deadline: now + 4 * timeout.unwrap_or_default() + RESULT_SLACK,
         };
-        let ask = self.publisher.view.register_probe(probe, is_single_address);
+        let request_id = self.publisher.view.register_probe(probe, is_single_address);
         self.demands.request_name(now, check);
-        if let Some(command) = self.one_off_probe_command(check, ask) {
+        if let Some(command) = self.one_off_probe_command(check, request_id) {
             self.probes.handle_command(now, command, &mut self.out);
         }
     }
 
-    /// Handles the `outcome` of the probe `ask`. Returns `false` if that probe is not outstanding.
-    pub(super) fn finish_extra_probe(&mut self, now: Time, ask: u64, mut outcome: Outcome) -> bool {
-        let Some(PendingProbe { check, purpose, .. }) = self.publisher.view.take_probe(ask) else {
+    /// Handles the `outcome` of the probe `request_id`. Returns `false` if that probe is not outstanding.
+    pub(super) fn finish_extra_probe(
+        &mut self,
+        now: Time,
+        request_id: u64,
+        mut outcome: Outcome,
+    ) -> bool {
+        let Some(PendingProbe { check, purpose, .. }) = self.publisher.view.take_probe(request_id)
+        else {
             return false;
         };
         if purpose == Purpose::ConnectionTest {
-            let change = LocalChange::ConnectionTested(ask, outcome == Outcome::Pass);
+            let change = LocalChange::ConnectionTested(request_id, outcome == Outcome::Pass);
             self.out.push_back(Effect::Local(change));
             return true;
         }

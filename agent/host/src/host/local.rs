@@ -151,8 +151,8 @@ impl<H: Storage> Host<H> {
     /// Ends the extra probes whose results are lost, and then runs the timers of the local checks.
     pub(super) fn run_local_checks(&mut self, now: Time) {
         for timer in self.publisher.view.list_expired(now) {
-            if let Timer::Probe(ask) = timer {
-                self.finish_extra_probe(now, ask, Outcome::NotMeasured(Unmeasured::Late));
+            if let Timer::Probe(request_id) = timer {
+                self.finish_extra_probe(now, request_id, Outcome::NotMeasured(Unmeasured::Late));
             }
         }
         for timer in self.publisher.view.list_expired(now) {

@@ -47,10 +47,12 @@ impl<H: Storage> Host<H> {
     pub(super) fn route_report(&mut self, now: Time, report: engine::Report) -> bool {
         self.observe_measurement(now, &report);
         match report.kind {
-            engine::ReportKind::Opinion { ask, outcome, .. }
-                if matches!(ProbePurpose::of(ask), ProbePurpose::Local { .. }) =>
-            {
-                if self.finish_extra_probe(now, ask, outcome) {
+            engine::ReportKind::Opinion {
+                request_id,
+                outcome,
+                ..
+            } if matches!(ProbePurpose::of(request_id), ProbePurpose::Local { .. }) => {
+                if self.finish_extra_probe(now, request_id, outcome) {
                     self.run_local_checks(now);
                 }
                 return false;
@@ -91,8 +93,11 @@ impl<H: Storage> Host<H> {
         };
         let pace = ProbeSettings::of(&spec);
         if failures < pace.fall - 1 {
-            self.probes
-                .handle_command(now, ProbeEffect::Attend(report.check), &mut self.out);
+            self.probes.handle_command(
+                now,
+                ProbeEffect::ReportNextOutcome(report.check),
+                &mut self.out,
+            );
             return;
         }
         // A destination's rate limit lengthens the fast interval too.

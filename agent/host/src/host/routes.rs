@@ -37,7 +37,7 @@ impl<H: Storage> Host<H> {
                 let owned = &mut self.publisher.view.owned;
                 if let Some(OwnedCheck::Reported(at, finding)) =
                     owned.insert(check, OwnedCheck::Unmeasured)
-                    && now.since(at) < REPORT_MEMORY
+                    && now.saturating_duration_since(at) < REPORT_MEMORY
                 {
                     self.report_to_local_check(now, check, finding);
                 }
@@ -45,9 +45,11 @@ impl<H: Storage> Host<H> {
             ReportKind::Measured { .. } => {
                 self.publisher.view.owned.remove(&check);
             }
-            ReportKind::Opinion { ask, outcome, .. }
-                if matches!(ProbePurpose::of(ask), ProbePurpose::PathTest { .. }) =>
-            {
+            ReportKind::Opinion {
+                request_id,
+                outcome,
+                ..
+            } if matches!(ProbePurpose::of(request_id), ProbePurpose::PathTest { .. }) => {
                 let family = self.family_of(check);
                 self.publisher.view.lacks_route[family] =
                     matches!(outcome, Outcome::NotMeasured(cause) if is_missing_route(cause));

@@ -429,17 +429,17 @@ impl Catalogue {
         // Each address combines its own checks first. `several` lists them address by address.
         let of_entries = entries.iter().map(|(_, checks)| match checks {
             OriginChecks::Several(checks) => match self.combine_check_verdicts(checks, from) {
-                CombinedVerdict::Is(index, what) => (index, Some(what)),
-                CombinedVerdict::NotYet => (0, None),
+                CombinedVerdict::Decided(index, what) => (index, Some(what)),
+                CombinedVerdict::Pending => (0, None),
             },
             OriginChecks::One(_) => (0, None),
         });
         let (indices, verdicts): (Vec<_>, Vec<_>) = of_entries.unzip();
         match combine_verdicts(several.combine, &verdicts) {
-            CombinedVerdict::Is(entry, what) => {
-                CombinedVerdict::Is(entry * first.checks.len() + indices[entry], what)
+            CombinedVerdict::Decided(entry, what) => {
+                CombinedVerdict::Decided(entry * first.checks.len() + indices[entry], what)
             }
-            CombinedVerdict::NotYet => CombinedVerdict::NotYet,
+            CombinedVerdict::Pending => CombinedVerdict::Pending,
         }
     }
 
@@ -458,8 +458,8 @@ impl Catalogue {
             match self.checks_of(member).filter(|it| it.ids() == ids)? {
                 OriginChecks::Several(checks) => {
                     match self.combined_verdict(member, checks, from) {
-                        CombinedVerdict::Is(index, what) => Some((index, what)),
-                        CombinedVerdict::NotYet => None,
+                        CombinedVerdict::Decided(index, what) => Some((index, what)),
+                        CombinedVerdict::Pending => None,
                     }
                 }
                 OriginChecks::One(_) => None,
@@ -473,8 +473,10 @@ impl Catalogue {
             offset += ids.len();
         }
         match combine_verdicts(group.combine, &verdicts) {
-            CombinedVerdict::Is(member, what) => CombinedVerdict::Is(indices[member], what),
-            CombinedVerdict::NotYet => CombinedVerdict::NotYet,
+            CombinedVerdict::Decided(member, what) => {
+                CombinedVerdict::Decided(indices[member], what)
+            }
+            CombinedVerdict::Pending => CombinedVerdict::Pending,
         }
     }
 

@@ -63,8 +63,7 @@ pub struct CombinedChecks {
     /// The IDs of the checks, without duplicates, in configuration order.
     pub checks: Box<[CheckId]>,
     /// The name of each check, in the same order as `checks`.
-    #[doc(alias = "check_names")]
-    pub called: Box<[Arc<str>]>,
+    pub check_names: Box<[Arc<str>]>,
 }
 
 impl OriginChecks {
@@ -90,12 +89,10 @@ pub enum CombinedVerdict {
     /// The result is decided. Contains the index and the verdict of the deciding check, which is
     /// the last check that the rule needed. An Unknown verdict means that too few checks could be
     /// measured.
-    #[doc(alias = "Decided")]
-    Is(usize, Published),
+    Decided(usize, Published),
     /// A check that has no verdict yet can still change the result, so the origin keeps its
     /// previous verdict.
-    #[doc(alias = "Pending")]
-    NotYet,
+    Pending,
 }
 
 /// Combines `verdicts`, the POP's verdicts on an origin's checks, according to `combine`. The
@@ -123,8 +120,8 @@ pub fn combine_verdicts(combine: Combine, verdicts: &[Option<Published>]) -> Com
         sort_keys.sort_unstable();
         let index = sort_keys.get(enough.max(1) - 1).map(|(.., index)| *index);
         let what = index.and_then(|index| Some((index, verdicts[index]?)));
-        what.map_or(CombinedVerdict::NotYet, |(index, what)| {
-            CombinedVerdict::Is(index, what)
+        what.map_or(CombinedVerdict::Pending, |(index, what)| {
+            CombinedVerdict::Decided(index, what)
         })
     };
     if up.len() >= needed {
@@ -132,7 +129,7 @@ pub fn combine_verdicts(combine: Combine, verdicts: &[Option<Published>]) -> Com
     } else if verdicts.len() - down.len() < needed {
         decides(down, verdicts.len() - needed + 1)
     } else if pending > 0 {
-        CombinedVerdict::NotYet
+        CombinedVerdict::Pending
     } else if down.is_empty() && !up.is_empty() {
         let all = up.len();
         decides(up, all)
@@ -219,8 +216,8 @@ mod tests {
             ("gxu", AtLeast(2), "degraded 0"),
         ] {
             let got = match combine_verdicts(combine, &parse_verdicts(symbols)) {
-                CombinedVerdict::NotYet => "not yet".to_owned(),
-                CombinedVerdict::Is(index, what) => {
+                CombinedVerdict::Pending => "not yet".to_owned(),
+                CombinedVerdict::Decided(index, what) => {
                     assert_eq!(what.since_ms, 100 + index as u64);
                     let degraded = what.reason == Reason::Degraded.cause();
                     let verdict = if degraded {
@@ -246,8 +243,8 @@ mod tests {
                 let best = symbols.replace(['x', '.', '~'], "u");
                 let verdict_of =
                     |symbols: &str| match combine_verdicts(combine, &parse_verdicts(symbols)) {
-                        CombinedVerdict::Is(_, what) => Some(what.verdict),
-                        CombinedVerdict::NotYet => None,
+                        CombinedVerdict::Decided(_, what) => Some(what.verdict),
+                        CombinedVerdict::Pending => None,
                     };
                 let is_down = verdict_of(&symbols) == Some(Verdict::Down);
                 assert_eq!(

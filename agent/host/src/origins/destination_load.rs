@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_probe_core::crowd::{Demand, Limits, ThrottledDestinations};
+use watchfire_probe_core::demand::{Demand, Limits, ThrottledDestinations};
 use watchfire_probe_core::{CheckSpec, Tenant};
 
 use super::change::{Origins, Refusal};
@@ -26,7 +26,7 @@ impl Origins {
     /// host names, so it extrapolates from those to the others.
     #[must_use]
     pub fn destination_limits(&self, limits: &Limits) -> ThrottledDestinations {
-        ThrottledDestinations::of(self.destination_demands().into_iter(), limits)
+        ThrottledDestinations::from_demands(self.destination_demands().into_iter(), limits)
     }
 
     /// Returns the load that each check puts on its destinations, which is the input of
@@ -48,7 +48,9 @@ impl Origins {
             }
             let name = self.tenants.get(id);
             let tenant = name.map_or(Tenant::NOBODY, |name| {
-                *tenant_ids.entry(name).or_insert_with(|| Tenant::of(name))
+                *tenant_ids
+                    .entry(name)
+                    .or_insert_with(|| Tenant::from_name(name))
             });
             let interval = shortest_interval(spec);
             if let Some(entries) = entries {
@@ -122,7 +124,7 @@ pub(crate) fn rate_limited_interval(
     tenant: Tenant,
     crowds: &ThrottledDestinations,
 ) -> Duration {
-    let gaps = probed_ips(spec).map(|addr| crowds.gap(addr, tenant));
+    let gaps = probed_ips(spec).map(|addr| crowds.min_interval(addr, tenant));
     gaps.fold(spec.interval, Duration::max)
 }
 
@@ -160,7 +162,7 @@ mod tests {
                 .insert(draft.id(), Arc::new(draft.build().unwrap()));
         }
         let crowds = origins.destination_limits(&LIMITS);
-        let gap = |ip: [u8; 4]| crowds.gap(ip.into(), Tenant::NOBODY).as_secs();
+        let gap = |ip: [u8; 4]| crowds.min_interval(ip.into(), Tenant::NOBODY).as_secs();
         assert_eq!((gap(shared), gap([192, 0, 2, 2])), (9, 0));
     }
 
@@ -183,9 +185,9 @@ mod tests {
         origins.checks.insert(modest.id(), Arc::new(modest.clone()));
         let crowds = origins.destination_limits(&LIMITS);
         let addr = modest.target.ip();
-        let gap = |tenant| crowds.gap(addr, tenant);
+        let gap = |tenant| crowds.min_interval(addr, tenant);
         // The five fast checks share the remaining nine probes per second.
-        assert_eq!(gap(Tenant::of("greedy")), Duration::from_millis(556));
+        assert_eq!(gap(Tenant::from_name("greedy")), Duration::from_millis(556));
         assert_eq!(gap(Tenant::NOBODY), Duration::ZERO);
         assert_eq!(
             rate_limited_interval(&modest, Tenant::NOBODY, &crowds),

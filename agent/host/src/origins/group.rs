@@ -26,13 +26,16 @@ pub fn build_group_checks<'a>(
     OriginChecks::Several(Arc::new(CombinedChecks {
         combine: Combine::Any,
         checks: checks.into(),
-        called: called.into(),
+        check_names: called.into(),
     }))
 }
 
 /// Returns whether the origin `name`, whose checks are `several`, is a group of other origins.
 pub(crate) fn is_group(name: &str, several: &CombinedChecks) -> bool {
-    let suffix = several.called.first().and_then(|it| it.strip_prefix(name));
+    let suffix = several
+        .check_names
+        .first()
+        .and_then(|it| it.strip_prefix(name));
     several.combine == Combine::Any && suffix.is_some_and(|it| it.starts_with('/'))
 }
 
@@ -49,6 +52,6 @@ pub(crate) fn members_with_checks(
     group: &CombinedChecks,
 ) -> impl Iterator<Item = (&Arc<str>, &[CheckId])> {
     let mut rest = &*group.checks;
-    let runs = group.called.chunk_by(|one, next| one == next);
+    let runs = group.check_names.chunk_by(|one, next| one == next);
     runs.filter_map(move |run| Some((&run[0], rest.split_off(..run.len())?)))
 }

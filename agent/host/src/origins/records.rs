@@ -212,7 +212,7 @@ mod tests {
                 4 => Some(OriginChecks::Several(Arc::new(CombinedChecks {
                     combine: Combine::All,
                     checks: [id(check), id(check + 1)].into(),
-                    called: ["a".into(), "b".into()].into(),
+                    check_names: ["a".into(), "b".into()].into(),
                 }))),
                 _ => Some(id(check).into()),
             };

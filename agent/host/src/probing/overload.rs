@@ -49,11 +49,16 @@ impl OverloadMeter {
             self.delayed_at = Some(now);
         }
         self.samples.push_back((now, delay));
-        while (self.samples.get(1)).is_some_and(|second| now.since(second.0) >= STRETCH_WINDOW) {
+        while (self.samples.get(1))
+            .is_some_and(|second| now.saturating_duration_since(second.0) >= STRETCH_WINDOW)
+        {
             self.samples.pop_front();
         }
         let (then, delay_then) = self.samples[0];
-        self.stretch = Stretch::from_delay(delay.saturating_sub(delay_then), now.since(then));
+        self.stretch = Stretch::from_delay(
+            delay.saturating_sub(delay_then),
+            now.saturating_duration_since(then),
+        );
         self.detect_overload_change(now)
     }
 
@@ -68,7 +73,7 @@ impl OverloadMeter {
         } else {
             (OVERLOAD_ENDS_AFTER, OverloadChange::Ended)
         };
-        if now.since(*self.contrary_since.get_or_insert(now)) < wait {
+        if now.saturating_duration_since(*self.contrary_since.get_or_insert(now)) < wait {
             return None;
         }
         self.is_overloaded = is_stretched;

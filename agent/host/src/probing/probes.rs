@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::ownership::Stretch;
-use watchfire_probe_core::crowd::{Limits, ThrottledDestinations};
+use watchfire_probe_core::demand::{Limits, ThrottledDestinations};
 use watchfire_probe_core::engine::Report;
 use watchfire_probe_core::{CheckSpec, Tenant};
 use watchfire_wire::{CheckId, Time};

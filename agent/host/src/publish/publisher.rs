@@ -364,7 +364,7 @@ impl<H: Storage> Publisher<H> {
             return;
         };
         let from = Viewpoint::Pop(self.me);
-        let CombinedVerdict::Is(index, what) =
+        let CombinedVerdict::Decided(index, what) =
             self.catalogue.combined_verdict(name, &several, from)
         else {
             let not_yet = unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
@@ -377,7 +377,7 @@ impl<H: Storage> Publisher<H> {
                 origin: Arc::clone(name),
                 check: several.checks[index],
                 from,
-                what,
+                verdict: what,
             });
         }
     }
@@ -446,7 +446,7 @@ impl<H: Storage> Publisher<H> {
                 origin: Arc::clone(name),
                 check: *check,
                 from: Verdict::Unknown,
-                what,
+                verdict: what,
             });
         }
         if matches!(checks, OriginChecks::Several(_)) {
@@ -581,6 +581,6 @@ fn detect_transition<H: Storage>(
         origin: Arc::clone(name),
         check,
         from,
-        what: entry_to_published(entry, owner?),
+        verdict: entry_to_published(entry, owner?),
     })
 }

@@ -131,8 +131,8 @@ fn verdict_without_override<H: Storage>(
         }
         Some(OriginChecks::Several(several)) => {
             match catalogue.combined_verdict(name, several, Viewpoint::Pop(me)) {
-                CombinedVerdict::Is(_, what) => what.verdict.into(),
-                CombinedVerdict::NotYet => TableVerdict::Unknown,
+                CombinedVerdict::Decided(_, what) => what.verdict.into(),
+                CombinedVerdict::Pending => TableVerdict::Unknown,
             }
         }
         None => TableVerdict::Unknown,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use watchfire_probe_core::Tenant;
-use watchfire_probe_core::crowd::Limits;
+use watchfire_probe_core::demand::Limits;
 use watchfire_wire::Time;
 use watchfire_wire::timing::TokenBucket;
 

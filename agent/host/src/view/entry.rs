@@ -44,7 +44,7 @@ pub(crate) fn derive_entry(
         Some(OriginChecks::One(id)) => find_down(*id),
         Some(OriginChecks::Several(several)) if ids.iter().any(|&id| find_down(id).is_some()) => {
             match catalogue.combined_verdict(name, several, Viewpoint::Local(me, &find_down)) {
-                CombinedVerdict::Is(_, down) if down.verdict == Verdict::Down => Some(down),
+                CombinedVerdict::Decided(_, down) if down.verdict == Verdict::Down => Some(down),
                 _ => None,
             }
         }

@@ -325,7 +325,7 @@ impl LocalCheck {
         match self.state {
             State::Deciding(decision)
                 if clearance == Clearance::Pending
-                    && now.since(decision.at) < LOCAL_CLEARANCE_WAIT =>
+                    && now.saturating_duration_since(decision.at) < LOCAL_CLEARANCE_WAIT =>
             {
                 // A reset can fail a probe at once, so the probes need a pause.
                 self.due = (now + RETRY / 5).max(self.measured_at + RETRY);
@@ -472,7 +472,7 @@ impl LocalCheck {
         (self.state, self.due) = (State::Failing(count, failures), now + self.pace.fast);
         if count + 1 >= self.pace.fall {
             // The owner probes at the same pace. With `fall = 1`, its vote takes the time of another probe.
-            let took = now.since(started_at);
+            let took = now.saturating_duration_since(started_at);
             let (gap, refusal_delay) = match reason {
                 _ if self.pace.fall == 1 => (Duration::ZERO, Duration::ZERO),
                 Reason::ConnectRefused => (self.pace.fast, self.pace.refusal_delay),

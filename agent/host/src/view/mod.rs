@@ -268,16 +268,17 @@ impl LocalView {
     /// Registers `probe`, and returns its request ID.
     pub(crate) fn register_probe(&mut self, probe: PendingProbe, is_single_address: bool) -> u64 {
         self.counters.check_probes += 1;
-        let ask = ProbePurpose::Local { is_single_address }.request_id(self.counters.check_probes);
-        self.probes.insert(ask, probe);
-        self.timers.insert(Timer::Probe(ask), probe.deadline);
-        ask
+        let request_id =
+            ProbePurpose::Local { is_single_address }.request_id(self.counters.check_probes);
+        self.probes.insert(request_id, probe);
+        self.timers.insert(Timer::Probe(request_id), probe.deadline);
+        request_id
     }
 
-    pub(crate) fn take_probe(&mut self, ask: u64) -> Option<PendingProbe> {
-        let probe = self.probes.remove(&ask)?;
+    pub(crate) fn take_probe(&mut self, request_id: u64) -> Option<PendingProbe> {
+        let probe = self.probes.remove(&request_id)?;
         self.timers
-            .reschedule(Timer::Probe(ask), probe.deadline, Time::NEVER);
+            .reschedule(Timer::Probe(request_id), probe.deadline, Time::NEVER);
         Some(probe)
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use watchfire_probe_core::crowd::Limits;
+use watchfire_probe_core::demand::Limits;
 use watchfire_wire::Time;
 
 /// For each recently probed address (`false`) and prefix (`true`), the time at which its budget is full again.

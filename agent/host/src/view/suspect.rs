@@ -401,7 +401,7 @@ impl Suspect {
     fn on_report(&mut self, now: Time, role: Role) -> Option<Action> {
         self.reported_until = now + REPORT_FRESHNESS;
         self.forgotten_at = self.forgotten_at.max(self.reported_until);
-        let is_fresh = |probed_at| now.since(probed_at) <= PROBE_FRESHNESS;
+        let is_fresh = |probed_at| now.saturating_duration_since(probed_at) <= PROBE_FRESHNESS;
         match self.state {
             State::Doubted(episode) | State::Tolerated(episode) => {
                 if episode.cause == AvoidanceCause::Overdue || is_fresh(episode.probed_at) {
@@ -472,7 +472,7 @@ impl Suspect {
 
     /// Records the experience from `avoidance`, and enters `next`.
     fn end_avoidance(&mut self, now: Time, avoidance: Avoidance, next: State) {
-        let lasted = now.since(avoidance.episode.began_at);
+        let lasted = now.saturating_duration_since(avoidance.episode.began_at);
         self.history = match self.history {
             _ if self.is_reported_from(avoidance.since) => {
                 let backoff =

@@ -55,7 +55,7 @@ impl TriggerQuotas {
             _ => (gap, TRIGGER_QUOTA_BURST),
         };
         let refilled_at = self.refilled_at.entry(tenant).or_insert(now);
-        if refilled_at.since(now) + gap > burst.max(gap) {
+        if refilled_at.saturating_duration_since(now) + gap > burst.max(gap) {
             return false;
         }
         *refilled_at = now.max(*refilled_at) + gap;
@@ -73,7 +73,7 @@ mod tests {
 
     /// Returns how many of 100 requests per second one of ten members grants in 100 s.
     fn count_granted_probes(spare_per_s: Option<f64>, interval_min: Option<Duration>) -> usize {
-        let (mut quotas, tenant) = (TriggerQuotas::default(), Tenant::of("acme"));
+        let (mut quotas, tenant) = (TriggerQuotas::default(), Tenant::from_name("acme"));
         let quota = TriggerQuota {
             spare_per_s,
             interval_min,
@@ -83,7 +83,7 @@ mod tests {
         let granted = times
             .filter(|&now| quotas.try_acquire(now, tenant, 10))
             .count();
-        assert!(quotas.try_acquire(Time::ZERO, Tenant::of("other"), 10));
+        assert!(quotas.try_acquire(Time::ZERO, Tenant::from_name("other"), 10));
         granted
     }
 

@@ -97,7 +97,7 @@ fn resolve_as_operator(
             resolution
                 .addresses
                 .iter()
-                .map(|address| spec.at(*address).target),
+                .map(|address| spec.with_target(*address).target),
         )
     };
     let addresses = resolve(name);

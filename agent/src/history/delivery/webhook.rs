@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use watchfire_config::WebhookConfig;
-use watchfire_probe::trusted;
+use watchfire_probe::load_ca_certificates;
 
 use super::transport::{DeliveryFailure, Rejection, SizeFault, Transport};
 use crate::http_client::{HttpError, HttpRequest, retry_after};
@@ -39,7 +39,8 @@ impl Transport for Webhook {
 
 fn post_json(config: &WebhookConfig, body: &str) -> Result<(), DeliveryFailure> {
     // Read for each request, so that a renewed file needs no restart.
-    let roots = trusted(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
+    let roots =
+        load_ca_certificates(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
     let json = HeaderValue::from_static("application/json");
     let request = HttpRequest {
         url: &config.url,

@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use toml::{Table, Value};
 use watchfire_config::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
 use watchfire_config::{HttpUrl, Redacted};
-use watchfire_probe_core::kind::usual_port;
+use watchfire_probe_core::kind::default_port;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::response::CORRECT_RESPONSE;
@@ -88,7 +88,7 @@ impl Converter<'_> {
         // The kind can come from `[defaults]`, so it is known only after a validation.
         let port = self.default_port.unwrap_or(80);
         let (address, origin) = self.build_origin(format!("{host}:{port}"), keys.clone())?;
-        match self.default_port.or(usual_port(origin.kind)) {
+        match self.default_port.or(default_port(origin.kind)) {
             Some(wanted) if wanted == port => Ok((address, origin)),
             Some(wanted) => self.build_origin(format!("{host}:{wanted}"), keys.clone()),
             None => Err((

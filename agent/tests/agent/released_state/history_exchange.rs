@@ -78,12 +78,12 @@ fn read_frame(mut stream: &TcpStream) -> Option<Vec<u8>> {
     stream.read_exact(&mut length).ok()?;
     let mut frame = vec![0; u32::from_le_bytes(length) as usize];
     stream.read_exact(&mut frame).ok()?;
-    (frame::peek(&frame).ok()?.protocol == PROTOCOL).then_some(frame)
+    (frame::parse_header(&frame).ok()?.protocol == PROTOCOL).then_some(frame)
 }
 
 /// Returns the token and the payload of `frame`, which must be `step`.
 fn open(mut frame: Vec<u8>, step: u8) -> (Vec<u8>, Vec<u8>) {
-    let body = frame::open(&mut frame, Seal::Checksum).unwrap();
+    let body = frame::decrypt(&mut frame, Seal::Checksum).unwrap();
     assert_eq!(body[0], step);
     let (token, payload) = body[1..].split_at(TOKEN_BYTES);
     (token.to_vec(), payload.to_vec())

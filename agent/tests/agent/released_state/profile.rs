@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 use watchfire_wire::frame::{self, FrameBuf, NONCE_BYTES, Seal};
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::swim::{ArchivedNews, ArchivedSwim, News, Profile, Rumor, Swim};
-use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, access, encode};
+use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, decode, encode};
 use watchfire_wire::{Actor, NodeId};
 
 use super::{TIMEOUT, query, restore_state, start_agent, wait_until};
@@ -19,7 +19,7 @@ const SEED: &str = "127.0.0.1:7948";
 /// Returns the reply with which a member admits an agent and stays alive in its view.
 fn answer(request: &ArchivedSwim) -> Option<Swim> {
     match request {
-        ArchivedSwim::JoinAsk { nonce } => Some(Swim::JoinToken {
+        ArchivedSwim::JoinRequest { nonce } => Some(Swim::JoinToken {
             nonce: nonce.to_native(),
             token: 1,
         }),
@@ -75,9 +75,9 @@ fn join_member(protocol_max: u8) -> (Running, Receiver<(u8, u8)>) {
             if PacketType::of_frame(&datagram[..length]) != Some(PacketType::Base) {
                 continue;
             }
-            let mut received = FrameBuf::copied(&datagram[..length]);
-            let body = frame::open(received.as_mut_slice(), Seal::Checksum).unwrap();
-            let packet = access(body).unwrap();
+            let mut received = FrameBuf::from_slice(&datagram[..length]);
+            let body = frame::decrypt(received.as_mut_slice(), Seal::Checksum).unwrap();
+            let packet = decode(body).unwrap();
             if let Some(ArchivedNews::Alive(profile)) =
                 packet.rumors.first().map(|rumor| &rumor.news)
             {

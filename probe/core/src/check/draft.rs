@@ -113,9 +113,8 @@ impl CheckDraft {
 
     /// Returns a copy of the check whose target is `address`. If `address` has port 0, the check's
     /// current port is used.
-    #[doc(alias = "with_target")]
     #[must_use]
-    pub fn at(&self, address: SocketAddr) -> Self {
+    pub fn with_target(&self, address: SocketAddr) -> Self {
         Self {
             target: self.with_default_port(address),
             ..self.clone()
@@ -131,9 +130,8 @@ impl CheckDraft {
 
     /// Returns a copy of the check for the resolved `addresses`. The first one becomes the target,
     /// and an `All` or `Any` check also stores the whole list.
-    #[doc(alias = "with_addresses")]
     #[must_use]
-    pub fn at_all(&self, addresses: &[SocketAddr]) -> Self {
+    pub fn with_addresses(&self, addresses: &[SocketAddr]) -> Self {
         let all = || {
             addresses
                 .iter()
@@ -147,7 +145,7 @@ impl CheckDraft {
                 Addresses::Any(_) => Addresses::Any(all().collect()),
                 other => other.clone(),
             },
-            ..self.at(first.unwrap_or(unresolved))
+            ..self.with_target(first.unwrap_or(unresolved))
         }
     }
 

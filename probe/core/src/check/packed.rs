@@ -384,7 +384,7 @@ mod tests {
                     2 => Kind::H2(h2::Spec::new(http)),
                     _ => Kind::Grpc(grpc::Spec {
                         host,
-                        ..grpc::Spec::of_server(&target)
+                        ..grpc::Spec::whole_server(&target)
                     }),
                 },
                 tls: server_name.map(|server_name| TlsSpec {

@@ -152,11 +152,11 @@ fn with_host_name(name: &str, like: &CheckDraft) -> CheckDraft {
 fn the_id_of_a_named_check_ignores_its_address() {
     let spec = with_host_name("a.example", &CheckDraft::tcp(test_target()));
     let at = |text: &str| SocketAddr::new(text.parse().unwrap(), 0);
-    let unresolved = spec.at(at("0.0.0.0"));
+    let unresolved = spec.with_target(at("0.0.0.0"));
     assert!(spec.has_address() && !unresolved.has_address());
     assert_eq!(unresolved.validate(), Ok(()));
     for address in ["0.0.0.0", "192.0.2.8", "2001:db8::7"] {
-        assert_eq!(spec.at(at(address)).id(), spec.id());
+        assert_eq!(spec.with_target(at(address)).id(), spec.id());
     }
     let text = spec.to_string();
     assert!(text.starts_with("tcp a.example:8080 every 1s"), "{text}");
@@ -184,7 +184,7 @@ fn a_multi_address_check_and_its_parts_have_distinct_ids() {
     assert_eq!(all.id().to_string(), "a8d24c27637cdec12f0c203b9db6d2b3");
     assert_eq!(any.id().to_string(), "b8fbb6c0bf7dc3168469e953227267aa");
     let addresses = ["192.0.2.1:0", "192.0.2.2:0"].map(|text| text.parse().unwrap());
-    let two = all.at_all(&addresses);
+    let two = all.with_addresses(&addresses);
     assert_eq!(two.id(), all.id(), "the addresses do not affect the id");
     assert!(two.has_moved(&all) && two.has_address() && !two.has_moved(&two));
     let parts: Vec<_> = two
@@ -192,20 +192,23 @@ fn a_multi_address_check_and_its_parts_have_distinct_ids() {
         .map(|part| (part.target, part.id()))
         .collect();
     assert_eq!(parts[1].0.to_string(), "192.0.2.2:8080");
-    let others = any.at_all(&addresses);
+    let others = any.with_addresses(&addresses);
     assert_ne!(others.per_address_drafts().next().unwrap().id(), parts[0].1);
     let ids: HashSet<_> = parts.iter().map(|(_, id)| *id).chain(ids).collect();
     assert_eq!(ids.len(), 5);
     // A fixed-address part differs from a `First` check that currently uses the same address.
-    assert_ne!(of(Addresses::First).at(addresses[0]).id(), parts[0].1);
-    assert!(!all.at_all(&[]).has_address());
+    assert_ne!(
+        of(Addresses::First).with_target(addresses[0]).id(),
+        parts[0].1
+    );
+    assert!(!all.with_addresses(&[]).has_address());
     // An SRV name gets its port together with its address.
     let service = CheckDraft {
         name: Some(HostName::parse_service("_http._tcp.a.example").unwrap()),
         ..CheckDraft::tcp(([0, 0, 0, 0], 0).into())
     };
     assert_eq!(service.validate(), Ok(()));
-    let there = service.at(test_target());
+    let there = service.with_target(test_target());
     assert_eq!((there.id(), there.target), (service.id(), test_target()));
     assert!(
         there
@@ -299,7 +302,7 @@ fn http2_and_grpc_check_ids_are_pinned() {
     let get = http::Spec::get(&test_target(), "/health");
     let named = of(Kind::H2(h2::Spec::new(get))).id().to_string();
     assert_eq!(named, "ce6f54d678077cb45155805c1e21b93f");
-    let asks = grpc::Spec::of_server(&test_target());
+    let asks = grpc::Spec::whole_server(&test_target());
     let named = of(Kind::Grpc(asks.clone())).id().to_string();
     assert_eq!(named, "4b5d790e5ec4fd82ef02ec7650f9cb91");
     let variants = [

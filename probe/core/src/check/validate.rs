@@ -129,7 +129,7 @@ impl CheckDraft {
 
     fn validate_target(&self) -> Result<(), SpecError> {
         let is_unresolved = self.name.is_some() && !self.has_address();
-        match (self.kind.knows_ports(), self.target.port()) {
+        match (self.kind.uses_ports(), self.target.port()) {
             // The SRV record supplies the port once the name is resolved.
             (true, 0) if is_unresolved && self.service().is_some() => {}
             (true, 0) => return Err(SpecError::PortZero),

@@ -78,7 +78,7 @@ impl Dispatcher {
         for entry in entries.clone() {
             let spec = &entry.spec;
             black_box((spec.interval, spec.timeout, spec.target, spec.socket_mode()));
-            black_box((entry.caps.gap(), entry.prepared.first().copied()));
+            black_box((entry.caps.min_interval(), entry.prepared.first().copied()));
             black_box(self.slots.shares.tenant_of(entry.destination));
         }
         for entry in entries {

@@ -84,7 +84,7 @@ impl Dispatcher {
     /// Queues a second-opinion probe to start as soon as possible. If too many are pending, reports
     /// it as not measured.
     pub(super) fn queue_second_opinion(&mut self, request: RunningCheck, now: Time) {
-        let (id, ask) = (request.id, request.ask);
+        let (id, request_id) = (request.id, request.request_id);
         let until = now + request.spec.timeout;
         let inserted = if self.pending_opinions < ASKS {
             self.insert_check(request)
@@ -106,7 +106,7 @@ impl Dispatcher {
                 self.stats.count_outcome(full);
                 // If the report queue is full as well, drop the request without a report.
                 if self.reports.opinions.len() < 2 * ASKS {
-                    let report = Report::second_opinion(id, ask, full, Phases::default());
+                    let report = Report::second_opinion(id, request_id, full, Phases::default());
                     self.reports
                         .opinions
                         .push_back(Notification::Report(report));
@@ -572,7 +572,7 @@ impl Dispatcher {
             self.slots.shares.count_outcome(entry.destination, outcome);
         }
         if entry.flags.contains(CheckFlags::SECOND_OPINION) {
-            let report = Report::second_opinion(entry.id, entry.ask, outcome, phases);
+            let report = Report::second_opinion(entry.id, entry.request_id, outcome, phases);
             self.reports
                 .opinions
                 .push_back(Notification::Report(report));

@@ -14,7 +14,7 @@ use crate::health::{Health, Transition};
 use crate::limits::{CHECKS, CLEAN_IN_A_ROW};
 use crate::outcome::{Outcome, Phases};
 use crate::rate::Caps;
-use crate::schedule::step;
+use crate::schedule::current_interval;
 use crate::stream::tls::TlsMemory;
 
 /// The number of consecutive unmeasured probes that are reported individually. After that, a report
@@ -58,7 +58,7 @@ pub(super) struct RunningCheck {
     /// The TLS state that persists from one probe to the next.
     pub(super) tls: Option<Box<TlsMemory>>,
     /// The id of the second-opinion request, if this entry serves one.
-    pub(super) ask: u64,
+    pub(super) request_id: u64,
     pub(super) caps: Caps,
 }
 
@@ -202,7 +202,7 @@ impl RunningCheck {
             spec: Arc::clone(spec),
             id,
             tls: None,
-            ask: 0,
+            request_id: 0,
             caps,
         }
     }
@@ -211,8 +211,8 @@ impl RunningCheck {
     /// phase (its fixed offset within the interval). A destination's rate limit can lengthen the
     /// configured interval.
     pub(super) fn next_interval(&self, hurry: bool) -> (Duration, bool) {
-        let (wanted, align) = step(&self.spec, &self.health, hurry);
-        let gap = self.caps.gap();
+        let (wanted, align) = current_interval(&self.spec, &self.health, hurry);
+        let gap = self.caps.min_interval();
         if gap > wanted {
             (gap, true)
         } else {

@@ -15,8 +15,8 @@ use std::collections::HashMap;
 use super::queue::{Links, Queue};
 use crate::limits::{PARKED_SHARE, TENANT_SLOT_RATIO, TENANT_SLOT_RATIO_SLOW};
 use crate::outcome::Outcome;
-use crate::sickness;
 use crate::tenant::Tenant;
+use crate::thread_health;
 
 /// The number of slots that each tenant holds, and the queues of checks that wait for one.
 #[derive(Debug, Default)]
@@ -242,7 +242,7 @@ impl SlotShares {
 
     /// Counts `outcome` towards the local error rate of the tenant of `destination`.
     pub(super) fn count_outcome(&mut self, destination: u32, outcome: Outcome) {
-        let is_local = sickness::is_ours(outcome);
+        let is_local = thread_health::is_local_error(outcome);
         if is_local || !matches!(outcome, Outcome::NotMeasured(_)) {
             let account = self.account_mut(destination);
             account.outcomes = account.outcomes.saturating_add(1);
@@ -347,7 +347,7 @@ mod tests {
     fn heavy_tenants_get_equal_shares_and_a_light_one_never_waits() {
         let mut shares = SlotShares::default();
         let destination_of: Vec<u32> = (0..3)
-            .map(|n| shares.register_check(Tenant::of(&n.to_string()), test_addr(n)))
+            .map(|n| shares.register_check(Tenant::from_name(&n.to_string()), test_addr(n)))
             .collect();
         let mut used = 0;
         queue_check_group(&mut shares, destination_of[0], false, 0);
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn slow_checks_leave_slots_for_quick_ones_of_the_same_tenant() {
         let mut shares = SlotShares::default();
-        let destination_of = [shares.register_check(Tenant::of("a"), test_addr(1))];
+        let destination_of = [shares.register_check(Tenant::from_name("a"), test_addr(1))];
         let mut used = 0;
         queue_check_group(&mut shares, destination_of[0], true, 0);
         grant_slots(&mut shares, &mut used, &destination_of);
@@ -391,7 +391,7 @@ mod tests {
     fn destinations_of_one_tenant_are_served_round_robin() {
         let mut shares = SlotShares::default();
         let destination_of: Vec<u32> = (0..2)
-            .map(|n| shares.register_check(Tenant::of("a"), test_addr(n)))
+            .map(|n| shares.register_check(Tenant::from_name("a"), test_addr(n)))
             .collect();
         queue_check_group(&mut shares, destination_of[0], false, 0);
         shares.enqueue_waiter(destination_of[1], false, GROUP);
@@ -404,7 +404,7 @@ mod tests {
     #[test]
     fn removed_waiters_and_checks_leave_no_state() {
         let mut shares = SlotShares::default();
-        let here = shares.register_check(Tenant::of("a"), test_addr(1));
+        let here = shares.register_check(Tenant::from_name("a"), test_addr(1));
         shares.enqueue_waiter(here, true, 7);
         shares.remove_waiter(here, true, 7);
         assert_eq!(
@@ -413,7 +413,7 @@ mod tests {
         );
         shares.unregister_check(here);
         assert!(shares.by_tenant.is_empty() && shares.by_destination.is_empty());
-        let again = shares.register_check(Tenant::of("b"), test_addr(2));
+        let again = shares.register_check(Tenant::from_name("b"), test_addr(2));
         shares.enqueue_waiter(again, false, 8);
         assert_eq!(shares.pop_next_waiter(SLOTS), Some(8));
     }
@@ -423,7 +423,7 @@ mod tests {
         let local_error = Outcome::NotMeasured(watchfire_wire::Unmeasured::OutOfPorts);
         let mut shares = SlotShares::default();
         let destination_of: Vec<u32> = (0..3)
-            .map(|n| shares.register_check(Tenant::of(&n.to_string()), test_addr(n)))
+            .map(|n| shares.register_check(Tenant::from_name(&n.to_string()), test_addr(n)))
             .collect();
         for _ in 0..1_000 {
             shares.count_outcome(destination_of[0], local_error);

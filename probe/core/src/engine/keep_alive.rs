@@ -12,7 +12,8 @@ impl Flight {
     pub(super) fn may_reuse_http2(&self, entry: &RunningCheck, now: Time) -> bool {
         // Checks that start together must not replace their connections together.
         let jitter = HTTP2_CONNECTION_AGE_MAX * u32::from(entry.id.0[15]) / (4 << 8);
-        entry.spec.has_http2_reuse() && now.since(self.opened) < HTTP2_CONNECTION_AGE_MAX - jitter
+        entry.spec.has_http2_reuse()
+            && now.saturating_duration_since(self.opened) < HTTP2_CONNECTION_AGE_MAX - jitter
     }
 
     /// Consumes `bytes` that arrived on the idle connection. Returns `true` if they held only
@@ -79,7 +80,7 @@ mod tests {
     fn a_plaintext_connection_is_replaced_after_at_most_ten_minutes() {
         let target = ([192, 0, 2, 1], 80).into();
         let draft = CheckDraft {
-            kind: Kind::Grpc(grpc::Spec::of_server(&target)),
+            kind: Kind::Grpc(grpc::Spec::whole_server(&target)),
             ..CheckDraft::tcp(target)
         };
         let spec = Arc::new(draft.build().unwrap().with_http2_reuse(true));

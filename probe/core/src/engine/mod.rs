@@ -180,14 +180,12 @@ impl Engine {
 
     /// Sets whether checks with an unknown or contradicted verdict use their fast interval. The
     /// default is `true`.
-    #[doc(alias = "set_fast_interval_enabled")]
-    pub const fn set_hurry(&mut self, hurry: bool) {
+    pub const fn set_fast_interval_enabled(&mut self, hurry: bool) {
         self.dispatcher.timetable.set_fast_interval_enabled(hurry);
     }
 
     /// Requests a report of the next measured outcome of check `id`, even if nothing changes.
-    #[doc(alias = "request_report")]
-    pub fn attend(&mut self, id: CheckId) {
+    pub fn report_next_outcome(&mut self, id: CheckId) {
         if let Some(&index) = self.index.get(&id) {
             self.dispatcher.entries[index]
                 .flags
@@ -208,8 +206,7 @@ impl Engine {
     }
 
     /// Uses the context `tls` for all later handshakes. Established connections stay open.
-    #[doc(alias = "set_tls_context")]
-    pub fn trust(&mut self, tls: Arc<TlsContext>) {
+    pub fn set_tls_context(&mut self, tls: Arc<TlsContext>) {
         let Dispatcher {
             sessions, entries, ..
         } = &mut self.dispatcher;
@@ -221,14 +218,20 @@ impl Engine {
     }
 
     /// Runs one unscheduled probe of `spec` for a second opinion, and reports it as
-    /// [`ReportKind::Opinion`] with the request id `ask`. If [`ASKS`](crate::limits::ASKS) requests
+    /// [`ReportKind::Opinion`] with the request id `request_id`. If [`ASKS`](crate::limits::ASKS) requests
     /// are already pending, the probe is immediately reported as not measured.
-    #[doc(alias = "probe_once")]
-    pub fn ask(&mut self, id: CheckId, spec: &Arc<CheckSpec>, ask: u64, caps: Caps, now: Time) {
+    pub fn probe_once(
+        &mut self,
+        id: CheckId,
+        spec: &Arc<CheckSpec>,
+        request_id: u64,
+        caps: Caps,
+        now: Time,
+    ) {
         let health = Health::new(spec.rule);
         let mut entry = RunningCheck::new(id, spec, 0, health, caps, &self.user_agent);
         entry.due = now;
-        entry.ask = ask;
+        entry.request_id = request_id;
         entry.latency = None;
         entry.flags.set(CheckFlags::SECOND_OPINION);
         self.dispatcher.queue_second_opinion(entry, now);
@@ -260,22 +263,19 @@ impl Engine {
 
     /// Records all later sent and received data in `recorder`. This is meant for an engine that
     /// probes a single check for display.
-    #[doc(alias = "set_recorder")]
-    pub fn record(&mut self, recorder: Arc<Recorder>) {
+    pub fn set_recorder(&mut self, recorder: Arc<Recorder>) {
         self.dispatcher.reports.recorder = Some(recorder);
     }
 
-    /// Starts collecting a record of every finished probe for [`take_probed`](Self::take_probed).
-    #[doc(alias = "enable_history")]
-    pub fn tell_of_probes(&mut self) {
+    /// Starts collecting a record of every finished probe for [`take_finished_probes`](Self::take_finished_probes).
+    pub fn enable_history(&mut self) {
         self.dispatcher.reports.history.get_or_insert_default();
     }
 
     /// Moves the records of finished probes to the end of `into`. After
-    /// [`tell_of_probes`](Self::tell_of_probes), call this in every turn, because the buffer is
+    /// [`enable_history`](Self::enable_history), call this in every turn, because the buffer is
     /// unbounded.
-    #[doc(alias = "take_finished_probes")]
-    pub fn take_probed(&mut self, into: &mut Vec<EndedProbe>) {
+    pub fn take_finished_probes(&mut self, into: &mut Vec<EndedProbe>) {
         if let Some(history) = &mut self.dispatcher.reports.history {
             into.append(history);
         }
@@ -304,10 +304,9 @@ impl Engine {
     }
 
     /// Returns and resets the number of local errors and the total number of outcomes, as input for
-    /// [`ThreadHealthTracker`](crate::sickness::ThreadHealthTracker). The first number is zero
+    /// [`ThreadHealthTracker`](crate::thread_health::ThreadHealthTracker). The first number is zero
     /// unless the errors affect most tenants.
-    #[doc(alias = "take_local_error_counts")]
-    pub fn take_trouble(&mut self) -> (u64, u64) {
+    pub fn take_local_error_counts(&mut self) -> (u64, u64) {
         self.dispatcher.slots.shares.take_local_error_counts()
     }
 }

@@ -162,7 +162,7 @@ impl Probe<'_> {
             elapsed_us,
             first_byte_us: &mut self.flight.first_byte_us,
             response_head: records_history.then_some(&mut self.flight.response_head),
-            may_transition: records_history && self.entry.health.may_turn(),
+            may_transition: records_history && self.entry.health.may_transition(),
         };
         let Some(session) = &mut self.flight.tls else {
             let next = tap.feed_exchange(exchange, kind, bytes);

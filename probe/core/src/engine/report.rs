@@ -42,7 +42,7 @@ pub struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportKind {
     /// A probe passed or failed. The first such probe after a start, after
-    /// [`Engine::attend`](super::Engine::attend) or after unmeasured probes is always reported.
+    /// [`Engine::report_next_outcome`](super::Engine::request_report) or after unmeasured probes is always reported.
     /// Others are reported if they change the verdict, start or end a run of contradicting
     /// outcomes, or change the degraded state. So is the first connect timeout or refusal of a
     /// check that was Down for another reason.
@@ -71,8 +71,8 @@ pub enum ReportKind {
     },
     /// A second-opinion probe has finished.
     Opinion {
-        /// The request id that was passed to [`Engine::ask`](super::Engine::ask).
-        ask: u64,
+        /// The request id that was passed to [`Engine::probe_once`](super::Engine::probe_once).
+        request_id: u64,
         /// The vote that follows from the outcome.
         answer: Vote,
         /// The outcome of the probe.
@@ -85,7 +85,7 @@ pub enum ReportKind {
 impl Report {
     pub(super) const fn second_opinion(
         check: CheckId,
-        ask: u64,
+        request_id: u64,
         outcome: Outcome,
         phases: Phases,
     ) -> Self {
@@ -101,7 +101,7 @@ impl Report {
             generation: 0,
             degraded: phases.degraded,
             kind: ReportKind::Opinion {
-                ask,
+                request_id,
                 answer,
                 outcome,
                 phases,

@@ -93,7 +93,7 @@ impl ReportQueue {
         entry: &RunningCheck,
         transition: Transition,
     ) {
-        if !transition.is_news() {
+        if !transition.is_notable() {
             return;
         }
         let Some(last) = self.history.as_mut().and_then(|all| all.last_mut()) else {
@@ -103,7 +103,7 @@ impl ReportQueue {
         let tls = flight.tls.as_ref().filter(|_| fails);
         last.turned = Some(Box::new(TransitionDetails {
             to: transition.to,
-            answer: redact_head(&entry.spec.kind.legible(&flight.response_head)),
+            answer: redact_head(&entry.spec.kind.to_readable(&flight.response_head)),
             tls: tls.and_then(|session| session.error_message()),
         }));
     }

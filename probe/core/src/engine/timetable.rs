@@ -121,7 +121,7 @@ impl Timetable {
         now: Time,
     ) {
         self.per_1000_s += probes_per_1000_s(&entry.spec);
-        self.schedule.gather(self.per_1000_s);
+        self.schedule.set_batching_rate(self.per_1000_s);
         if !self.is_scheduled() {
             return self.push_round_robin(index, entry, now);
         }
@@ -145,7 +145,7 @@ impl Timetable {
     /// batched.
     pub(super) fn remove_check_rate(&mut self, spec: &CheckSpec) {
         self.per_1000_s -= probes_per_1000_s(spec);
-        self.schedule.gather(self.per_1000_s);
+        self.schedule.set_batching_rate(self.per_1000_s);
     }
 
     /// Appends a check to the round-robin queue.
@@ -174,7 +174,9 @@ impl Timetable {
     /// longer than `BACKLOG_MAX`, first delays the whole schedule by the excess.
     pub(super) fn advance_clock(&mut self, now: Time) {
         if let Some(oldest) = self.backlog.front() {
-            let lost = self.to_schedule_time(now).since(oldest.at + BACKLOG_MAX);
+            let lost = self
+                .to_schedule_time(now)
+                .saturating_duration_since(oldest.at + BACKLOG_MAX);
             if !lost.is_zero() {
                 self.delay += lost;
                 self.delayed_at = Some(self.to_schedule_time(now));
@@ -216,7 +218,9 @@ impl Timetable {
 
     /// Returns whether overload has delayed the schedule within the last `BACKLOG_MAX`.
     pub(super) fn is_schedule_stretched(&self, now: Time) -> bool {
-        (self.delayed_at).is_some_and(|at| self.to_schedule_time(now).since(at) <= BACKLOG_MAX)
+        (self.delayed_at).is_some_and(|at| {
+            self.to_schedule_time(now).saturating_duration_since(at) <= BACKLOG_MAX
+        })
     }
 
     /// Makes an idle check due now. The caller must start its probe.
@@ -249,7 +253,7 @@ impl Timetable {
             return Due::Stale;
         }
         let (step, _) = entry.next_interval(self.use_fast_interval);
-        let late = fired.at.since(entry.due);
+        let late = fired.at.saturating_duration_since(entry.due);
         if late > step / 2 {
             // The probe that fell due is not started either.
             Due::Missed(self.schedule_next_probe(fired.index, entry, now) + 1)
@@ -297,14 +301,14 @@ impl Timetable {
         let next = match self.delayed_at.filter(|_| was_on_phase) {
             None => schedule.next(entry.id, entry.due, step, align, now),
             // The phases are still shifting, and aligning to them would make the checks cluster.
-            Some(at) if now.since(at) < step => {
+            Some(at) if now.saturating_duration_since(at) < step => {
                 schedule.next(entry.id, entry.due, step, false, now)
             }
             // A delay moves all checks off their phases together. If they all jumped back, the
             // burst could overload the thread again.
             Some(_) => schedule.next_due_slewed(entry.id, entry.due, step, now),
         };
-        if is_ahead && next.due.since(entry.due) >= step {
+        if is_ahead && next.due.saturating_duration_since(entry.due) >= step {
             // The expedited probe has replaced the scheduled one.
             entry.flags.clear(CheckFlags::COUNTED_AHEAD);
         }

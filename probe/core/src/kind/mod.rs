@@ -142,9 +142,8 @@ macro_rules! kinds {
 
             /// Returns the head of the request for display, escaped and with secrets redacted.
             /// Returns `None` if secrets could be anywhere in the request.
-            #[doc(alias = "redacted_request")]
             #[must_use]
-            pub fn sent(&self, user_agent: &str, tls: bool) -> Option<String> {
+            pub fn redacted_request(&self, user_agent: &str, tls: bool) -> Option<String> {
                 match self {
                     $(Self::$name(spec) => {
                         CheckKind::redacted_request(spec, &CheckKind::prepare_request(spec, user_agent, tls))
@@ -333,9 +332,8 @@ pub struct KindInfo {
 
 /// Returns the default port of the kind called `name`, which a `Host` header omits. Returns
 /// `Some(0)` if the kind has no ports, and `None` if it is unknown or has no default.
-#[doc(alias = "default_port")]
 #[must_use]
-pub fn usual_port(name: &str) -> Option<u16> {
+pub fn default_port(name: &str) -> Option<u16> {
     let about = KINDS.iter().find(|about| about.names.contains(&name))?;
     let tls = about.names[0] != name;
     let of_http = if tls { 443 } else { 80 };
@@ -359,9 +357,8 @@ impl Kind {
     }
 
     /// Returns `true` if the kind's protocol has port numbers.
-    #[doc(alias = "uses_ports")]
     #[must_use]
-    pub const fn knows_ports(&self) -> bool {
+    pub const fn uses_ports(&self) -> bool {
         !matches!(KINDS[self.registry_index()].port, Some(0))
     }
 
@@ -382,19 +379,17 @@ impl Kind {
         KINDS[self.registry_index()].alpn
     }
 
-    /// Returns `true` if the kind's messages, in [readable form](Self::legible), begin with HTTP
+    /// Returns `true` if the kind's messages, in [readable form](Self::to_readable), begin with HTTP
     /// headers.
-    #[doc(alias = "has_http_headers")]
     #[must_use]
-    pub const fn has_heads(&self) -> bool {
+    pub const fn has_http_headers(&self) -> bool {
         KINDS[self.registry_index()].has_heads
     }
 
     /// Converts the first `bytes` that were sent or received into lines of text. Secrets are not
     /// redacted.
-    #[doc(alias = "to_readable")]
     #[must_use]
-    pub fn legible<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+    pub fn to_readable<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
         let to_readable = KINDS[self.registry_index()].to_readable;
         to_readable(bytes).map_or(Cow::Borrowed(bytes), Cow::Owned)
     }

@@ -40,7 +40,7 @@ impl ProxyHeader {
     ///
     /// Fails if the value is neither `"v1"` nor `"v2"`.
     pub fn read(keys: &mut dyn Keys) -> Result<Option<Self>, KeyError> {
-        keys::word(keys, Self::KEY, &[("v1", Self::V1), ("v2", Self::V2)])
+        keys::choice(keys, Self::KEY, &[("v1", Self::V1), ("v2", Self::V2)])
     }
 
     /// Returns the version as it is written in a configuration.

@@ -200,9 +200,8 @@ impl ProbeHistory {
     }
 
     /// Returns the history of `check`, or `None` if none of its probes is recorded.
-    #[doc(alias = "get")]
     #[must_use]
-    pub fn of(&self, check: CheckId) -> Option<CheckHistory> {
+    pub fn get(&self, check: CheckId) -> Option<CheckHistory> {
         let place = *self.index_by_check.get(&check)? as usize;
         let ring = &self.rings[place];
         let cells = &ring.cells;
@@ -229,9 +228,8 @@ impl ProbeHistory {
     }
 
     /// Returns the approximate heap usage of the history, in bytes.
-    #[doc(alias = "memory_usage")]
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         let texts = |it: &Excerpt| it.answer.len() + it.tls.as_ref().map_or(0, |tls| tls.len());
         self.cells * size_of::<PackedProbe>()
             + self.rings.capacity() * size_of::<Ring>()
@@ -320,7 +318,7 @@ mod tests {
                 Outcome::Pass,
             ));
         }
-        let CheckHistory { probes, answers } = trace.of(check_id(7)).unwrap();
+        let CheckHistory { probes, answers } = trace.get(check_id(7)).unwrap();
         assert_eq!((probes.len(), answers.len()), (TRACED_PROBES, 0));
         assert_eq!(probes[63].at, Time(204_000_000));
         for (n, probe) in probes.iter().enumerate() {
@@ -331,7 +329,7 @@ mod tests {
             );
             assert_eq!(probe.cause.code(), if n % 2 == 1 { 10 } else { 0 });
         }
-        assert!(trace.of(check_id(9)).is_none());
+        assert!(trace.get(check_id(9)).is_none());
     }
 
     #[test]
@@ -352,7 +350,7 @@ mod tests {
                     outcome,
                 ));
             }
-            let probes = trace.of(check_id(0)).unwrap().probes;
+            let probes = trace.get(check_id(0)).unwrap().probes;
             let kept: Vec<_> = probes
                 .iter()
                 .map(|it| it.phases.total_us as usize)
@@ -367,14 +365,14 @@ mod tests {
         let mut trace = ProbeHistory::new(20);
         trace.record(ended_probe(3, check_id(1), 10, Outcome::Pass));
         trace.record(ended_probe(3, check_id(2), 20, Outcome::Pass));
-        assert!(trace.of(check_id(1)).is_none());
-        assert_eq!(trace.of(check_id(2)).unwrap().probes.len(), 1);
+        assert!(trace.get(check_id(1)).is_none());
+        assert_eq!(trace.get(check_id(2)).unwrap().probes.len(), 1);
         // The check returns at another index, and its old index is reused.
         trace.record(ended_probe(4, check_id(2), 30, Outcome::Pass));
         trace.record(ended_probe(3, check_id(3), 40, Outcome::Pass));
-        assert_eq!(trace.of(check_id(2)).unwrap().probes[0].at, Time(30_000));
+        assert_eq!(trace.get(check_id(2)).unwrap().probes[0].at, Time(30_000));
         trace.record(ended_probe(20, check_id(4), 40, Outcome::Pass));
-        assert!(trace.of(check_id(4)).is_none());
+        assert!(trace.get(check_id(4)).is_none());
     }
 
     #[test]
@@ -393,7 +391,11 @@ mod tests {
         }
         assert_eq!(trace.answers.len(), TRACED_ANSWERS);
         // With at most 8.2 MB for the transition history, the total is 24 MB.
-        assert!(trace.bytes() < 15_700_000, "{} bytes", trace.bytes());
+        assert!(
+            trace.memory_usage() < 15_700_000,
+            "{} bytes",
+            trace.memory_usage()
+        );
     }
 
     #[test]
@@ -411,7 +413,7 @@ mod tests {
             }));
             trace.record(it);
         }
-        let answers = trace.of(check_id(0)).unwrap().answers;
+        let answers = trace.get(check_id(0)).unwrap().answers;
         let stored: Vec<_> = answers.iter().map(|it| (it.to, &*it.answer)).collect();
         assert_eq!(stored, [(Verdict::Up, "2\n"), (Verdict::Down, "3\n")]);
     }

@@ -101,7 +101,7 @@ fn count_outcomes(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) 
     };
     let mut engine = Engine::new(config, now);
     let spec = Arc::new(spec.clone().build().unwrap());
-    engine.ask(spec.id(), &spec, 1, Caps::default(), now);
+    engine.probe_once(spec.id(), &spec, 1, Caps::default(), now);
     engine.advance(now);
     let mut actions = Vec::new();
     let mut next = 0;

@@ -51,7 +51,7 @@ impl Probe {
             seed: [7; 32],
         };
         let mut engine = Engine::new(config, START);
-        engine.ask(spec.id(), &spec, 1, Caps::default(), START);
+        engine.probe_once(spec.id(), &spec, 1, Caps::default(), START);
         let mut probe = Self(engine);
         assert_eq!(probe.advance_to(0), [SocketAction::Open(0)]);
         assert_eq!(probe.0.target(0).socket_mode, SocketMode::Udp);

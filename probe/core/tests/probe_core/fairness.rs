@@ -163,7 +163,7 @@ fn a_slot_shortage_does_not_make_the_thread_unhealthy() {
     }
     for _ in 0..10 {
         world.run_for(SECOND);
-        let (ours, outcomes) = world.engine.take_trouble();
+        let (ours, outcomes) = world.engine.take_local_error_counts();
         assert_eq!(ours, 0, "of {outcomes}");
     }
     assert!(world.engine.stats().unmeasured(Unmeasured::InFlightFull) > 0);

@@ -35,7 +35,7 @@ fn address(index: u8) -> SocketAddr {
 
 fn start_check(world: &mut World, tenant: &str, draft: CheckDraft, cap: Option<Cap>) -> CheckId {
     let caps = Caps {
-        tenant: Tenant::of(tenant),
+        tenant: Tenant::from_name(tenant),
         address: cap,
         ..Caps::default()
     };
@@ -71,7 +71,10 @@ fn measure(
     world.net = Net::Refuses;
     let failed = world.now;
     while !not_down.is_empty() {
-        assert!(world.now.since(failed) < SECOND * 10, "{not_down:?}");
+        assert!(
+            world.now.saturating_duration_since(failed) < SECOND * 10,
+            "{not_down:?}"
+        );
         world.reports.clear();
         world.run_for(Duration::from_millis(10));
         for report in &world.reports {
@@ -82,7 +85,7 @@ fn measure(
             }
         }
     }
-    let time_to_down = world.now.since(failed);
+    let time_to_down = world.now.saturating_duration_since(failed);
     (
         Figures {
             probes,

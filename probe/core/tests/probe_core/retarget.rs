@@ -23,7 +23,7 @@ fn test_address(last: u8) -> IpAddr {
 }
 
 fn retarget_check(world: &mut World, spec: &CheckDraft, to: IpAddr) -> SocketAddr {
-    let spec = Arc::new(spec.at((to, 0).into()).build().unwrap());
+    let spec = Arc::new(spec.with_target((to, 0).into()).build().unwrap());
     world.engine.retarget(spec.id(), &spec, Caps::default());
     spec.target
 }
@@ -46,7 +46,7 @@ fn phase_verdict_and_counts_stay_and_the_next_probe_goes_to_the_new_address() {
     for pair in world.starts.windows(2) {
         // After a failure, the interval counts from the end of the probe.
         assert_eq!(
-            pair[1].since(pair[0]).as_millis() / 10,
+            pair[1].saturating_duration_since(pair[0]).as_millis() / 10,
             100,
             "the phase stays"
         );
@@ -110,9 +110,9 @@ fn a_probe_in_flight_ends_at_the_old_address_and_frees_its_slot() {
 #[test]
 fn without_an_address_nothing_is_opened_and_nothing_measured() {
     let mut world = World::new(16);
-    let spec = with_host_name(tcp_check(1)).at(([0; 4], 0).into());
+    let spec = with_host_name(tcp_check(1)).with_target(([0; 4], 0).into());
     world.start_check(&spec, None);
-    world.engine.ask(
+    world.engine.probe_once(
         spec.id(),
         &Arc::new(spec.clone().build().unwrap()),
         7,

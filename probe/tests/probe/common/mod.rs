@@ -202,9 +202,12 @@ impl Bench {
     fn ask_once(&mut self, specs: &[CheckDraft]) -> Vec<(Outcome, Phases)> {
         let base = self.asked;
         self.asked += specs.len() as u64;
-        for (spec, ask) in specs.iter().zip(base..) {
-            self.prober
-                .ask(Tenant::NOBODY, Arc::new(spec.clone().build().unwrap()), ask);
+        for (spec, request_id) in specs.iter().zip(base..) {
+            self.prober.probe_once(
+                Tenant::NOBODY,
+                Arc::new(spec.clone().build().unwrap()),
+                request_id,
+            );
         }
         let mut found = vec![None; specs.len()];
         for _ in specs {
@@ -212,7 +215,7 @@ impl Bench {
                 .report(Duration::from_secs(20))
                 .expect("every question is answered");
             let ReportKind::Opinion {
-                ask,
+                request_id,
                 outcome,
                 phases,
                 ..
@@ -220,7 +223,7 @@ impl Bench {
             else {
                 panic!("only questions were asked: {report:?}")
             };
-            let index = usize::try_from(ask - base).unwrap();
+            let index = usize::try_from(request_id - base).unwrap();
             let before = found[index].replace((outcome, phases));
             assert!(before.is_none(), "answered twice");
         }

@@ -18,7 +18,7 @@ use rand_chacha::ChaCha8Rng;
 use socket2::{Domain, Protocol, Socket, Type};
 use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, Unsealed};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
-use watchfire_wire::message::{ArchivedBody, PacketType, access};
+use watchfire_wire::message::{ArchivedBody, PacketType, decode};
 
 use crate::action::Flood;
 use crate::clock::{self, SECOND};
@@ -101,11 +101,11 @@ pub(crate) fn select_one_per_message_type(seen: &[Vec<u8>], keys: &KeyRing) -> V
         let Some(datagram) = packet.get(IP_UDP_BYTES..) else {
             continue;
         };
-        let mut frame = FrameBuf::copied(datagram);
-        let Ok(body) = frame::open(frame.as_mut_slice(), Seal::Keyed(id, key)) else {
+        let mut frame = FrameBuf::from_slice(datagram);
+        let Ok(body) = frame::decrypt(frame.as_mut_slice(), Seal::Keyed(id, key)) else {
             continue;
         };
-        if let Ok(message) = access(body) {
+        if let Ok(message) = decode(body) {
             kinds.insert(message_type_name(&message.body), packet.clone());
         }
     }
@@ -220,6 +220,6 @@ mod tests {
     #[test]
     fn frames_with_a_wrong_key_are_well_formed() {
         let made = generate_datagrams(Flood::Key, &[], 1);
-        assert!(made.iter().all(|bytes| frame::peek(bytes).is_ok()));
+        assert!(made.iter().all(|bytes| frame::parse_header(bytes).is_ok()));
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn measure_costs(mut costs: Costs) -> Costs {
 /// Returns the times to encrypt and to decrypt a small datagram, in microseconds.
 fn measure_seal_and_open_us() -> (f64, f64) {
     let id = KeyId::new(1).expect("1 is a valid key ID");
-    let ring = KeyRing::of(id, Key::from_bytes(&[7; 32]));
+    let ring = KeyRing::new(id, Key::from_bytes(&[7; 32]));
     let mut gate = Gate::new(Sealing::Sealed(ring), Rng::from_seed([1; 32]));
     let packet = Packet {
         from: sample_actor(1),

@@ -62,8 +62,7 @@ impl Ready {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Starts a new iteration by polling all input sources.
-    #[doc(alias = "Poll")]
-    Look,
+    Poll,
     /// Reads and handles one datagram.
     Datagram,
     /// Handles one frame or close event of a bulk stream.
@@ -135,7 +134,7 @@ impl GossipTurn {
                     return None;
                 }
                 self.enter_stage(0, stages[0], ready);
-                return Some(Work::Look);
+                return Some(Work::Poll);
             };
             if self.done < self.stage_limit
                 && self.is_pending(work, ready)
@@ -148,7 +147,7 @@ impl GossipTurn {
                 return Some(work);
             }
             let after = self.at + 1;
-            let next = stages.get(after).copied().unwrap_or(Work::Look);
+            let next = stages.get(after).copied().unwrap_or(Work::Poll);
             self.enter_stage(after, next, ready);
         }
     }
@@ -165,7 +164,7 @@ impl GossipTurn {
                 let unread = ready.datagrams > 0 && self.order == TurnOrder::LivenessFirst;
                 ready.tick && !(unread && often)
             }
-            Work::Look => false,
+            Work::Poll => false,
         }
     }
 
@@ -191,7 +190,7 @@ impl GossipTurn {
             Work::Stream => ready.runnable_stream_count(),
             Work::Command => ready.commands,
             Work::Tick | Work::Heartbeat => 1,
-            Work::Look => 0,
+            Work::Poll => 0,
         };
     }
 }
@@ -253,7 +252,7 @@ mod tests {
         let done = process_all(TurnOrder::LivenessFirst, ready, 1_000);
         assert_eq!(
             done[..4],
-            [Work::Look, Work::Stream, Work::Stream, Work::Look]
+            [Work::Poll, Work::Stream, Work::Stream, Work::Poll]
         );
     }
 

@@ -10,7 +10,7 @@ use watchfire_probe_core::engine::{
 };
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::schedule::Schedule;
-use watchfire_probe_core::sickness::ThreadHealthTracker;
+use watchfire_probe_core::thread_health::ThreadHealthTracker;
 use watchfire_wire::{CheckId, First, Time};
 
 /// The longest time for which a probe thread sleeps. The value matches the production probe thread,
@@ -70,11 +70,11 @@ pub(crate) enum ProbeCommand {
         first: First,
     },
     Stop(u32),
-    Attend(u32),
+    ReportNextOutcome(u32),
     Expedite(u32),
     Ask {
         check: u32,
-        ask: u64,
+        request_id: u64,
     },
 }
 
@@ -129,7 +129,7 @@ impl ProbeThread {
     /// Returns whether the thread is neither stuck nor failing with local errors, as the agent
     /// would determine it.
     pub(crate) fn is_healthy(&self, now: Time) -> bool {
-        !self.prober_unhealthy && now.since(self.last_iteration) < STUCK_AFTER
+        !self.prober_unhealthy && now.saturating_duration_since(self.last_iteration) < STUCK_AFTER
     }
 
     /// Returns the number of probes so far whose outcome was *not measured*.
@@ -148,7 +148,9 @@ impl ProbeThread {
             return Duration::ZERO;
         }
         let next = self.engine.next_timeout();
-        next.map_or(WAIT_MAX, |next| next.since(now).min(WAIT_MAX))
+        next.map_or(WAIT_MAX, |next| {
+            next.saturating_duration_since(now).min(WAIT_MAX)
+        })
     }
 
     pub(crate) fn apply_command(
@@ -177,12 +179,13 @@ impl ProbeThread {
                 taken.expect("a simulated node has no more checks than an engine holds");
             }
             ProbeCommand::Stop(_) => self.engine.stop(id),
-            ProbeCommand::Attend(_) => self.engine.attend(id),
+            ProbeCommand::ReportNextOutcome(_) => self.engine.report_next_outcome(id),
             ProbeCommand::Expedite(_) => self.engine.expedite(id, now),
-            ProbeCommand::Ask { check, ask } => {
+            ProbeCommand::Ask { check, request_id } => {
                 *self.pending_opinions.entry(check).or_default() += 1;
                 let spec = &specs[check as usize];
-                self.engine.ask(id, spec, ask, Caps::default(), now);
+                self.engine
+                    .probe_once(id, spec, request_id, Caps::default(), now);
             }
         }
     }
@@ -220,7 +223,7 @@ impl ProbeThread {
             return;
         }
         self.publish_at = now + PUBLISH_EVERY;
-        let (ours, outcomes) = self.engine.take_trouble();
+        let (ours, outcomes) = self.engine.take_local_error_counts();
         self.prober_unhealthy = self.health_tracker.observe(now, ours, outcomes);
         self.unmeasured += ours;
     }
@@ -231,7 +234,7 @@ impl ProbeCommand {
         match self {
             Self::Start { check, .. }
             | Self::Stop(check)
-            | Self::Attend(check)
+            | Self::ReportNextOutcome(check)
             | Self::Expedite(check)
             | Self::Ask { check, .. } => check,
         }

@@ -60,7 +60,7 @@ pub(crate) fn start_agent(world: &mut World, host: usize) {
         sealed: world.options.sealed,
         brake: world.options.has_many_networks()
             && world.options.uplink != Some(Uplink::CalmWithoutBrake),
-        foreign_least: (world.options.faults.contains(Fault::Liar))
+        min_foreign_quota: (world.options.faults.contains(Fault::Liar))
             .then_some(limits::FOREIGN_LEAST),
         mutation: world.options.mutation,
     };

@@ -33,11 +33,14 @@ pub(crate) fn execute_effect(world: &mut World, host: usize, mut effect: Effect)
         Effect::BulkSend { conn, bytes } => bulk::send_frame(world, host, conn, bytes),
         Effect::BulkClose { conn } => bulk::close_stream(world, host, conn),
         Effect::Probe(what) => execute_probe_effect(world, host, what),
-        Effect::Published { check, what } => record_published_verdict(world, host, check, what),
+        Effect::Published {
+            check,
+            verdict: what,
+        } => record_published_verdict(world, host, check, what),
         // The simulator sends no queries, and each of its origins has a single check.
-        Effect::Queried { .. } | Effect::Turned(_) => {}
+        Effect::Queried { .. } | Effect::Transition(_) => {}
         Effect::PersistEpoch(epoch) => world.hosts[host].disk_epoch = epoch,
-        Effect::KeepOverrides(kept) => world.hosts[host].disk_overrides = kept,
+        Effect::PersistOverrides(kept) => world.hosts[host].disk_overrides = kept,
         Effect::Left => {
             world.fired.record(Fault::Leave);
             process::kill_agent(world, host);
@@ -50,7 +53,7 @@ pub(crate) fn execute_effect(world: &mut World, host: usize, mut effect: Effect)
         }
         Effect::Local(change) => local::on_change(world, host, change),
         Effect::Event(event) => events::on_node_event(world, host, &event),
-        Effect::Trouble(trouble) => {
+        Effect::TableProblem(trouble) => {
             world.record_violation(Some(host), "tables", || {
                 format!("a table on the heap is in trouble: {trouble:?}")
             });
@@ -82,21 +85,24 @@ fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
             world.hosts[host].failed.remove(&check);
             probing::send_probe_command(world, host, ProbeCommand::Stop(check));
         }
-        ProbeEffect::Attend(check) => {
+        ProbeEffect::ReportNextOutcome(check) => {
             let check = world.catalog.check_index(check);
-            probing::send_probe_command(world, host, ProbeCommand::Attend(check));
+            probing::send_probe_command(world, host, ProbeCommand::ReportNextOutcome(check));
         }
         ProbeEffect::Expedite(check) => {
             let check = world.catalog.check_index(check);
             reports::check_early_probe(world, host, check);
             probing::send_probe_command(world, host, ProbeCommand::Expedite(check));
         }
-        ProbeEffect::Ask {
-            check, spec, ask, ..
+        ProbeEffect::ProbeOnce {
+            check,
+            spec,
+            request_id,
+            ..
         } => {
             let check = world.catalog.check_index(check);
             local::check_probe(world, host, check);
-            if watchfire_core::ownership::is_path_probe(ask) {
+            if watchfire_core::ownership::is_path_probe(request_id) {
                 reports::check_path_probe(world, host, check);
             }
             // The simulator stores one address per host and check, so a second opinion must not
@@ -104,7 +110,7 @@ fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
             if !world.hosts[host].probed.contains(&check) {
                 probing::record_probe_address(world, host, check, &spec);
             }
-            probing::send_probe_command(world, host, ProbeCommand::Ask { check, ask });
+            probing::send_probe_command(world, host, ProbeCommand::Ask { check, request_id });
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn run_next_work_item(world: &mut World, host: usize) -> bool {
     }
     let work = gossip.turn.next_work(ready);
     let mut late_us = 0;
-    if matches!(work, Some(Work::Look) | None) {
+    if matches!(work, Some(Work::Poll) | None) {
         let (began_us, used_then) = gossip.turn_began;
         if used > used_then {
             let (wall_us, cpu_us) = (now_us - began_us, (used - used_then) / 1_000);
@@ -73,8 +73,8 @@ fn execute_work_item(world: &mut World, host: usize, work: Work, slept: bool) {
         return;
     };
     match work {
-        Work::Look if slept => world.cpu.charge_us(costs.turn_us + costs.wake_us),
-        Work::Look => world.cpu.charge_us(costs.turn_us),
+        Work::Poll if slept => world.cpu.charge_us(costs.turn_us + costs.wake_us),
+        Work::Poll => world.cpu.charge_us(costs.turn_us),
         Work::Datagram => {
             if let Some(datagram) = gossip.socket.pop() {
                 let age_us = now_us - datagram.at_us;

@@ -67,8 +67,8 @@ pub(crate) fn poll_probe_thread(world: &mut World, host: usize) -> bool {
         }
         return false;
     }
-    let overslept = now.since(ready).saturating_sub(timeout);
-    let late = ready.since(started) + overslept;
+    let overslept = now.saturating_duration_since(ready).saturating_sub(timeout);
+    let late = ready.saturating_duration_since(started) + overslept;
     if slept {
         world.cpu.charge_us(world.cpu.probe_costs().wake_us);
     }

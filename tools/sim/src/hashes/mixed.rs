@@ -93,7 +93,7 @@ impl Run {
             [id] => id.into(),
             _ => OriginChecks::Several(Arc::new(CombinedChecks {
                 combine: [Combine::All, Combine::Any, Combine::AtLeast(2)][self.rng.index(3)],
-                called: ids.iter().map(|id| id.to_string().into()).collect(),
+                check_names: ids.iter().map(|id| id.to_string().into()).collect(),
                 checks: ids.into(),
             })),
         };
@@ -207,7 +207,7 @@ impl Run {
             116..120 => {
                 let mut quota = TriggerQuota::default();
                 quota.spare_per_s = Some(if is_on { 100.0 } else { 0.5 });
-                let quotas = BTreeMap::from([(Tenant::of("0"), quota)]);
+                let quotas = BTreeMap::from([(Tenant::from_name("0"), quota)]);
                 self.with_host(host, |agent, _| agent.set_trigger_quotas(quotas));
             }
             120..126 if self.world.hosts[host].agent.is_none() => {

@@ -84,7 +84,7 @@ pub(super) fn perform_step(world: &mut World, site: &Site, timeline: &Timeline, 
             actions::execute_action(world, Action::Boot { host });
             let mut quota = TriggerQuota::default();
             quota.spare_per_s = Some(SPARE_PROBES_PER_S);
-            let quotas = BTreeMap::from([(Tenant::of(LIMITED_TENANT), quota)]);
+            let quotas = BTreeMap::from([(Tenant::from_name(LIMITED_TENANT), quota)]);
             inputs::with_agent(world, host, |agent, _| agent.set_trigger_quotas(quotas));
         }
         Step::Action(action) => actions::execute_action(world, action),

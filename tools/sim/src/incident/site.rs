@@ -221,7 +221,7 @@ impl Site {
             draft = CheckDraft::http(self.address(origin, false), "/health");
             draft.name = HostName::parse(&format!("origin-{origin}.example")).ok();
             draft.addresses = watchfire_host::per_address::AddressMode::Each.encode();
-            draft = draft.at(([0; 4], 0).into());
+            draft = draft.with_target(([0; 4], 0).into());
         }
         draft.interval = Duration::from_micros(self.agent_interval_us());
         draft.timeout = Duration::from_micros(self.timing.converted_timeout_us());

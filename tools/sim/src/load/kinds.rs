@@ -31,7 +31,7 @@ impl MessageClassifier {
         }
         self.body
             .copy_from(&frame[HEADER_BYTES..frame.len() - TAG_BYTES]);
-        let Ok(packet) = message::access(self.body.as_slice()) else {
+        let Ok(packet) = message::decode(self.body.as_slice()) else {
             return OTHER;
         };
         match &packet.body {
@@ -39,9 +39,9 @@ impl MessageClassifier {
                 ArchivedSwim::Ping { .. } => 0,
                 ArchivedSwim::Ack { .. } => 1,
                 ArchivedSwim::PingReq { .. } => 2,
-                ArchivedSwim::Relayed { .. } => 3,
+                ArchivedSwim::IndirectAck { .. } => 3,
                 ArchivedSwim::Nack { .. } => 4,
-                ArchivedSwim::JoinAsk { .. }
+                ArchivedSwim::JoinRequest { .. }
                 | ArchivedSwim::JoinToken { .. }
                 | ArchivedSwim::Join { .. }
                 | ArchivedSwim::Welcome { .. } => 5,
@@ -55,7 +55,7 @@ impl MessageClassifier {
                 ArchivedReplica::Part { .. } => 10,
                 ArchivedReplica::BulkOffer { .. } | ArchivedReplica::BulkHello { .. } => 11,
                 ArchivedReplica::Notify { .. } => 12,
-                ArchivedReplica::Ask { .. }
+                ArchivedReplica::SecondOpinionRequest { .. }
                 | ArchivedReplica::Opinion { .. }
                 | ArchivedReplica::Query { .. }
                 | ArchivedReplica::QueryResponse { .. } => 13,

@@ -94,7 +94,7 @@ fn build_specs(options: &Options) -> Vec<Arc<CheckSpec>> {
         spec.fast_interval = options.fast_us.map(Duration::from_micros);
         if options.by_name {
             spec.name = Some(dns::origin_host_name(check as u32));
-            spec = spec.at(([0; 4], 0).into());
+            spec = spec.with_target(([0; 4], 0).into());
         }
         Arc::new(
             spec.build()

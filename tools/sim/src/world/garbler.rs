@@ -4,8 +4,8 @@
 use watchfire_core::rng::Rng;
 use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, TAG_BYTES, Unsealed};
 use watchfire_wire::message::PacketType;
-use watchfire_wire::message::access;
 use watchfire_wire::message::batch::BatchPacket;
+use watchfire_wire::message::decode;
 
 /// The maximum number of values that are remembered from other hosts' packets.
 const KNOWN: usize = 256;
@@ -39,13 +39,13 @@ impl Garbler {
         }
         let nonce = frame::nonce(bytes).expect("an agent sealed this frame");
         for _ in 0..TRIES {
-            let mut body = FrameBuf::copied(&bytes[HEADER_BYTES..bytes.len() - TAG_BYTES]);
+            let mut body = FrameBuf::from_slice(&bytes[HEADER_BYTES..bytes.len() - TAG_BYTES]);
             for _ in 0..=self.rng.random_below(3) {
                 self.corrupt_random_integer(body.as_mut_slice());
             }
             let is_valid = match PacketType::of_frame(bytes) {
                 Some(PacketType::Batch) => BatchPacket::access(body.as_slice()).is_ok(),
-                _ => access(body.as_slice()).is_ok(),
+                _ => decode(body.as_slice()).is_ok(),
             };
             if is_valid {
                 self.corrupted += 1;

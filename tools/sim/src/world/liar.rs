@@ -294,12 +294,12 @@ fn forge_replication_messages(
 ) -> [Replica; 8] {
     let floor = |node, epoch| Floor { node, epoch };
     let opinion = Opinion {
-        ask: u64::MAX,
+        request_id: u64::MAX,
         check,
         answer: watchfire_wire::Vote::Fail,
     };
     let question = Question {
-        ask: u64::MAX,
+        request_id: u64::MAX,
         check,
         wait_ms: u32::MAX,
     };
@@ -322,7 +322,7 @@ fn forge_replication_messages(
         Replica::Opinion {
             opinions: vec![opinion],
         },
-        Replica::Ask {
+        Replica::SecondOpinionRequest {
             questions: vec![question],
         },
         Replica::Reserved([u64::MAX; 8]),

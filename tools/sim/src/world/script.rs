@@ -69,7 +69,7 @@ pub(crate) fn intercept_effect(world: &mut World, host: usize, effect: &mut Effe
             script.bulk_bytes += bytes.len() as u64;
             Some(bytes)
         }
-        Effect::Probe(ProbeEffect::Stop(check) | ProbeEffect::Attend(check)) => {
+        Effect::Probe(ProbeEffect::Stop(check) | ProbeEffect::ReportNextOutcome(check)) => {
             let index = world.catalog.check_index(*check);
             let is_probed = world.hosts[host].probed.contains(&index);
             assert!(is_probed, "host {host} has not started {check}");

@@ -10,7 +10,7 @@ fn describe_checks(text: &str) -> (String, Vec<String>) {
     let combine = match checks {
         OriginChecks::One(_) => String::new(),
         OriginChecks::Several(several) => {
-            format!("{}: {}", several.combine, several.called.join(", "))
+            format!("{}: {}", several.combine, several.check_names.join(", "))
         }
     };
     let specs = checks.ids().iter();

@@ -96,7 +96,7 @@ pub(crate) enum Delay {
 pub(crate) struct Review {
     pub(crate) due: Time,
     /// The number of the last request, and the index of its recipient among the voters.
-    pub(crate) ask: u64,
+    pub(crate) request_id: u64,
     pub(crate) voter: usize,
     /// The reason of the last probe.
     pub(crate) reason: Cause,
@@ -201,7 +201,9 @@ impl Request {
         }
         match self {
             // This node was stalled at the deadline, so the result may be waiting unread.
-            Self::Due(due) if now.since(*due) >= LATE => *self = Self::Extended(now + slack),
+            Self::Due(due) if now.saturating_duration_since(*due) >= LATE => {
+                *self = Self::Extended(now + slack)
+            }
             Self::Due(due) | Self::Extended(due) if *due <= now => {
                 *due = now + period;
                 return true;

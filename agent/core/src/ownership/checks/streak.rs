@@ -60,7 +60,7 @@ impl Check {
     pub(crate) fn is_known_to_hang(&self, now: Time) -> bool {
         self.rare_state()
             .hung_at
-            .is_some_and(|at| now.since(at) < PATH_UNRELIABLE_FOR)
+            .is_some_and(|at| now.saturating_duration_since(at) < PATH_UNRELIABLE_FOR)
     }
 }
 
@@ -74,7 +74,7 @@ impl Checks {
             if !check.is_down() && !check.is_silent_pass() {
                 // Only probes that started at least one timeout ago are known to have ended.
                 let ended_us = now
-                    .since(since)
+                    .saturating_duration_since(since)
                     .saturating_sub(check.meta.timeout)
                     .as_micros();
                 let interval_us = self.stretched_interval(check).as_micros().max(1);

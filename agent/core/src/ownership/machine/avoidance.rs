@@ -29,12 +29,12 @@ impl Ownership {
             self.roster
                 .select_voters(self.find_check(check)?, store, &|_| false, rank + 1);
         let voter = *voters.get(rank)?;
-        let ask =
+        let request_id =
             self.opinions
                 .rounds
                 .queue_single_request(voter, check, prompt::encode_limit(limit));
-        self.opinions.prompt.record_request(ask, voter);
-        Some(ask)
+        self.opinions.prompt.record_request(request_id, voter);
+        Some(request_id)
     }
 
     pub(crate) fn poll_prompt_vote(&mut self) -> Option<Opinion> {
@@ -43,11 +43,11 @@ impl Ownership {
 
     /// Replies to the requests for prompt votes whose probes are overdue.
     pub(super) fn expire_prompt_votes(&mut self, ctx: &mut Ctx<'_>) {
-        while let Some(ask) = self.opinions.prompt.served.pop_due(ctx.now) {
+        while let Some(request_id) = self.opinions.prompt.served.pop_due(ctx.now) {
             let is_own_delay = ctx.load.late || self.checks.load.stretch != Stretch::NONE;
             self.on_one_off_result(
                 ctx,
-                ask,
+                request_id,
                 if is_own_delay {
                     Vote::Silent
                 } else {

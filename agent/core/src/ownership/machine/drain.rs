@@ -17,7 +17,7 @@ impl Ownership {
         store: &Store,
         config: &OwnershipConfig,
     ) -> Option<usize> {
-        let drained = now.since(self.draining_since?);
+        let drained = now.saturating_duration_since(self.draining_since?);
         if !self.has_successor() {
             return Some(self.probed_count());
         }

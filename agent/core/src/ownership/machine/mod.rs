@@ -359,8 +359,8 @@ impl Ownership {
 
     /// Handles a result from a probe thread.
     pub fn on_probe_report(&mut self, ctx: &mut Ctx<'_>, report: &Report) {
-        if let ReportKind::Opinion { ask, answer } = report.kind {
-            self.on_one_off_result(ctx, ask, answer);
+        if let ReportKind::Opinion { request_id, answer } = report.kind {
+            self.on_one_off_result(ctx, request_id, answer);
         } else {
             self.scale_opinion_limits(ctx.now);
             self.reconciler(ctx).on_probe_report(report);
@@ -369,7 +369,8 @@ impl Ownership {
 
     /// Adapts the rate limits on second opinions to this node's probe rate, at most once a second.
     fn scale_opinion_limits(&mut self, now: Time) {
-        if (self.limits_scaled_at).is_none_or(|at| now.since(at).as_secs() > 0) {
+        if (self.limits_scaled_at).is_none_or(|at| now.saturating_duration_since(at).as_secs() > 0)
+        {
             self.limits_scaled_at = Some(now);
             let per_s = (self.checks.probe_rate()).saturating_mul(limits::OPINIONS_PER_PROBE);
             self.responder.raise_rate_limit(per_s);
@@ -440,28 +441,31 @@ impl Ownership {
         let linger = ctx.config.opinion_bound;
         let responder = &mut self.responder;
         match responder.on_vote_request(ctx.now, from, question, able, linger) {
-            Intake::Probe(ask) => {
+            Intake::Probe(request_id) => {
                 if let Some(limit) = limit {
-                    self.opinions.prompt.served.insert(ask, ctx.now + limit);
+                    self.opinions
+                        .prompt
+                        .served
+                        .insert(request_id, ctx.now + limit);
                 }
-                ctx.out.push_back(Output::Ask { check, ask });
+                ctx.out.push_back(Output::ProbeOnce { check, request_id });
             }
             Intake::Refused => ctx.counters.opinions_refused += 1,
             Intake::Known => {}
         }
     }
 
-    /// Handles the result of the one-off probe `ask`, which tested the path or served a peer's request.
-    fn on_one_off_result(&mut self, ctx: &mut Ctx<'_>, ask: u64, answer: Vote) {
-        if is_path_probe(ask) {
-            self.paths.on_probe_result(ctx.now, ask, answer);
+    /// Handles the result of the one-off probe `request_id`, which tested the path or served a peer's request.
+    fn on_one_off_result(&mut self, ctx: &mut Ctx<'_>, request_id: u64, answer: Vote) {
+        if is_path_probe(request_id) {
+            self.paths.on_probe_result(ctx.now, request_id, answer);
             return self.advance_paths(ctx);
         }
         // A failure is no evidence if nothing responds here although peers reach origins. A joining
         // node knows nothing about its path yet.
         let check = self
             .responder
-            .pending_check(ask)
+            .pending_check(request_id)
             .and_then(|id| self.find_check(id));
         let is_contradicted = self
             .opinions
@@ -475,7 +479,7 @@ impl Ownership {
             });
         let abstains = answer == Vote::Fail && (lacks_path || !self.ready);
         let answer = if abstains { Vote::Silent } else { answer };
-        ctx.counters.opinions += u64::from(self.responder.on_probe_result(ask, answer));
+        ctx.counters.opinions += u64::from(self.responder.on_probe_result(request_id, answer));
     }
 
     /// Handles a vote that the peer `from` returned for one of this node's requests.

@@ -141,7 +141,7 @@ impl Ownership {
             since.map(|_| BrakeReleaseReason::Blind)
         } else if state.is_holding() {
             since
-                .filter(|&since| ctx.now.since(since) >= limit)
+                .filter(|&since| ctx.now.saturating_duration_since(since) >= limit)
                 .map(|_| BrakeReleaseReason::Bound)
         } else if !before.is_holding() || !config.enabled {
             None

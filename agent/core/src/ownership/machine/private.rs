@@ -204,7 +204,9 @@ impl Reconciler<'_, '_> {
         }
         if !probe.is_current {
             // The probe threads would not report the next result if it were unchanged.
-            self.ctx.out.push_back(Output::Attend { check: check.id });
+            self.ctx
+                .out
+                .push_back(Output::ReportNextOutcome { check: check.id });
         }
         self.private.probes.insert(ix, probe);
         true

@@ -446,7 +446,7 @@ impl Reconciler<'_, '_> {
         }
         let late_since = since.unwrap_or(self.ctx.load.late_since);
         probing.delay = Delay::Overload(late_since);
-        let holds = self.ctx.now.since(late_since) < LATE_HOLD;
+        let holds = self.ctx.now.saturating_duration_since(late_since) < LATE_HOLD;
         self.ctx.counters.downs_held += u64::from(holds && since.is_none());
         holds
     }

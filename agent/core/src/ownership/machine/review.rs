@@ -27,7 +27,7 @@ impl Reconciler<'_, '_> {
         };
         let review = probing.review.get_or_insert(Review {
             due: now + period,
-            ask: 0,
+            request_id: 0,
             voter: 0,
             reason: last.reason,
             was_early: false,
@@ -59,14 +59,14 @@ impl Reconciler<'_, '_> {
             return;
         };
         let wait = self.ctx.config.opinion_deadline(check.meta.timeout, true);
-        let ask = self
+        let request_id = self
             .opinions
             .rounds
             .queue_single_request(voter, check.id, wait);
         if let Some(probing) = self.checks[ix].probing_mut()
             && let Some(review) = &mut probing.review
         {
-            review.ask = ask;
+            review.request_id = request_id;
             review.voter = index;
         }
     }
@@ -77,7 +77,7 @@ impl Reconciler<'_, '_> {
             return;
         };
         let review = self.checks[ix].probing().and_then(|probing| probing.review);
-        let Some(review) = review.filter(|review| review.ask == opinion.ask) else {
+        let Some(review) = review.filter(|review| review.request_id == opinion.request_id) else {
             return;
         };
         match opinion.answer {

@@ -31,7 +31,7 @@ impl Reconciler<'_, '_> {
         if let Some(probing) = self.checks[ix].probing_mut()
             && let Some(unmeasured) = &mut probing.next.unmeasured
             && !unmeasured.is_expired
-            && now.since(unmeasured.since) >= config.unknown_after
+            && now.saturating_duration_since(unmeasured.since) >= config.unknown_after
         {
             unmeasured.is_expired = true;
             let reason = unmeasured.reason;

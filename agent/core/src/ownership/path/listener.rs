@@ -62,7 +62,8 @@ impl Listener {
             let probed = self.sample.iter().map(|witness| witness.check);
             let probed =
                 probed.filter(|&id| checks.index_of(id).is_some_and(|ix| checks[ix].is_probed()));
-            ctx.out.extend(probed.map(|check| Output::Attend { check }));
+            ctx.out
+                .extend(probed.map(|check| Output::ReportNextOutcome { check }));
         }
         let wanted = &mut self.wanted[usize::from(failures.needs_repeats())];
         *wanted = Some(failures.since).max(*wanted);
@@ -122,7 +123,7 @@ impl Listener {
         self.results.push_front((started_at, check, symptom));
         self.find_proofs();
         if self.is_listening(ctx.now) {
-            ctx.out.push_back(Output::Attend { check });
+            ctx.out.push_back(Output::ReportNextOutcome { check });
         }
     }
 

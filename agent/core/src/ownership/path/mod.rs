@@ -42,11 +42,11 @@ pub(crate) enum Obstacle {
     Untested,
 }
 
-/// Returns whether the probe `ask` only looks for packet loss, so that a prompt handshake passes it.
+/// Returns whether the probe `request_id` only looks for packet loss, so that a prompt handshake passes it.
 #[must_use]
-pub const fn is_repeated_path_probe(ask: u64) -> bool {
+pub const fn is_repeated_path_probe(request_id: u64) -> bool {
     matches!(
-        ProbePurpose::of(ask),
+        ProbePurpose::of(request_id),
         ProbePurpose::PathTest { is_repeat: true }
     )
 }
@@ -54,10 +54,10 @@ pub const fn is_repeated_path_probe(ask: u64) -> bool {
 /// The checks on which single votes are wanted.
 pub(crate) type Requests = Vec<CheckId>;
 
-/// Returns whether `ask` is the request ID of a probe that tests the path.
+/// Returns whether `request_id` is the request ID of a probe that tests the path.
 #[must_use]
-pub const fn is_path_probe(ask: u64) -> bool {
-    matches!(ProbePurpose::of(ask), ProbePurpose::PathTest { .. })
+pub const fn is_path_probe(request_id: u64) -> bool {
+    matches!(ProbePurpose::of(request_id), ProbePurpose::PathTest { .. })
 }
 
 /// The state of a node's path to the origins of one address family.
@@ -243,7 +243,7 @@ impl Paths {
     pub(crate) fn is_troubled(&self, now: Time, family: usize) -> bool {
         let is_recent = self.samplers[family]
             .tested_at
-            .is_some_and(|at| now.since(at) < UNCONFIRMED_WAIT);
+            .is_some_and(|at| now.saturating_duration_since(at) < UNCONFIRMED_WAIT);
         let is_lossy = matches!(self.states[family], PathState::Lossy { .. });
         self.states[family].is_holding() || is_recent && (is_lossy || self.is_silent(family))
     }
@@ -253,8 +253,8 @@ impl Paths {
         self.samplers[family].on_recovery();
     }
 
-    pub(crate) fn on_probe_result(&mut self, now: Time, ask: u64, result: Vote) {
-        self.samplers[(ask >> 8 & 1) as usize].on_probe_result(now, ask, result);
+    pub(crate) fn on_probe_result(&mut self, now: Time, request_id: u64, result: Vote) {
+        self.samplers[(request_id >> 8 & 1) as usize].on_probe_result(now, request_id, result);
     }
 
     pub(crate) fn on_pass_vote(&mut self, now: Time, check: CheckId) {

@@ -155,9 +155,9 @@ impl Sampler {
         has_ended
     }
 
-    /// Records the `result` of the probe `ask`.
-    pub(super) fn on_probe_result(&mut self, now: Time, ask: u64, result: Vote) {
-        let (number, index) = ((ask >> 9) as u32, usize::from(ask as u8));
+    /// Records the `result` of the probe `request_id`.
+    pub(super) fn on_probe_result(&mut self, now: Time, request_id: u64, result: Vote) {
+        let (number, index) = ((request_id >> 9) as u32, usize::from(request_id as u8));
         let Some(test) = self.test.as_mut().filter(|_| number == self.number) else {
             return;
         };
@@ -294,9 +294,9 @@ impl Sampler {
         if let Some(test) = &self.test {
             let number = u64::from(self.number) << 9 | (family << 8 | index) as u64;
             let is_repeat = test.is_repeat(index);
-            let ask = ProbePurpose::PathTest { is_repeat }.request_id(number);
+            let request_id = ProbePurpose::PathTest { is_repeat }.request_id(number);
             let check = test.panel.witnesses[index].check;
-            ctx.out.push_back(Output::Ask { check, ask });
+            ctx.out.push_back(Output::ProbeOnce { check, request_id });
         }
     }
 }

@@ -36,7 +36,7 @@ impl Summaries {
         config: &BrakeConfig,
     ) {
         self.peers
-            .retain(|_, (at, _)| now.since(*at) < config.peer_counts_ttl());
+            .retain(|_, (at, _)| now.saturating_duration_since(*at) < config.peer_counts_ttl());
         self.peers.insert(from, (now, counts));
         for (family, sampler) in paths.samplers.iter_mut().enumerate() {
             // A member that reaches most networks has another route.
@@ -71,11 +71,11 @@ impl Summaries {
         if !is_wanted || !is_due && (!has_changed || self.sends_at.is_some()) {
             return;
         }
-        self.sends_at = Some(now + config.telling);
+        self.sends_at = Some(now + config.report_period);
         let counts = [0, 1].map(|family| {
             let is_valid = |test: &&Test| {
                 paths.states[family].is_holding()
-                    || now.since(test.started_at) < 2 * config.peer_counts_ttl()
+                    || now.saturating_duration_since(test.started_at) < 2 * config.peer_counts_ttl()
             };
             let test = paths.samplers[family].test.as_ref().filter(is_valid);
             test.map(summarize).unwrap_or_default()

@@ -184,7 +184,7 @@ impl Assignments {
     pub(crate) fn count_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId, probing: &Probing) {
         if probing.started_as != Basis::Owner || probing.basis != Basis::Owner {
             // The probe threads would not report the next result if it were unchanged.
-            ctx.out.push_back(Output::Attend { check });
+            ctx.out.push_back(Output::ReportNextOutcome { check });
         }
         let cause = match (probing.started_as, probing.basis) {
             (Basis::Shadow, _) => 3,
@@ -211,7 +211,7 @@ impl Assignments {
             && probing.next.request == Request::None
         {
             probing.next.request = Request::Due(due);
-            ctx.out.push_back(Output::Attend { check: id });
+            ctx.out.push_back(Output::ReportNextOutcome { check: id });
         }
     }
 
@@ -232,7 +232,7 @@ impl Assignments {
         match timing {
             FirstProbe::AtPhase => First::PHASE,
             FirstProbe::BeforePhase => First::Phase {
-                ahead: (interval / 10).min(ctx.config.aside),
+                ahead: (interval / 10).min(ctx.config.handover_lead),
             },
             FirstProbe::Within(window) if window < interval => {
                 First::At(ctx.now + offset_in_window(window, check.id.prefix()))
@@ -254,7 +254,7 @@ impl Assignments {
         let per_second = 10 + self.budgets.owned_probe_rate() / 1_000_000;
         self.catch_up_at = at.min(last) + Duration::from_micros(1_000_000 / per_second);
         if at > last {
-            return now + offset_in_window(last.since(now), part);
+            return now + offset_in_window(last.saturating_duration_since(now), part);
         }
         at
     }

@@ -315,7 +315,7 @@ impl<'a> CheckView<'a> {
         match &self.slots.winner {
             None if self.check.rare_state().carried.is_some() => meta.interval + behind,
             None => self.checks.spread_window(meta.interval, self.config) + behind,
-            Some(authored) if self.awaits_successor(authored) => self.config.handover_news,
+            Some(authored) if self.awaits_successor(authored) => self.config.successor_timeout,
             Some(_) => self.config.spread,
         }
     }

@@ -68,7 +68,7 @@ impl Roster {
                 .zip(view)
                 .is_some_and(|(was, is)| is.healthy && !was.healthy);
             if node == self.me && recovers && self.members.is_pop_wide_problem(ctx.now) {
-                self.resume_at = ctx.now + ctx.config.standing;
+                self.resume_at = ctx.now + ctx.config.handover_delay;
             }
             let living = view.filter(|view| view.living);
             let set = living.map(|view| view.checks);
@@ -248,7 +248,7 @@ impl Roster {
     /// the time `added`.
     pub(super) fn grace_deadline(&self, now: Time, added: Time, config: &OwnershipConfig) -> Time {
         let (from, until) = self.strained;
-        let in_time = added + config.news_grace;
+        let in_time = added + config.propagation_grace;
         // An overload does not extend a grace period that ended before the overload began.
         if from < in_time && until > now {
             added + config.strained_grace()

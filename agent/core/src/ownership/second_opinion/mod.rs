@@ -57,8 +57,8 @@ impl SecondOpinions {
         ix: CheckIx,
     ) -> bool {
         let subject = pool.round_subject(ix, ctx.now);
-        let ask = |env: RoundEnv<'_>| self.rounds.start_round(env, subject);
-        match pool.with_round_env(ctx, ask) {
+        let request_id = |env: RoundEnv<'_>| self.rounds.start_round(env, subject);
+        match pool.with_round_env(ctx, request_id) {
             RoundStart::Running { new } => {
                 ctx.counters.second_opinions += u64::from(new);
                 false
@@ -91,7 +91,7 @@ impl SecondOpinions {
         checks: &Checks,
     ) -> Option<(u8, u8)> {
         let round = self.rounds.early.remove(&ix)?;
-        let is_recent = ctx.now.since(round.asked_at)
+        let is_recent = ctx.now.saturating_duration_since(round.asked_at)
             <= ctx.config.opinion_deadline(checks[ix].meta.timeout, true);
         // If all voters abstain on an announced address, the result is a lone Down.
         let is_decisive = round.complete && (round.agreed > 0 || checks[ix].is_announced());
@@ -173,7 +173,8 @@ impl SecondOpinions {
         };
         let members = &pool.roster.members;
         // Gossip that arrived just after the request is no evidence about the time since then.
-        let isolated_after = (ctx.now.since(round.asked_at) / 2).max(ctx.config.patience);
+        let isolated_after =
+            (ctx.now.saturating_duration_since(round.asked_at) / 2).max(ctx.config.patience);
         // A member that has just joined is not counted yet.
         let is_alone = members.live_count() <= 1;
         let contact = if is_alone && members.next_timeout() == Time::NEVER {
@@ -219,7 +220,8 @@ impl SecondOpinions {
 fn recent_silence(ctx: &Ctx<'_>, timeout: Duration) -> Duration {
     match ctx.last_silence {
         Some((ended, lasted))
-            if ctx.now.since(ended) < ISOLATION_LINGER + timeout_excess(timeout) =>
+            if ctx.now.saturating_duration_since(ended)
+                < ISOLATION_LINGER + timeout_excess(timeout) =>
         {
             ctx.silence.max(lasted)
         }

@@ -36,18 +36,18 @@ pub(crate) struct PromptVotes {
 }
 
 impl PromptVotes {
-    pub(crate) fn record_request(&mut self, ask: u64, voter: NodeId) {
+    pub(crate) fn record_request(&mut self, request_id: u64, voter: NodeId) {
         if self.requested.len() >= OPINIONS {
             self.requested.pop_first();
         }
-        self.requested.insert(ask, voter);
+        self.requested.insert(request_id, voter);
     }
 
     /// Queues `opinion` and returns `true` if it answers a request for a prompt vote.
     pub(crate) fn accept(&mut self, from: NodeId, opinion: Opinion) -> bool {
-        let is_prompt = self.requested.get(&opinion.ask) == Some(&from);
+        let is_prompt = self.requested.get(&opinion.request_id) == Some(&from);
         if is_prompt {
-            self.requested.remove(&opinion.ask);
+            self.requested.remove(&opinion.request_id);
             self.received.push(opinion);
         }
         is_prompt
@@ -67,7 +67,7 @@ mod tests {
         assert_eq!(encode_limit(limit).as_millis(), 0x8000_0123);
         for (wait_ms, expected) in [(0x8000_0123, Some(limit)), (0x7fff_ffff, None)] {
             let mut question = Question {
-                ask: 1,
+                request_id: 1,
                 check: CheckId([2; 16]),
                 wait_ms,
             };

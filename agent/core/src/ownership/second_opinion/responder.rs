@@ -82,31 +82,31 @@ impl Responder {
         linger: Duration,
     ) -> Intake {
         let Question {
-            ask,
+            request_id,
             check,
             wait_ms,
         } = question;
-        match self.known.get(&(from, ask)) {
+        match self.known.get(&(from, request_id)) {
             Some(Some(answer)) => {
                 let answer = *answer;
-                self.queue_reply(from, ask, check, answer);
+                self.queue_reply(from, request_id, check, answer);
                 return Intake::Known;
             }
             Some(None) => return Intake::Known,
-            None if self.is_expired(from, ask) => return Intake::Known,
+            None if self.is_expired(from, request_id) => return Intake::Known,
             None => {}
         }
         let full = self.known.len() >= limits::OPINIONS;
         if !able || full || !self.rate.try_acquire(now) {
-            self.queue_reply(from, ask, check, Vote::Silent);
+            self.queue_reply(from, request_id, check, Vote::Silent);
             return Intake::Refused;
         }
         self.next += 1;
-        let (id, asker) = (self.next, (from, ask));
+        let (id, asker) = (self.next, (from, request_id));
         // The number may expire only when no request with a lower number can be in transit.
         let until = now + Duration::from_millis(u64::from(wait_ms)) + linger;
         self.known.insert(asker, None);
-        self.by_time.insert((id, from, ask), until);
+        self.by_time.insert((id, from, request_id), until);
         self.pending.insert(id, Pending { asker, check });
         Intake::Probe(id)
     }
@@ -143,25 +143,28 @@ impl Responder {
 
     /// Removes the requests that have expired by `now`.
     pub(crate) fn tick(&mut self, now: Time) {
-        while let Some((id, asker, ask)) = self.by_time.pop_due(now) {
+        while let Some((id, asker, request_id)) = self.by_time.pop_due(now) {
             self.pending.remove(&id);
-            self.known.remove(&(asker, ask));
-            self.mark_expired(asker, ask);
+            self.known.remove(&(asker, request_id));
+            self.mark_expired(asker, request_id);
         }
     }
 
-    /// Returns whether `ask` is at most the highest expired request number of `asker`.
-    fn is_expired(&self, asker: Actor, ask: u64) -> bool {
+    /// Returns whether `request_id` is at most the highest expired request number of `asker`.
+    fn is_expired(&self, asker: Actor, request_id: u64) -> bool {
         let expired = self.expired.get(&asker.node);
-        expired.is_some_and(|&(actor, last)| actor == asker && ask <= last)
+        expired.is_some_and(|&(actor, last)| actor == asker && request_id <= last)
     }
 
-    fn mark_expired(&mut self, asker: Actor, ask: u64) {
-        let expired = self.expired.entry(asker.node).or_insert((asker, ask));
+    fn mark_expired(&mut self, asker: Actor, request_id: u64) {
+        let expired = self
+            .expired
+            .entry(asker.node)
+            .or_insert((asker, request_id));
         if expired.0 == asker {
-            expired.1 = expired.1.max(ask);
+            expired.1 = expired.1.max(request_id);
         } else {
-            *expired = (asker, ask);
+            *expired = (asker, request_id);
         }
     }
 
@@ -170,8 +173,12 @@ impl Responder {
         self.expired.retain(|&node, _| is_member(node));
     }
 
-    fn queue_reply(&mut self, to: Actor, ask: u64, check: CheckId, answer: Vote) {
-        let opinion = Opinion { ask, check, answer };
+    fn queue_reply(&mut self, to: Actor, request_id: u64, check: CheckId, answer: Vote) {
+        let opinion = Opinion {
+            request_id,
+            check,
+            answer,
+        };
         self.answers.entry(to).or_default().push(opinion);
     }
 }
@@ -184,9 +191,9 @@ mod tests {
     const CHECK: CheckId = CheckId([3; 16]);
     const LINGER: Duration = Duration::from_secs(2);
 
-    const fn vote_request(ask: u64) -> Question {
+    const fn vote_request(request_id: u64) -> Question {
         Question {
-            ask,
+            request_id,
             check: CHECK,
             wait_ms: 500,
         }
@@ -226,9 +233,14 @@ mod tests {
         let answers = responder.take_replies();
         assert_eq!(answers[&actor(2)][0].answer, Vote::Silent);
         let probes = (2..5_000)
-            .filter(|&ask| {
-                let taken =
-                    responder.on_vote_request(now, actor(2), vote_request(ask), true, LINGER);
+            .filter(|&request_id| {
+                let taken = responder.on_vote_request(
+                    now,
+                    actor(2),
+                    vote_request(request_id),
+                    true,
+                    LINGER,
+                );
                 matches!(taken, Intake::Probe(_))
             })
             .count();

@@ -191,7 +191,7 @@ impl OpinionRounds {
     ) -> u64 {
         self.next_ask += 1;
         self.questions.entry(peer).or_default().push(Question {
-            ask: self.next_ask,
+            request_id: self.next_ask,
             check,
             wait_ms: saturating_millis(wait),
         });
@@ -233,7 +233,7 @@ impl OpinionRounds {
         from: NodeId,
         opinion: Opinion,
     ) -> Option<RoundResult> {
-        let Some(&ix) = self.by_ask.get(&opinion.ask) else {
+        let Some(&ix) = self.by_ask.get(&opinion.request_id) else {
             if opinion.answer == Vote::Fail {
                 self.congested_until = env.now + env.config.opinion_bound;
             }
@@ -264,7 +264,7 @@ impl OpinionRounds {
             && let Some(mut round) = self.remove_round(ix)
         {
             // A stall of this node does not count towards the wait for an unconfirmed Down.
-            round.subject.since += now.since(round.due);
+            round.subject.since += now.saturating_duration_since(round.due);
             if round.peers.is_empty() {
                 let found = self.add_voters(env, &mut round);
                 if !found || round.peers.is_empty() && round.ends <= now {
@@ -289,7 +289,7 @@ impl OpinionRounds {
             }
             // A hanging probe yields a vote only when it times out. Back off until then, because in
             // a mass failure the retries would take bandwidth from slot replication.
-            let asked_for = now.since(round.asked_at);
+            let asked_for = now.saturating_duration_since(round.asked_at);
             let most = config.opinion_repeat * MAX_RETRY_FACTOR;
             let wait = asked_for.clamp(config.opinion_repeat, most);
             round.due = round.ends.min(now + wait);
@@ -321,8 +321,8 @@ impl OpinionRounds {
 
     fn remove_round(&mut self, ix: CheckIx) -> Option<Round> {
         let round = self.rounds.remove(&ix)?;
-        for ask in &round.asks {
-            self.by_ask.remove(ask);
+        for request_id in &round.asks {
+            self.by_ask.remove(request_id);
         }
         self.by_time.reschedule(ix, round.due, Time::NEVER);
         Some(round)
@@ -330,7 +330,8 @@ impl OpinionRounds {
 
     fn insert_round(&mut self, round: Round) {
         let ix = round.subject.ix;
-        self.by_ask.extend(round.asks.iter().map(|&ask| (ask, ix)));
+        self.by_ask
+            .extend(round.asks.iter().map(|&request_id| (request_id, ix)));
         self.by_time.insert(ix, round.due);
         self.rounds.insert(ix, round);
     }
@@ -411,16 +412,16 @@ impl OpinionRounds {
 
     /// Queues a request to each peer of `round` that has not replied, starting at index `from`.
     fn queue_requests(&mut self, now: Time, round: &Round, from: usize) {
-        for (&(peer, given), &ask) in round.peers.iter().zip(&round.asks).skip(from) {
+        for (&(peer, given), &request_id) in round.peers.iter().zip(&round.asks).skip(from) {
             if given.is_none() {
                 let question = Question {
-                    ask,
+                    request_id,
                     check: round.subject.check,
-                    wait_ms: saturating_millis(round.ends.since(now)),
+                    wait_ms: saturating_millis(round.ends.saturating_duration_since(now)),
                 };
                 let questions = self.questions.entry(peer).or_default();
                 // Replace a queued copy of the request, so that it is not sent twice.
-                questions.retain(|other| other.ask != question.ask);
+                questions.retain(|other| other.request_id != question.request_id);
                 questions.push(question);
             }
         }
@@ -465,7 +466,7 @@ mod tests {
 
     fn latest_reply(rounds: &OpinionRounds, answer: Vote) -> Opinion {
         Opinion {
-            ask: rounds.next_ask,
+            request_id: rounds.next_ask,
             check: SUBJECT.check,
             answer,
         }
@@ -537,7 +538,7 @@ mod tests {
         assert_eq!(rounds.on_vote_received(at(10_000), NodeId(2), fail), None);
         let question = rounds.take_requests()[&NodeId(3)][0];
         assert_eq!(question.wait_ms, 10_150);
-        assert!(question.ask > short_round);
+        assert!(question.request_id > short_round);
         let last = latest_reply(&rounds, Vote::Pass);
         let result = rounds
             .on_vote_received(at(19_000), NodeId(3), last)

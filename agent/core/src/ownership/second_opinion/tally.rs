@@ -51,7 +51,8 @@ pub(crate) enum Confirmation {
 impl Tally {
     /// Returns whether a peer has reached an origin that failed here within `period`.
     pub(crate) fn is_contradicted(&self, now: Time, period: Duration) -> bool {
-        self.pass_voted_at.is_some_and(|at| now.since(at) < period)
+        self.pass_voted_at
+            .is_some_and(|at| now.saturating_duration_since(at) < period)
     }
 
     /// Decides from the votes of a finished `round` whether a check with this `timeout` is Down.
@@ -84,7 +85,7 @@ impl Tally {
         // While this node's own route is in doubt, one voter's lost probe must not decide.
         let has_votes = round.agreed
             > u8::from((is_total || is_contradicted && !has_response) && !round.complete);
-        if has_votes || !expects_votes || now.since(round.since) >= wait {
+        if has_votes || !expects_votes || now.saturating_duration_since(round.since) >= wait {
             return Confirmation::Confirmed((round.agreed, round.dissented));
         }
         if contact != Contact::Alone {

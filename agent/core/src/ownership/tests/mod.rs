@@ -68,8 +68,17 @@ fn check_id(n: u32) -> CheckId {
 /// Answers the first queued vote request to each peer with an abstention.
 fn abstain_from_all_requests(ownership: &mut Ownership, ctx: &mut Ctx<'_>) {
     for (peer, questions) in ownership.take_vote_requests() {
-        let (ask, check, answer) = (questions[0].ask, questions[0].check, Vote::Silent);
-        ownership.on_vote_received(ctx, peer, Opinion { ask, check, answer });
+        let (request_id, check, answer) =
+            (questions[0].request_id, questions[0].check, Vote::Silent);
+        ownership.on_vote_received(
+            ctx,
+            peer,
+            Opinion {
+                request_id,
+                check,
+                answer,
+            },
+        );
     }
 }
 
@@ -133,15 +142,14 @@ impl Bench {
         while self.ownership.backlog_deadline() <= ctx.now {
             self.ownership.process_backlog(&mut ctx);
         }
-        let is_path_probe =
-            |output: &Output| matches!(output, Output::Ask { ask, .. } if is_path_probe(*ask));
+        let is_path_probe = |output: &Output| matches!(output, Output::ProbeOnce { request_id, .. } if is_path_probe(*request_id));
         while let Some(index) = ctx.out.iter().position(is_path_probe)
-            && let Some(Output::Ask { check, ask }) = ctx.out.remove(index)
+            && let Some(Output::ProbeOnce { check, request_id }) = ctx.out.remove(index)
         {
             let network = self.ownership.checks().meta(check).unwrap().network;
             let answer = (self.respond)(network, self.path_probes);
             self.path_probes += 1;
-            let (generation, kind) = (0, ReportKind::Opinion { ask, answer });
+            let (generation, kind) = (0, ReportKind::Opinion { request_id, answer });
             self.ownership.on_probe_report(
                 &mut ctx,
                 &Report {
@@ -284,7 +292,7 @@ fn an_isolated_node_waits_for_a_limited_time_if_peers_abstain() {
         bench.report_verdict(mine, Verdict::Up);
         let began = bench.now;
         while bench.own_slot(mine) != Some((Verdict::Down, Hold::Live)) {
-            assert!(bench.now.since(began).as_secs() < expected.end);
+            assert!(bench.now.saturating_duration_since(began).as_secs() < expected.end);
             bench.report_verdict(mine, Verdict::Down);
             bench.with_context(|ownership, ctx| {
                 ctx.silence = Duration::from_secs(silence);
@@ -292,7 +300,7 @@ fn an_isolated_node_waits_for_a_limited_time_if_peers_abstain() {
             });
             bench.advance(Duration::from_millis(100));
         }
-        assert!(expected.contains(&bench.now.since(began).as_secs()));
+        assert!(expected.contains(&bench.now.saturating_duration_since(began).as_secs()));
     }
 }
 

@@ -221,8 +221,17 @@ fn a_node_is_blind_only_if_an_origin_fails_here_after_it_has_passed_elsewhere() 
                     .iter()
                     .filter(|question| question.check != check_id(own))
                 {
-                    let (ask, check, answer) = (question.ask, question.check, Vote::Pass);
-                    ownership.on_vote_received(ctx, peer, Opinion { ask, check, answer });
+                    let (request_id, check, answer) =
+                        (question.request_id, question.check, Vote::Pass);
+                    ownership.on_vote_received(
+                        ctx,
+                        peer,
+                        Opinion {
+                            request_id,
+                            check,
+                            answer,
+                        },
+                    );
                 }
             }
         });
@@ -254,8 +263,16 @@ fn a_pass_vote_on_a_lasting_down_moves_the_check() {
     let vote = |bench: &mut Bench, answer| {
         bench.with_context(|ownership, ctx| {
             let question = ownership.take_vote_requests()[&NodeId(2)][0];
-            let (ask, check) = (question.ask, question.check);
-            ownership.on_vote_received(ctx, NodeId(2), Opinion { ask, check, answer });
+            let (request_id, check) = (question.request_id, question.check);
+            ownership.on_vote_received(
+                ctx,
+                NodeId(2),
+                Opinion {
+                    request_id,
+                    check,
+                    answer,
+                },
+            );
         });
     };
     bench.report_result(own, Verdict::Down, Reason::BadStatus.cause(), 0);
@@ -288,7 +305,7 @@ fn a_new_kind_of_failed_connection_advances_one_review_of_a_down() {
             assert_eq!(questions.len(), usize::from(needs_vote), "{reason:?}");
             for question in questions {
                 let vote = Opinion {
-                    ask: question.ask,
+                    request_id: question.request_id,
                     check: question.check,
                     answer: Vote::Fail,
                 };

@@ -61,8 +61,16 @@ fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
         bench.report_result(own, Verdict::Down, failure, 0);
         bench.with_context(|ownership, ctx| {
             let question = ownership.take_vote_requests()[&NodeId(2)][0];
-            let (ask, check, answer) = (question.ask, question.check, Vote::Pass);
-            ownership.on_vote_received(ctx, NodeId(2), Opinion { ask, check, answer });
+            let (request_id, check, answer) = (question.request_id, question.check, Vote::Pass);
+            ownership.on_vote_received(
+                ctx,
+                NodeId(2),
+                Opinion {
+                    request_id,
+                    check,
+                    answer,
+                },
+            );
         });
         bench.apply_winning_slot(own, 9, Hold::Live, 0);
         assert!(!bench.is_probing(own));

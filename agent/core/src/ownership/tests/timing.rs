@@ -47,7 +47,7 @@ impl Bench {
     fn take_first_delays(&mut self) -> Vec<Duration> {
         let (now, firsts) = (self.now, self.take_first_probes());
         let delay = |first| match first {
-            First::At(at) => at.since(now),
+            First::At(at) => at.saturating_duration_since(now),
             other => panic!("{other:?}"),
         };
         let mut delays: Vec<_> = firsts.into_iter().map(delay).collect();
@@ -59,10 +59,10 @@ impl Bench {
     fn seconds_until(&mut self, is_done: impl Fn(&Self) -> bool) -> u64 {
         let started = self.now;
         while !is_done(self) {
-            assert!(self.now.since(started) < 60 * SECOND);
+            assert!(self.now.saturating_duration_since(started) < 60 * SECOND);
             self.advance(SECOND / 100);
         }
-        self.now.since(started).as_secs()
+        self.now.saturating_duration_since(started).as_secs()
     }
 }
 

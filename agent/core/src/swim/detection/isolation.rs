@@ -61,7 +61,7 @@ impl IsolationDetector {
         living: usize,
         shared: &Shared,
     ) -> bool {
-        let silence = now.since(self.last_received);
+        let silence = now.saturating_duration_since(self.last_received);
         self.last_received = now;
         self.reaches_origins = false;
         if self.recent.first() != Some(&sender) {
@@ -93,7 +93,7 @@ impl IsolationDetector {
     /// the likely cause.
     pub(crate) fn is_isolated(&self, now: Time, living: usize, config: &SwimConfig) -> bool {
         let threshold = config.period * ISOLATION_PERIODS;
-        now.since(self.last_received) >= threshold
+        now.saturating_duration_since(self.last_received) >= threshold
             && self.silence_duration(now, living) >= threshold
     }
 
@@ -104,9 +104,11 @@ impl IsolationDetector {
         if living <= 1 || self.has_isolation_expired(now) {
             return Duration::ZERO;
         }
-        let silence = now.since(self.last_received);
+        let silence = now.saturating_duration_since(self.last_received);
         match self.last_isolation {
-            Some((ended, before)) if now.since(ended) < ISOLATION_LINGER => silence.max(before),
+            Some((ended, before)) if now.saturating_duration_since(ended) < ISOLATION_LINGER => {
+                silence.max(before)
+            }
             _ => silence,
         }
     }
@@ -126,7 +128,7 @@ impl IsolationDetector {
         } else {
             ISOLATION_MAX
         };
-        now.since(self.last_received) >= limit
+        now.saturating_duration_since(self.last_received) >= limit
     }
 
     /// Returns `true` if an origin has answered a probe since the last packet from a member.

@@ -139,7 +139,7 @@ impl Relays {
             return false;
         };
         let relay = self.0.swap_remove(at);
-        let body = Body::Relayed {
+        let body = Body::IndirectAck {
             seq: relay.requester_seq,
             target: relay.target.node,
         };

@@ -120,7 +120,8 @@ impl Rounds {
         ack_timeout: Duration,
     ) {
         let (now, shared) = (outbox.ctx.now, &outbox.ctx.shared);
-        let length = (self.next.since(now) * shared.slowdown).max(shared.queueing_time);
+        let length =
+            (self.next.saturating_duration_since(now) * shared.slowdown).max(shared.queueing_time);
         let round = self.current.insert(Round {
             pings: Pings {
                 target,
@@ -175,7 +176,7 @@ impl Rounds {
     ) -> Option<Duration> {
         let sent = self.current.as_ref()?.pings.sent_at(sender, seq)?;
         self.current = None;
-        Some(now.since(sent))
+        Some(now.saturating_duration_since(sent))
     }
 
     /// Returns the round-trip time if the ack from `sender` answers a ping of a recent failed
@@ -189,7 +190,7 @@ impl Rounds {
         let mut past = self.past.iter().enumerate();
         let (at, sent) = past.find_map(|(at, pings)| Some((at, pings.sent_at(sender, seq)?)))?;
         self.past.remove(at);
-        Some(now.since(sent))
+        Some(now.saturating_duration_since(sent))
     }
 
     /// Ends the current round if `relay` was asked to ping `target` in it. Returns `true` if the
@@ -251,7 +252,7 @@ impl Round {
 
     fn send_next_ping(&mut self, outbox: &mut Outbox<'_>, ack_timeout: Duration) {
         let now = outbox.ctx.now;
-        let window = self.deadline.since(self.started_at);
+        let window = self.deadline.saturating_duration_since(self.started_at);
         let ceiling = ack_timeout.max(window / TRY_SPACING);
         let tries = self.pings.sent_count();
         let wait = ack_timeout.mul_f64(1.5_f64.powi(tries as i32)).min(ceiling);
@@ -264,7 +265,7 @@ impl Round {
         let first_wave = tries == 3;
         let is_last_chance = tries == TRIES && outbox.ctx.shared.allowance.is_nearly_full();
         let second_wave = !self.relays_asked.is_empty()
-            && (now.since(self.started_at) * 2 >= window || is_last_chance)
+            && (now.saturating_duration_since(self.started_at) * 2 >= window || is_last_chance)
             && self.relays_asked.len() == self.expected_nacks;
         outbox.send_ping(Ping {
             class: if tries == 1 {
@@ -290,7 +291,10 @@ impl Round {
             outbox
                 .members
                 .pick_random_living(shared.config.indirect, &except, &mut shared.rng);
-        let window_us = self.deadline.since(outbox.ctx.now).as_micros();
+        let window_us = self
+            .deadline
+            .saturating_duration_since(outbox.ctx.now)
+            .as_micros();
         let body = Body::PingReq {
             seq: self.pings.first_seq,
             target: self.pings.target.node,

@@ -39,7 +39,7 @@ impl Dissemination {
 
     /// Postpones comparisons of views while batches carry rumors, for up to [`VIEW_DEFERRAL_MAX`].
     pub(crate) fn expect_differing_views(&mut self, now: Time, slowdown: u32) {
-        if now.since(self.view_checked_at) < VIEW_DEFERRAL_MAX * slowdown {
+        if now.saturating_duration_since(self.view_checked_at) < VIEW_DEFERRAL_MAX * slowdown {
             self.view_cooldown.start(now, VIEW_GAP * slowdown);
         }
     }

@@ -33,7 +33,7 @@ struct Claim {
 
 impl Claim {
     fn is_recent(&self, now: Time) -> bool {
-        now.since(self.last_seen) < DUPLICATE_NAME_MEMORY
+        now.saturating_duration_since(self.last_seen) < DUPLICATE_NAME_MEMORY
     }
 }
 
@@ -80,7 +80,7 @@ impl Duplicates {
     ) {
         for claim in &mut self.0 {
             claim.is_confirmed |= (claim.name.node, claim.name.addr) == member
-                && now.since(claim.first_seen) > margin;
+                && now.saturating_duration_since(claim.first_seen) > margin;
         }
     }
 

@@ -117,7 +117,9 @@ impl Joining {
 
     /// Returns the replies to the join requests, if they keep arriving without admitting this node.
     pub(crate) fn unfinished(&self, now: Time) -> Option<JoinReplies> {
-        (self.replies).filter(|it| !self.is_admitted && now.since(it.last) < JOIN_WAIT_MAX * 5)
+        (self.replies).filter(|it| {
+            !self.is_admitted && now.saturating_duration_since(it.last) < JOIN_WAIT_MAX * 5
+        })
     }
 
     /// Schedules the next join attempt for `now` and resets the backoff.
@@ -167,7 +169,7 @@ impl Joining {
             // one of them.
             let are_seeds_responsive = self
                 .last_seed_reply
-                .is_some_and(|at| now.since(at) < JOIN_WAIT_MAX * 2);
+                .is_some_and(|at| now.saturating_duration_since(at) < JOIN_WAIT_MAX * 2);
             seeds.truncate(if are_seeds_responsive && self.backoff == JOIN_WAIT_MAX {
                 1
             } else {
@@ -184,7 +186,7 @@ impl Joining {
             outbox.ctx.shared.counters.join_asks += 1;
             // The request carries no rumors. It must be at least as large as the reply, but it need
             // not be larger.
-            outbox.send_without_rumors(Class::Vital, seed, Body::JoinAsk { nonce });
+            outbox.send_without_rumors(Class::Vital, seed, Body::JoinRequest { nonce });
         }
         true
     }

@@ -247,7 +247,7 @@ impl Members {
     ) {
         let gone = self.known.values().filter(|m| !m.state.is_living());
         let expired: Vec<NodeId> = gone
-            .filter(|m| now.since(m.since) >= retention(m.state))
+            .filter(|m| now.saturating_duration_since(m.since) >= retention(m.state))
             .map(Member::id)
             .collect();
         for node in expired {

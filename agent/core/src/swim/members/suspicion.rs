@@ -112,7 +112,7 @@ impl Suspicion {
     /// `grace` old, so that the rumor can be accepted. Otherwise, makes the suspicion expire at
     /// that age at the latest.
     pub(crate) fn accept_death_rumor(&mut self, now: Time, grace: Duration) -> bool {
-        if now.since(self.started_at) >= grace {
+        if now.saturating_duration_since(self.started_at) >= grace {
             return true;
         }
         self.deadline = self.deadline.min(self.started_at + grace);
@@ -152,7 +152,7 @@ impl Suspicion {
         }
         let needs_ping = self.last_chance_at.is_none();
         let pinged_at = *self.last_chance_at.get_or_insert(now);
-        if now.since(pinged_at) < LATE_SUSPICION_MAX + queueing_time {
+        if now.saturating_duration_since(pinged_at) < LATE_SUSPICION_MAX + queueing_time {
             self.deadline = until;
         }
         needs_ping
@@ -283,7 +283,7 @@ mod tests {
     const GRACE: Duration = Duration::from_millis(200);
 
     fn total_timeout(suspicion: &Suspicion) -> Duration {
-        suspicion.deadline().since(Time::ZERO)
+        suspicion.deadline().saturating_duration_since(Time::ZERO)
     }
 
     #[test]

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
-use watchfire_wire::message::{ArchivedBody, Packet, access, encode};
+use watchfire_wire::message::{ArchivedBody, Packet, decode, encode};
 use watchfire_wire::{Actor, NodeId};
 
 use super::world::{Datagram, World, make_profile, node_addr};
@@ -78,9 +78,9 @@ fn a_non_member_gets_only_a_token_no_larger_than_its_request() {
         );
         assert_eq!(sent, []);
     }
-    let ask = encode_datagram(99, 0, non_member_actor(), Body::JoinAsk { nonce: 5 });
-    let length = ask.body.len();
-    let sent = inject_and_collect_replies(&mut world, ask);
+    let request_id = encode_datagram(99, 0, non_member_actor(), Body::JoinRequest { nonce: 5 });
+    let length = request_id.body.len();
+    let sent = inject_and_collect_replies(&mut world, request_id);
     assert_eq!(sent.len(), 1);
     assert!(sent[0].body.len() <= length);
     assert_eq!(world.membership(0).living_count(), 2);
@@ -89,10 +89,10 @@ fn a_non_member_gets_only_a_token_no_larger_than_its_request() {
 #[test]
 fn a_join_token_is_valid_only_for_its_address() {
     let mut world = World::new_converged(3, 1);
-    let ask = encode_datagram(99, 0, non_member_actor(), Body::JoinAsk { nonce: 5 });
-    let sent = inject_and_collect_replies(&mut world, ask);
-    let buffer = FrameBuf::copied(&sent[0].body);
-    let packet = access(buffer.as_slice()).expect("the packet is valid");
+    let request_id = encode_datagram(99, 0, non_member_actor(), Body::JoinRequest { nonce: 5 });
+    let sent = inject_and_collect_replies(&mut world, request_id);
+    let buffer = FrameBuf::from_slice(&sent[0].body);
+    let packet = decode(buffer.as_slice()).expect("the packet is valid");
     let ArchivedBody::Swim(watchfire_wire::message::swim::ArchivedSwim::JoinToken {
         token, ..
     }) = &packet.body

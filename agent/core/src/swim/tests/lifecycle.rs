@@ -45,8 +45,13 @@ fn a_crash_is_known_to_all_within_three_seconds() {
             let died = world.find_outputs(|o| *o == Output::Died(gone));
             assert_eq!(died.len(), world.running_nodes().len());
             let suspected = world.find_outputs(|o| *o == Output::Suspected(gone));
-            worst = worst.max(died.last().expect("an output was logged").0.since(began));
-            first = first.max(suspected[0].0.since(began));
+            worst = worst.max(
+                died.last()
+                    .expect("an output was logged")
+                    .0
+                    .saturating_duration_since(began),
+            );
+            first = first.max(suspected[0].0.saturating_duration_since(began));
         }
         let deaths = world.find_outputs(|o| matches!(o, Output::Died(_))).len();
         assert_eq!(deaths, 167 + 166, "nobody else died");
@@ -83,7 +88,13 @@ fn a_member_that_leaves_is_never_suspected() {
     world.run_for(Duration::from_millis(400));
     let left = world.find_outputs(|o| *o == Output::Left(gone));
     assert_eq!(left.len(), 63);
-    assert!(left.last().expect("an output was logged").0.since(began) < Duration::from_millis(150));
+    assert!(
+        left.last()
+            .expect("an output was logged")
+            .0
+            .saturating_duration_since(began)
+            < Duration::from_millis(150)
+    );
     assert_eq!(world.find_outputs(|o| *o == Output::Departed).len(), 1);
     world.crash_node(7);
     world.run_for(Duration::from_secs(10));
@@ -358,7 +369,12 @@ fn a_profile_change_reaches_all_members_quickly() {
     let changes = world.find_outputs(|o| matches!(o, Output::ProfileChanged(_)));
     assert_eq!(changes.len(), 63);
     assert!(
-        changes.last().expect("an output was logged").0.since(began) < Duration::from_millis(100)
+        changes
+            .last()
+            .expect("an output was logged")
+            .0
+            .saturating_duration_since(began)
+            < Duration::from_millis(100)
     );
 }
 

@@ -17,10 +17,10 @@ fn mass_failure_detection_time(n: usize, survivors: usize, seed: u8) -> Duration
     let all = |world: &World| {
         (0..survivors).all(|index| world.membership(index).living_count() == survivors - 1)
     };
-    while !all(&world) && world.now.since(began) < Duration::from_secs(60) {
+    while !all(&world) && world.now.saturating_duration_since(began) < Duration::from_secs(60) {
         world.run_for(Duration::from_millis(50));
     }
-    world.now.since(began)
+    world.now.saturating_duration_since(began)
 }
 
 #[test]

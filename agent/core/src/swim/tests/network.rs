@@ -80,7 +80,11 @@ fn a_crash_is_found_under_loss() {
         world.run_for(Duration::from_secs(6));
         let died = world.find_outputs(|o| *o == Output::Died(gone));
         assert_eq!(died.len(), 63);
-        let last = died.last().expect("an output was logged").0.since(began);
+        let last = died
+            .last()
+            .expect("an output was logged")
+            .0
+            .saturating_duration_since(began);
         assert!(last < Duration::from_secs(4), "{last:?} at loss {loss}");
     }
 }
@@ -98,7 +102,11 @@ fn a_wrong_suspicion_ends_within_ten_milliseconds() {
     let suspected = world.find_outputs(|o| *o == Output::Suspected(suspect));
     let refuted = world.find_outputs(|o| *o == Output::Refuted(suspect));
     assert!(!suspected.is_empty() && suspected.len() == refuted.len());
-    let last = refuted.last().expect("an output was logged").0.since(began);
+    let last = refuted
+        .last()
+        .expect("an output was logged")
+        .0
+        .saturating_duration_since(began);
     assert!(last < Duration::from_millis(10), "{last:?}");
     world.run_for(Duration::from_secs(2));
     world.assert_converged();
@@ -138,7 +146,7 @@ fn a_node_that_is_cut_off_suspects_everybody_within_a_second() {
         .filter(|(_, node_index)| *node_index == 5)
         .collect();
     assert_eq!(by_it.len(), 167);
-    assert!(by_it[166].0.since(began) < Duration::from_millis(900));
+    assert!(by_it[166].0.saturating_duration_since(began) < Duration::from_millis(900));
     // The node reconnects before any member is declared dead, so the POP fully recovers.
     world.nodes[5].group = 0;
     world.run_for(Duration::from_secs(5));

@@ -10,7 +10,7 @@ use watchfire_testkit::{CutLinks, EventQueue};
 use watchfire_wire::frame::{FrameBuf, OVERHEAD_BYTES};
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::swim::Profile;
-use watchfire_wire::message::{ArchivedBody, Body, Packet, access, encode};
+use watchfire_wire::message::{ArchivedBody, Body, Packet, decode, encode};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::budget::Budget;
@@ -255,7 +255,9 @@ impl World {
             .is_some_and(|&other| self.nodes[other].group != self.nodes[index].group);
         let blocked = self.links.is_cut(datagram.from, to);
         if !lost && !crosses && !blocked {
-            let held = self.nodes[index].blocked_until.since(self.now);
+            let held = self.nodes[index]
+                .blocked_until
+                .saturating_duration_since(self.now);
             self.inject_datagram(datagram, held + ONE_WAY_DELAY);
         }
     }
@@ -315,11 +317,11 @@ impl World {
         }
         let shut = node.stalled_until.max(node.blocked_until);
         if shut > self.now {
-            let wait = shut.since(self.now) + Duration::from_micros(50);
+            let wait = shut.saturating_duration_since(self.now) + Duration::from_micros(50);
             return self.inject_datagram(datagram, wait);
         }
-        let buffer = FrameBuf::copied(&datagram.body);
-        let packet = access(buffer.as_slice()).expect("the packet is valid");
+        let buffer = FrameBuf::from_slice(&datagram.body);
+        let packet = decode(buffer.as_slice()).expect("the packet is valid");
         let sender = Actor::from(&packet.from);
         let ArchivedBody::Swim(body) = &packet.body else {
             panic!("expected a membership message")
@@ -379,11 +381,11 @@ impl World {
         let start = self.now;
         while !self.is_converged() {
             assert!(
-                self.now.since(start) < limit,
+                self.now.saturating_duration_since(start) < limit,
                 "no agreement within {limit:?}"
             );
             self.run_for(Duration::from_millis(10));
         }
-        self.now.since(start)
+        self.now.saturating_duration_since(start)
     }
 }

@@ -232,8 +232,9 @@ impl CheckAddresses {
             let known = &self.known[&name];
             let before = before.unwrap_or_default();
             let logged_at = self.change_logged_at.get(&name);
-            let is_throttled = logged_at
-                .is_some_and(|logged_at| known.since.since(*logged_at) < CHANGE_LOG_INTERVAL);
+            let is_throttled = logged_at.is_some_and(|logged_at| {
+                known.since.saturating_duration_since(*logged_at) < CHANGE_LOG_INTERVAL
+            });
             let was_complete = !before.addresses.is_empty() && !before.is_pending;
             if known.addresses != before.addresses && was_complete && !is_throttled {
                 self.change_logged_at.insert(name.clone(), known.since);
@@ -413,7 +414,7 @@ impl CheckAddresses {
                 .alternates
                 .insert(id, shared.unwrap_or_else(|| selection.alternates.into()));
         }
-        let moved = spec.rebuild(spec.at_all(&addresses));
+        let moved = spec.rebuild(spec.with_addresses(&addresses));
         let moved = moved.expect("each address was validated, and a named check needs no address");
         if moved.has_moved(spec) {
             *spec = Arc::new(moved);

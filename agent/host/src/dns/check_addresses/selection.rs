@@ -20,7 +20,7 @@ pub(crate) fn select_permitted(
     let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
     let mut first_refusal = None;
     let mut is_permitted = |address: &SocketAddr| {
-        let refused = match spec.rebuild(spec.at(*address)) {
+        let refused = match spec.rebuild(spec.with_target(*address)) {
             // A check with a host name accepts 0.0.0.0, which stands for "no address".
             Ok(candidate) if candidate.has_address() => policy(&candidate),
             Ok(_) => Some(new_refusal(
@@ -54,7 +54,7 @@ pub(crate) fn select_permitted(
         let all = active.into_iter().chain(backups).take(ENTRIES);
         return Ok(Some(AddressSelection {
             active: Vec::new(),
-            alternates: all.map(|it| spec.at(it).target).collect(),
+            alternates: all.map(|it| spec.with_target(it).target).collect(),
         }));
     }
     let limit = spec.addresses.several().map_or(1, |_| PROBED_ADDRESSES);
@@ -64,7 +64,7 @@ pub(crate) fn select_permitted(
         _ => rest
             .into_iter()
             .chain(backups)
-            .map(|it| spec.at(it).target)
+            .map(|it| spec.with_target(it).target)
             .collect(),
     };
     Ok(Some(AddressSelection { active, alternates }))

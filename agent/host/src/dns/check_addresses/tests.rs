@@ -27,7 +27,7 @@ fn resolution_with(addresses: &[&str]) -> Resolution {
 }
 
 fn default_policy(spec: &CheckSpec) -> Option<Refusal> {
-    let denial = Policy::default().judge(spec.target).err()?;
+    let denial = Policy::default().verify(spec.target).err()?;
     Some(Refusal {
         reason: Unmeasured::Denied,
         because: denial.to_string().into(),
@@ -78,7 +78,10 @@ fn all_addresses_mode_probes_permitted_addresses_up_to_the_limit() {
     .unwrap();
     let inside = resolution_with(&["127.0.0.1", "192.0.2.1", "192.0.2.2", "224.0.0.1"]);
     let found = active_addresses(&all, Some(&inside), &default_policy).unwrap();
-    assert_eq!(all.at_all(&found).build().unwrap().parts().count(), 2);
+    assert_eq!(
+        all.with_addresses(&found).build().unwrap().parts().count(),
+        2
+    );
     let many: Vec<_> = (0..60).map(|n| format!("198.51.100.{n}")).collect();
     let many: Vec<_> = many.iter().map(String::as_str).collect();
     let found = active_addresses(&all, Some(&resolution_with(&many)), &default_policy).unwrap();

@@ -440,7 +440,7 @@ fn combine_entry_checks(
         match entry {
             OriginChecks::One(_) => called.push(address.to_string().into()),
             OriginChecks::Several(several) => {
-                let names = several.called.iter();
+                let names = several.check_names.iter();
                 called.extend(names.map(|name| format!("{address} {name}").into()));
             }
         }
@@ -448,6 +448,6 @@ fn combine_entry_checks(
     OriginChecks::Several(Arc::new(CombinedChecks {
         combine: Combine::Any,
         checks: checks.into(),
-        called: called.into(),
+        check_names: called.into(),
     }))
 }

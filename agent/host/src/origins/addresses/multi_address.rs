@@ -65,7 +65,7 @@ struct AddressState {
 #[derive(Debug)]
 struct PendingRequest {
     check: CheckId,
-    ask: u64,
+    request_id: u64,
     combine: Combine,
     parts: Vec<(CheckId, Option<(Outcome, Phases)>)>,
 }
@@ -144,17 +144,19 @@ impl MultiAddressChecks {
                 }
                 None
             }
-            ProbeEffect::Attend(check) => self.send_per_address(check, ProbeEffect::Attend, out),
+            ProbeEffect::ReportNextOutcome(check) => {
+                self.send_per_address(check, ProbeEffect::ReportNextOutcome, out)
+            }
             ProbeEffect::Expedite(check) => {
                 self.send_per_address(check, ProbeEffect::Expedite, out)
             }
-            ProbeEffect::Ask {
+            ProbeEffect::ProbeOnce {
                 check,
                 spec,
                 tenant,
-                ask,
+                request_id,
             } if spec.addresses.several().is_some() => {
-                self.start_one_off_probes(check, &spec, tenant, ask, &mut out);
+                self.start_one_off_probes(check, &spec, tenant, request_id, &mut out);
                 None
             }
             other => {
@@ -178,14 +180,14 @@ impl MultiAddressChecks {
         None
     }
 
-    /// Requests a one-off probe of each address of `check`, and records the request `ask` as
+    /// Requests a one-off probe of each address of `check`, and records the request `request_id` as
     /// pending.
     fn start_one_off_probes(
         &mut self,
         check: CheckId,
         spec: &CheckSpec,
         tenant: Tenant,
-        ask: u64,
+        request_id: u64,
         out: &mut impl FnMut(ProbeEffect),
     ) {
         if self.pending.len() >= PENDING_REQUESTS_MAX {
@@ -196,17 +198,17 @@ impl MultiAddressChecks {
             let check = spec.id();
             parts.push((check, None));
             let spec = Arc::new(spec);
-            out(ProbeEffect::Ask {
+            out(ProbeEffect::ProbeOnce {
                 check,
                 spec,
                 tenant,
-                ask,
+                request_id,
             });
         }
         let combine = combine_rule(spec);
         self.pending.push_back(PendingRequest {
             check,
-            ask,
+            request_id,
             combine,
             parts,
         });
@@ -269,13 +271,13 @@ impl MultiAddressChecks {
     /// through.
     pub(crate) fn handle_report(&mut self, now: Time, report: Report) -> Option<Report> {
         if let ReportKind::Opinion {
-            ask,
+            request_id,
             outcome,
             phases,
             ..
         } = report.kind
         {
-            return self.handle_one_off_result(report, ask, (outcome, phases));
+            return self.handle_one_off_result(report, request_id, (outcome, phases));
         }
         let Some(&check) = self.parents.get(&report.check) else {
             return Some(report);
@@ -384,16 +386,17 @@ impl MultiAddressChecks {
         report(degraded, kind)
     }
 
-    /// Records one address's result for the one-off probe request `ask`. Returns the combined
+    /// Records one address's result for the one-off probe request `request_id`. Returns the combined
     /// report once all addresses have a result.
     fn handle_one_off_result(
         &mut self,
         report: Report,
-        ask: u64,
+        request_id: u64,
         found: (Outcome, Phases),
     ) -> Option<Report> {
         let is_match = |request: &PendingRequest| {
-            request.ask == ask && request.parts.iter().any(|(id, _)| *id == report.check)
+            request.request_id == request_id
+                && request.parts.iter().any(|(id, _)| *id == report.check)
         };
         let Some(index) = self.pending.iter().position(is_match) else {
             return Some(report);
@@ -427,7 +430,7 @@ impl MultiAddressChecks {
                 ))
             })
             .collect();
-        let CombinedVerdict::Is(index, _) = combine_verdicts(request.combine, &held) else {
+        let CombinedVerdict::Decided(index, _) = combine_verdicts(request.combine, &held) else {
             return None;
         };
         let (outcome, phases) = request.parts[index].1?;
@@ -445,7 +448,7 @@ impl MultiAddressChecks {
         Some(Report {
             check: request.check,
             kind: ReportKind::Opinion {
-                ask,
+                request_id,
                 answer,
                 outcome,
                 phases,
@@ -512,8 +515,8 @@ impl MultiAddressCheck {
             })
             .collect();
         match combine_verdicts(self.combine, &held) {
-            CombinedVerdict::Is(index, what) => Some((index, what)),
-            CombinedVerdict::NotYet => None,
+            CombinedVerdict::Decided(index, what) => Some((index, what)),
+            CombinedVerdict::Pending => None,
         }
     }
 }

@@ -156,7 +156,7 @@ pub fn check_for_address(
     let draft = CheckDraft {
         name: None,
         addresses: Addresses::First,
-        ..template.at(address)
+        ..template.with_target(address)
     };
     template.rebuild(draft)
 }

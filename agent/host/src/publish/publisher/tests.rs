@@ -77,7 +77,7 @@ impl Fixture {
         let several = CombinedChecks {
             combine,
             checks: checks.collect(),
-            called: ports.iter().map(|port| port.to_string().into()).collect(),
+            check_names: ports.iter().map(|port| port.to_string().into()).collect(),
         };
         let checks = OriginChecks::Several(Arc::new(several));
         origins.names.insert(name.into(), checks);
@@ -363,7 +363,10 @@ fn each_change_of_a_combined_verdict_is_reported_once() {
     let transitions = std::mem::take(&mut fixture.publisher.transitions);
     assert_eq!((transitions.len(), transitions[0].from), (1, Up));
     assert_eq!(
-        (transitions[0].what.verdict, transitions[0].what.since_ms),
+        (
+            transitions[0].verdict.verdict,
+            transitions[0].verdict.since_ms
+        ),
         (Down, 9)
     );
     assert_eq!(fixture.publisher.verdict_counts().down, 1);

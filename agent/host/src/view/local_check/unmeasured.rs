@@ -100,7 +100,7 @@ impl LocalCheck {
         let Some(streak) = self.streak.filter(|_| self.unmeasured_cause().is_some()) else {
             return false;
         };
-        let gap = (now.since(streak.since) / 4).max(self.pace.fast);
+        let gap = (now.saturating_duration_since(streak.since) / 4).max(self.pace.fast);
         self.state = State::Unmeasured;
         self.due = now + gap.clamp(BACKOFF_FIRST, LOCAL_BACKOFF_MAX);
         self.measured_at = now;

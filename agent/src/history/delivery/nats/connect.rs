@@ -9,7 +9,7 @@ use async_nats::{Client, ConnectError, ConnectErrorKind, ConnectOptions, Event};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 use watchfire_config::{NatsConfig, NatsLogin, NatsServer};
-use watchfire_probe::trusted;
+use watchfire_probe::load_ca_certificates;
 
 use crate::limits::DELIVERY_TIMEOUT;
 
@@ -135,7 +135,8 @@ async fn build_connect_options(config: &NatsConfig) -> Result<ConnectOptions, St
 
 fn build_tls_config(config: &NatsConfig) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
-    let trusted = trusted(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
+    let trusted =
+        load_ca_certificates(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
     roots.add_parsable_certificates(trusted);
     #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use watchfire_host::{OriginChange, Origins};
-use watchfire_probe_core::crowd::Limits;
+use watchfire_probe_core::demand::Limits;
 
 use super::*;
 use crate::sources::active::ActiveOrigins;

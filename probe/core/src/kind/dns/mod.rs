@@ -51,11 +51,11 @@ impl CheckKind for Spec {
         let query = DnsName::parse(&text).ok_or_else(|| {
             KeyError::new("query", format!("\"{text}\" is not a valid DNS name"), hint)
         })?;
-        let record_type = keys::word(keys, "query_type", &TYPES)?.unwrap_or(TYPES[0].1);
+        let record_type = keys::choice(keys, "query_type", &TYPES)?.unwrap_or(TYPES[0].1);
         Ok(Self {
             query,
             record_type,
-            rcode: keys::word(keys, "rcode", &RCODES)?.unwrap_or(RCODES[0].1),
+            rcode: keys::choice(keys, "rcode", &RCODES)?.unwrap_or(RCODES[0].1),
             answers: read_expected_answers(keys, record_type)?,
         })
     }

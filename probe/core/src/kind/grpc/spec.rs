@@ -23,9 +23,8 @@ pub struct Spec {
 
 impl Spec {
     /// Creates a check of the overall health of the server at `target`.
-    #[doc(alias = "whole_server")]
     #[must_use]
-    pub fn of_server(target: &SocketAddr) -> Self {
+    pub fn whole_server(target: &SocketAddr) -> Self {
         Self {
             service: String::new(),
             host: host_header_for(target),

@@ -109,7 +109,7 @@ impl Extra {
     pub(super) fn from_keys(keys: &mut dyn Keys) -> Result<Option<Box<Self>>, KeyError> {
         let headers = read_headers(keys)?;
         let extra = Self {
-            old_version: keys::word(keys, "version", &[("1.0", true), ("1.1", false)])?
+            old_version: keys::choice(keys, "version", &[("1.0", true), ("1.1", false)])?
                 .unwrap_or(false),
             body: keys::text(keys, "body")?.unwrap_or_default(),
             headers,
@@ -163,14 +163,14 @@ impl Extra {
 
 /// Parses the custom request headers from the keys `headers` and `headers_file`.
 pub(crate) fn read_headers(keys: &mut dyn Keys) -> Result<Vec<(String, String)>, KeyError> {
-    let mut headers = keys::texts(keys, "headers")?.unwrap_or_default();
-    headers.extend(keys::texts(keys, "headers_file")?.unwrap_or_default());
+    let mut headers = keys::string_table(keys, "headers")?.unwrap_or_default();
+    headers.extend(keys::string_table(keys, "headers_file")?.unwrap_or_default());
     Ok(headers)
 }
 
 /// Parses the key `close`. Returns `true` for FIN, and `false` for a reset, which is the default.
 pub(crate) fn read_close_fin(keys: &mut dyn Keys) -> Result<bool, KeyError> {
-    let close = keys::word(keys, "close", &[("reset", false), ("fin", true)])?;
+    let close = keys::choice(keys, "close", &[("reset", false), ("fin", true)])?;
     Ok(close.unwrap_or(false))
 }
 

@@ -53,14 +53,14 @@ impl CheckKind for Spec {
         let methods = Method::ALL.map(|method| (method.as_str(), method));
         let expect = keys::read_status_list(keys, "expect")?;
         Ok(Self {
-            method: keys::word(keys, "method", &methods)?.unwrap_or_default(),
+            method: keys::choice(keys, "method", &methods)?.unwrap_or_default(),
             path: keys::text(keys, "path")?.unwrap_or_else(|| "/".to_owned()),
             host: keys::text(keys, "host")?.unwrap_or_else(|| host_header_for(target)),
             expect: match expect {
                 Some(text) => extra::parse_statuses("expect", &text)?,
                 None => StatusSet::not_an_error(),
             },
-            reuse: keys::word(keys, "connection", &[("new", false), ("reuse", true)])?
+            reuse: keys::choice(keys, "connection", &[("new", false), ("reuse", true)])?
                 .unwrap_or(false),
             extra: Extra::from_keys(keys)?,
         })

@@ -34,7 +34,7 @@ impl CheckKind for Spec {
     type Exchange = ScriptExchange;
 
     fn from_keys(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
-        let recipe = keys::word(keys, "recipe", &recipes::ALL)?;
+        let recipe = keys::choice(keys, "recipe", &recipes::ALL)?;
         let steps = keys.take("steps");
         let hint = "set steps = [ ... ], or set recipe = \"...\" to use a built-in script";
         let mut script = match (recipe, steps) {

@@ -33,7 +33,7 @@ impl CheckKind for Spec {
     type Exchange = UdpExchange;
 
     fn from_keys(keys: &mut dyn Keys, _target: &SocketAddr) -> Result<Self, KeyError> {
-        let silence = keys::word(keys, "silence", &[("fail", false), ("pass", true)])?;
+        let silence = keys::choice(keys, "silence", &[("fail", false), ("pass", true)])?;
         let steps = match keys.take("steps") {
             None => {
                 return Err(KeyError::new(

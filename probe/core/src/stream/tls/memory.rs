@@ -101,7 +101,7 @@ impl TlsMemory {
     /// Returns `true` if a full handshake is due, so that the certificate is verified again.
     pub(crate) fn needs_full_handshake(&self, now: Time, wall_s: u64) -> bool {
         self.last_full
-            .is_none_or(|at| now.since(at) >= self.full_handshake_interval())
+            .is_none_or(|at| now.saturating_duration_since(at) >= self.full_handshake_interval())
             || self.not_after_s.is_some_and(|end_s| end_s <= wall_s)
     }
 

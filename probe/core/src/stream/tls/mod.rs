@@ -99,9 +99,8 @@ impl TlsContext {
     }
 
     /// Enables session resumption for OpenSSL handshakes, through the function `resume`.
-    #[doc(alias = "with_resumption")]
     #[must_use]
-    pub fn resuming_by(mut self, resume: Resume) -> Self {
+    pub fn with_resumption(mut self, resume: Resume) -> Self {
         self.openssl.resume = Some(resume);
         self
     }

@@ -56,9 +56,8 @@ impl ResumableSession {
     }
 
     /// Returns `true` if the session was created in the same context as `ssl`.
-    #[doc(alias = "has_same_context")]
     #[must_use]
-    pub fn is_of(&self, ssl: &SslRef) -> bool {
+    pub fn has_same_context(&self, ssl: &SslRef) -> bool {
         core::ptr::eq::<SslContextRef>(ssl.ssl_context(), &*self.context)
     }
 }

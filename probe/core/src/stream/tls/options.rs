@@ -108,7 +108,7 @@ impl TlsOptions {
     pub fn read(keys: &mut dyn Keys) -> Result<Option<Self>, KeyError> {
         let depth = keys::number(keys, "verify_depth", 0, 100)?;
         let rules = Rules {
-            is_like_nginx: keys::word(keys, VERIFY_AS, &[("nginx", true)])?.is_some(),
+            is_like_nginx: keys::choice(keys, VERIFY_AS, &[("nginx", true)])?.is_some(),
             depth: depth.and_then(|depth| depth.try_into().ok()),
         };
         let ca_file = keys::text(keys, "ca_file")?;
@@ -138,7 +138,7 @@ impl TlsOptions {
             }
         };
         let versions = [("1.2", MinVersion::Tls12), ("1.3", MinVersion::Tls13)];
-        let min_version = keys::word(keys, "tls_min_version", &versions)?.unwrap_or_default();
+        let min_version = keys::choice(keys, "tls_min_version", &versions)?.unwrap_or_default();
         let alpn = read_alpn(keys)?;
         let resumption = keys::flag(keys, "tls_resumption")?.unwrap_or(true);
         let any_name = !keys::flag(keys, "verify_name")?.unwrap_or(true);

@@ -55,7 +55,9 @@ fn the_probe_starts_at_once_and_the_check_keeps_its_phase() {
     };
     assert_eq!(early, requested);
     // Timers have a resolution of one millisecond.
-    assert!(regular.since(first).abs_diff(INTERVAL) <= Duration::from_millis(1));
+    assert!(
+        regular.saturating_duration_since(first).abs_diff(INTERVAL) <= Duration::from_millis(1)
+    );
     assert_eq!(world.reported_verdicts(), [Verdict::Up]);
 }
 
@@ -92,7 +94,7 @@ fn time_to_down(avoids: bool, is_reported: bool, offset: Duration) -> Duration {
     while !world.reported_verdicts().contains(&Verdict::Down) {
         world.run_for(SECOND / 100);
     }
-    world.now.since(world.starts[1])
+    world.now.saturating_duration_since(world.starts[1])
 }
 
 #[test]

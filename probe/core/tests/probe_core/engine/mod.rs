@@ -230,18 +230,20 @@ fn a_rate_limit_skips_probes_without_changing_verdicts() {
 fn a_second_opinion_runs_once_outside_the_schedule() {
     let mut world = World::new(16);
     let spec = Arc::new(tcp_check(1).build().unwrap());
-    for (ask, net) in [(7, Net::Answers), (8, Net::Refuses), (9, Net::NoFiles)] {
+    for (request_id, net) in [(7, Net::Answers), (8, Net::Refuses), (9, Net::NoFiles)] {
         world.net = net;
         world
             .engine
-            .ask(spec.id(), &spec, ask, Caps::default(), world.now);
+            .probe_once(spec.id(), &spec, request_id, Caps::default(), world.now);
         world.run_for(Duration::from_millis(20));
     }
     let answers: Vec<(u64, Vote)> = world
         .reports
         .iter()
         .map(|report| match report.kind {
-            ReportKind::Opinion { ask, answer, .. } => (ask, answer),
+            ReportKind::Opinion {
+                request_id, answer, ..
+            } => (request_id, answer),
             other => panic!("{other:?}"),
         })
         .collect();
@@ -257,10 +259,10 @@ fn second_opinions_beyond_the_limit_are_not_measured() {
     let mut world = World::new(4);
     world.net = Net::Hangs;
     let spec = Arc::new(tcp_check(1).build().unwrap());
-    for ask in 0..ASKS as u64 + 5 {
+    for request_id in 0..ASKS as u64 + 5 {
         world
             .engine
-            .ask(spec.id(), &spec, ask, Caps::default(), world.now);
+            .probe_once(spec.id(), &spec, request_id, Caps::default(), world.now);
     }
     let silent: Vec<Report> = std::iter::from_fn(|| world.engine.poll_report()).collect();
     assert_eq!(silent.len(), 5);
@@ -309,7 +311,7 @@ fn the_first_probe_starts_at_the_requested_time() {
         .unwrap();
     world.run_for(Duration::from_millis(50));
     assert_eq!(world.starts.len(), 1);
-    assert!(world.starts[0].since(first) <= Duration::from_millis(1));
+    assert!(world.starts[0].saturating_duration_since(first) <= Duration::from_millis(1));
     // Later probes follow the check's phase.
     world.run_for(SECOND * 4);
     let gaps: Vec<u64> = world
@@ -394,7 +396,7 @@ fn a_stop_counts_the_probe_that_it_cancels() {
 #[test]
 fn the_history_has_every_probe_and_the_responses_of_transitions() {
     let mut world = World::new(16);
-    world.engine.tell_of_probes();
+    world.engine.enable_history();
     let id = world.start_check(&http_check(1), None);
     world.run_for(SECOND * 5);
     for net in [Net::Expires, Net::Answers] {
@@ -402,7 +404,7 @@ fn the_history_has_every_probe_and_the_responses_of_transitions() {
         world.run_for(SECOND * 5);
     }
     let mut history = Vec::new();
-    world.engine.take_probed(&mut history);
+    world.engine.take_finished_probes(&mut history);
     assert_eq!(history.len(), world.starts.len());
     assert!(
         history
@@ -418,7 +420,7 @@ fn the_history_has_every_probe_and_the_responses_of_transitions() {
     );
     assert!(turns[0].answer.starts_with("HTTP/1.1 408 "), "{turns:?}");
     assert_eq!(turns[1].answer, "HTTP/1.1 200 OK\nContent-Length: 2\n");
-    world.engine.take_probed(&mut history);
+    world.engine.take_finished_probes(&mut history);
     assert_eq!(
         history.len(),
         world.starts.len(),
@@ -428,10 +430,12 @@ fn the_history_has_every_probe_and_the_responses_of_transitions() {
     // A second-opinion probe is not recorded in the history.
     let spec = Arc::new(http_check(2).build().unwrap());
     let now = world.now;
-    world.engine.ask(spec.id(), &spec, 7, Caps::default(), now);
+    world
+        .engine
+        .probe_once(spec.id(), &spec, 7, Caps::default(), now);
     world.engine.stop(id);
     world.run_for(SECOND);
     let mut more = Vec::new();
-    world.engine.take_probed(&mut more);
+    world.engine.take_finished_probes(&mut more);
     assert!(more.iter().all(|it| it.check == id), "{more:?}");
 }

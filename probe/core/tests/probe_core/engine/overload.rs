@@ -44,7 +44,9 @@ fn starts_during(world: &mut World, span: Duration) -> BTreeMap<u16, Vec<Time>> 
 fn assert_gaps(starts: &[Time], expected: Duration, percent: u32) {
     assert!(starts.len() >= 2, "{starts:?}");
     for pair in starts.windows(2) {
-        let error = pair[1].since(pair[0]).abs_diff(expected);
+        let error = pair[1]
+            .saturating_duration_since(pair[0])
+            .abs_diff(expected);
         assert!(error <= expected * percent / 100, "{starts:?}");
     }
 }
@@ -108,7 +110,10 @@ fn checks_return_to_their_phases_after_an_overload() {
             SECOND,
             starts[0] - Duration::from_millis(5),
         );
-        assert!(phase.since(starts[0]) < Duration::from_millis(50), "{n}");
+        assert!(
+            phase.saturating_duration_since(starts[0]) < Duration::from_millis(50),
+            "{n}"
+        );
     }
 }
 
@@ -117,11 +122,11 @@ fn a_second_opinion_does_not_wait_behind_the_backlog() {
     let mut world = overloaded_world();
     let spec = std::sync::Arc::new(tcp_check(40_000).build().unwrap());
     let (caps, now) = (Default::default(), world.now);
-    world.engine.ask(spec.id(), &spec, 7, caps, now);
+    world.engine.probe_once(spec.id(), &spec, 7, caps, now);
     world.reports.clear();
     world.run_at_cost(Duration::from_millis(15), COST);
     let mut kinds = world.reports.iter().map(|report| report.kind);
-    assert!(kinds.any(|kind| matches!(kind, ReportKind::Opinion { ask: 7, .. })));
+    assert!(kinds.any(|kind| matches!(kind, ReportKind::Opinion { request_id: 7, .. })));
 }
 
 #[test]

@@ -63,7 +63,7 @@ proptest! {
                 }
                 Operation::Ask(n) => {
                     let spec = Arc::new(spec(n, false).build().unwrap());
-                    world.engine.ask(spec.id(), &spec, asked, Caps::default(), world.now);
+                    world.engine.probe_once(spec.id(), &spec, asked, Caps::default(), world.now);
                     asked += 1;
                 }
                 Operation::Net(net) => world.net = net,

@@ -108,7 +108,7 @@ impl World {
 
     pub fn start_for_tenant(&mut self, tenant: &str, spec: &CheckDraft) {
         let caps = Caps {
-            tenant: Tenant::of(tenant),
+            tenant: Tenant::from_name(tenant),
             ..Caps::default()
         };
         let spec = Arc::new(spec.clone().build().unwrap());

@@ -119,7 +119,10 @@ fn check_configured_on_one_host_is_probed_within_five_seconds() {
     for &check in &new {
         assert_eq!(pop.probing_hosts(check), [5]);
         let first = pop.probes().find(|probe| probe.1 == check);
-        let waited = first.expect("the check was probed").0.since(from);
+        let waited = first
+            .expect("the check was probed")
+            .0
+            .saturating_duration_since(from);
         assert!(waited < secs(5), "{check} after {waited:?}");
     }
     // The other hosts have resolved this host's set of checks by querying it.

@@ -12,7 +12,7 @@ use watchfire_wire::keys::{Key, KeyId, KeyRing};
 fn key_ring(ids: &[u32]) -> Sealing {
     let key = |id: u32| Key::from_bytes(&[u8::try_from(id).unwrap(); 32]);
     let name = |id: u32| KeyId::new(id).unwrap();
-    let mut ring = KeyRing::of(name(ids[0]), key(ids[0]));
+    let mut ring = KeyRing::new(name(ids[0]), key(ids[0]));
     for &id in &ids[1..] {
         ring.add(name(id), key(id)).unwrap();
     }

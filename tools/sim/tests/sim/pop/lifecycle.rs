@@ -56,7 +56,10 @@ fn measure_propagation_delays(pop: &mut Pop, turning: &[CheckId], to: Verdict) -
             assert!(pop.shows(host, &[id], to));
             pop.published_at(host, id)
         });
-        seen.clone().max().unwrap().since(seen.min().unwrap())
+        seen.clone()
+            .max()
+            .unwrap()
+            .saturating_duration_since(seen.min().unwrap())
     };
     let mut all: Vec<_> = turning.iter().map(spread).collect();
     all.sort_unstable();

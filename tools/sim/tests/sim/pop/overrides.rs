@@ -121,7 +121,7 @@ fn override_expires_everywhere_at_once_despite_a_wrong_clock() {
             !all_hosts_have_override(pop, "shop", Some(Op::Down))
         });
         assert!(first.is_some());
-        let lasted = pop.now().since(given);
+        let lasted = pop.now().saturating_duration_since(given);
         assert!(lasted.abs_diff(20 * SECOND) < SECOND, "{lasted:?} {off}");
         let rest = pop.run_until(SECOND, |pop| all_hosts_have_override(pop, "shop", None));
         assert!(

@@ -145,7 +145,7 @@ pub(crate) fn decide_role(facts: &Facts, role: &Role, config: &OwnershipConfig) 
         Role::Probing(_) if yields => RoleChange::Stop,
         Role::Standby(_) if yields => match facts.evidence {
             Evidence::Other { .. } => wait_until(Standby::Idle, Time::NEVER),
-            _ => wait_until(Standby::Idle, facts.now + config.standing),
+            _ => wait_until(Standby::Idle, facts.now + config.handover_delay),
         },
         Role::Standby(standby) => decide_on_standby(facts, standby, config),
         Role::Probing(probing) => decide_while_probing(facts, probing),
@@ -169,7 +169,7 @@ fn decide_on_standby(facts: &Facts, standby: &Standby, config: &OwnershipConfig)
                 _ => now,
             };
             let settled = facts.settled_at.min(since + config.standing_max);
-            let due = (since + config.standing).max(settled);
+            let due = (since + config.handover_delay).max(settled);
             if due > now {
                 return wait_until(Standby::FirstSince(since), due);
             }

@@ -46,7 +46,7 @@ fn add_per_address_origin(origins: &mut Origins, name: &str, ports: &[u16], octe
         [id] => id.into(),
         _ => OriginChecks::Several(Arc::new(CombinedChecks {
             combine: Combine::All,
-            called: ports.iter().map(|port| port.to_string().into()).collect(),
+            check_names: ports.iter().map(|port| port.to_string().into()).collect(),
             checks: ids.into(),
         })),
     };
@@ -168,14 +168,18 @@ fn every_address_counts_once_towards_the_rate_limit_of_its_destination() {
     for port in 1..=20 {
         add_per_address_origin(&mut origins, &format!("o{port}"), &[port], &[1, 2]);
     }
-    let crowds = origins.destination_limits(&watchfire_probe_core::crowd::Limits {
+    let crowds = origins.destination_limits(&watchfire_probe_core::demand::Limits {
         per_address: Some(10),
         per_prefix: None,
         len_v4: 24,
         len_v6: 48,
     });
-    let tenant = watchfire_probe_core::Tenant::of("acme");
-    let gaps = [1, 2, 3].map(|octet| crowds.gap(origin_address(octet, 0).ip(), tenant).as_secs());
+    let tenant = watchfire_probe_core::Tenant::from_name("acme");
+    let gaps = [1, 2, 3].map(|octet| {
+        crowds
+            .min_interval(origin_address(octet, 0).ip(), tenant)
+            .as_secs()
+    });
     assert_eq!(gaps, [2, 2, 0]);
 }
 

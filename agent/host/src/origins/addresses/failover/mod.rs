@@ -111,23 +111,26 @@ impl Failovers {
             ProbeEffect::Retarget { check, spec, .. } if self.running.contains_key(check) => {
                 return self.apply_new_addresses(*check, spec);
             }
-            ProbeEffect::Ask {
-                check, spec, ask, ..
-            } if ProbePurpose::of(*ask).is_single_address() => {
+            ProbeEffect::ProbeOnce {
+                check,
+                spec,
+                request_id,
+                ..
+            } if ProbePurpose::of(*request_id).is_single_address() => {
                 let active = self.substitute_spec(*check).unwrap_or(spec);
                 *spec = match target_addresses(active) {
                     [first, _, ..] => spec_at_addresses(active, &[*first]),
                     _ => Arc::clone(active),
                 };
             }
-            ProbeEffect::Ask {
+            ProbeEffect::ProbeOnce {
                 check,
                 spec,
                 tenant,
-                ask,
+                request_id,
             } if self.alternates.contains_key(check) => {
                 let all = self.candidate_addresses(*check, spec);
-                let purpose = Purpose::Opinion(*ask);
+                let purpose = Purpose::Opinion(*request_id);
                 let subject = (*check, &*spec, *tenant);
                 self.sweeps.start(now, subject, all, purpose, &mut self.out);
                 return;
@@ -162,23 +165,23 @@ impl Failovers {
             self.out.push_back(it.retarget_command(check));
         }
         if it.verdict == Verdict::Down && has_alternates {
-            self.out.push_back(ProbeEffect::Attend(check));
+            self.out.push_back(ProbeEffect::ReportNextOutcome(check));
         }
     }
 
     /// Handles a report from the probe threads, and returns the report to pass to the core, if any.
     pub(crate) fn handle_report(&mut self, now: Time, report: Report) -> Option<Report> {
         if let ReportKind::Opinion {
-            ask,
+            request_id,
             outcome,
             phases,
             ..
         } = report.kind
-            && ProbePurpose::of(ask) == ProbePurpose::Failover
+            && ProbePurpose::of(request_id) == ProbePurpose::Failover
         {
-            let result = self
-                .sweeps
-                .record_outcome(now, ask, (outcome, phases), &mut self.out)?;
+            let result =
+                self.sweeps
+                    .record_outcome(now, request_id, (outcome, phases), &mut self.out)?;
             return self.finish_sweep(now, &result);
         }
         let it = self.running.get_mut(&report.check);
@@ -262,7 +265,7 @@ impl Failovers {
             others.extend(active);
         }
         if self.sweeps.len() >= SWEEPS {
-            return self.out.push_back(ProbeEffect::Attend(check));
+            return self.out.push_back(ProbeEffect::ReportNextOutcome(check));
         }
         let subject = (check, &it.preferred, it.tenant);
         let sweep = (self.sweeps).start(now, subject, others, Purpose::Failover, &mut self.out);
@@ -273,8 +276,13 @@ impl Failovers {
 
     fn finish_sweep(&mut self, now: Time, result: &SweepResult) -> Option<Report> {
         let check = result.check;
-        if let Purpose::Opinion(ask) = result.purpose {
-            return Some(opinion_report(check, ask, result.outcome, result.phases));
+        if let Purpose::Opinion(request_id) = result.purpose {
+            return Some(opinion_report(
+                check,
+                request_id,
+                result.outcome,
+                result.phases,
+            ));
         }
         let all = self.candidate_addresses(check, &self.running.get(&check)?.preferred);
         let it = self.running.get_mut(&check)?;
@@ -293,12 +301,12 @@ impl Failovers {
             // The host name no longer resolves to this address. The next outcome starts another
             // sweep.
             Outcome::Pass => {
-                self.out.push_back(ProbeEffect::Attend(check));
+                self.out.push_back(ProbeEffect::ReportNextOutcome(check));
                 None
             }
             Outcome::NotMeasured(reason) if is_transient(reason) => {
                 let withheld = withheld?;
-                self.out.push_back(ProbeEffect::Attend(check));
+                self.out.push_back(ProbeEffect::ReportNextOutcome(check));
                 it.inconclusive += 1;
                 let in_a_row = it.inconclusive;
                 let kind = ReportKind::Unmeasured { reason, in_a_row };
@@ -307,7 +315,7 @@ impl Failovers {
             Outcome::Fail(_) | Outcome::NotMeasured(_) => {
                 let down = withheld?;
                 (it.verdict, it.inconclusive) = (Verdict::Down, 0);
-                self.out.push_back(ProbeEffect::Attend(check));
+                self.out.push_back(ProbeEffect::ReportNextOutcome(check));
                 Some(down)
             }
         }
@@ -338,7 +346,7 @@ impl Failovers {
             }
             self.out.push_back(it.retarget_command(check));
         }
-        self.out.push_back(ProbeEffect::Attend(check));
+        self.out.push_back(ProbeEffect::ReportNextOutcome(check));
     }
 
     pub(crate) fn next_timeout(&self) -> Time {
@@ -401,10 +409,10 @@ impl Failover {
     }
 }
 
-/// Builds the report that answers the core's one-off probe request `ask` with `outcome`.
+/// Builds the report that answers the core's one-off probe request `request_id` with `outcome`.
 pub(crate) const fn opinion_report(
     check: CheckId,
-    ask: u64,
+    request_id: u64,
     outcome: Outcome,
     phases: watchfire_probe_core::Phases,
 ) -> Report {
@@ -417,7 +425,7 @@ pub(crate) const fn opinion_report(
         check,
         generation: 0,
         kind: ReportKind::Opinion {
-            ask,
+            request_id,
             answer,
             outcome,
             phases,

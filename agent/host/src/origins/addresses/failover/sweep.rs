@@ -80,7 +80,7 @@ pub(super) const fn is_transient(reason: Unmeasured) -> bool {
 
 /// Returns a copy of the check `spec` that targets `addresses`.
 pub(super) fn spec_at_addresses(spec: &CheckSpec, addresses: &[SocketAddr]) -> Arc<CheckSpec> {
-    let moved = spec.rebuild(spec.at_all(addresses));
+    let moved = spec.rebuild(spec.with_addresses(addresses));
     Arc::new(moved.expect("each address was validated when the name was resolved"))
 }
 
@@ -131,11 +131,11 @@ impl Sweeps {
             let whole = spec_at_addresses(&sweep.spec, &sweep.addresses[index..=index]);
             let part = whole.parts().next().map(Arc::new);
             let check = part.as_ref().map_or(sweep.result.check, |part| part.id());
-            out.push_back(ProbeEffect::Ask {
+            out.push_back(ProbeEffect::ProbeOnce {
                 check,
                 spec: part.unwrap_or(whole),
                 tenant: sweep.tenant,
-                ask: ProbePurpose::Failover.request_id(id << INDEX_BITS | index as u64),
+                request_id: ProbePurpose::Failover.request_id(id << INDEX_BITS | index as u64),
             });
         }
         sweep.started = end;
@@ -144,16 +144,16 @@ impl Sweeps {
         self.running.insert(id, sweep);
     }
 
-    /// Records the outcome of the probe with the request ID `ask`. Returns the sweep's result if
+    /// Records the outcome of the probe with the request ID `request_id`. Returns the sweep's result if
     /// that outcome ends the sweep.
     pub(super) fn record_outcome(
         &mut self,
         now: Time,
-        ask: u64,
+        request_id: u64,
         (outcome, phases): (Outcome, Phases),
         out: &mut VecDeque<ProbeEffect>,
     ) -> Option<SweepResult> {
-        let number = ProbePurpose::number_of(ask);
+        let number = ProbePurpose::number_of(request_id);
         let (id, index) = (number >> INDEX_BITS, number % (1 << INDEX_BITS));
         let mut sweep = self.remove_sweep(id)?;
         let weight = |outcome| match outcome {

@@ -41,7 +41,7 @@ impl Fixture {
             addresses,
             ..CheckDraft::tcp(origin_address(1))
         };
-        let spec = Arc::new(draft.at_all(&all[..active]).build().unwrap());
+        let spec = Arc::new(draft.with_addresses(&all[..active]).build().unwrap());
         let mut fixture = Self {
             probes: Probes::default(),
             out: VecDeque::new(),
@@ -113,11 +113,19 @@ impl Fixture {
                 ProbeEffect::Retarget { check, spec, .. } => {
                     self.running.get_mut(&check).unwrap().0 = spec.target;
                 }
-                ProbeEffect::Ask {
-                    check, spec, ask, ..
+                ProbeEffect::ProbeOnce {
+                    check,
+                    spec,
+                    request_id,
+                    ..
                 } if !self.loses_asks => {
                     let outcome = self.simulate_probe(spec.target);
-                    self.deliver_report(opinion_report(check, ask, outcome, Phases::default()));
+                    self.deliver_report(opinion_report(
+                        check,
+                        request_id,
+                        outcome,
+                        Phases::default(),
+                    ));
                 }
                 _ => {}
             }
@@ -261,13 +269,20 @@ fn a_second_opinion_covers_all_addresses() {
     ] {
         let mut fixture = Fixture::with_one_active_address(40);
         fixture.origins.insert(40, last);
-        fixture.send_command(ProbeEffect::Ask {
+        fixture.send_command(ProbeEffect::ProbeOnce {
             check: fixture.spec.id(),
             spec: Arc::clone(&fixture.spec),
             tenant: Tenant::NOBODY,
-            ask: 9,
+            request_id: 9,
         });
-        let [ReportKind::Opinion { ask: 9, answer, .. }] = fixture.reports[..] else {
+        let [
+            ReportKind::Opinion {
+                request_id: 9,
+                answer,
+                ..
+            },
+        ] = fixture.reports[..]
+        else {
             panic!("{:?}", fixture.reports);
         };
         assert_eq!(answer, expected);

@@ -39,7 +39,7 @@ impl Fixture {
 
     fn spec_at_addresses(&self, at: &[[u8; 4]]) -> Arc<CheckSpec> {
         let addresses: Vec<_> = at.iter().map(|ip| (*ip, 0).into()).collect();
-        Arc::new(self.spec.at_all(&addresses).build().unwrap())
+        Arc::new(self.spec.with_addresses(&addresses).build().unwrap())
     }
 
     fn send_command(&mut self, command: ProbeEffect) -> Option<Report> {
@@ -149,7 +149,7 @@ fn each_address_is_probed_and_all_of_them_are_one_check() {
     // Reports of an earlier generation are ignored.
     fixture.start_check(2, None);
     assert_eq!(fixture.report_verdict(B, Verdict::Up), None);
-    fixture.send_command(ProbeEffect::Attend(fixture.spec.id()));
+    fixture.send_command(ProbeEffect::ReportNextOutcome(fixture.spec.id()));
     fixture.take_start_and_stop_counts();
     fixture.send_command(ProbeEffect::Stop(fixture.spec.id()));
     assert_eq!(fixture.take_start_and_stop_counts(), (0, 2));
@@ -279,16 +279,16 @@ fn a_one_off_probe_is_reported_once_all_addresses_have_a_result() {
         (any(), Outcome::Pass, silent, Vote::Pass),
     ] {
         let mut fixture = Fixture::new(addresses, &[A, B]);
-        let ask = ProbeEffect::Ask {
+        let request_id = ProbeEffect::ProbeOnce {
             check: fixture.spec.id(),
             spec: Arc::clone(&fixture.spec),
             tenant: Tenant::NOBODY,
-            ask: 9,
+            request_id: 9,
         };
-        fixture.send_command(ask);
+        fixture.send_command(request_id);
         assert_eq!(fixture.commands.len(), 2);
         let opinion = |outcome| ReportKind::Opinion {
-            ask: 9,
+            request_id: 9,
             answer: Vote::Silent,
             outcome,
             phases: Phases::default(),
