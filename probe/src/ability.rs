@@ -79,8 +79,7 @@ pub struct MissingPrerequisite {
     /// The reason for which a probe of the check would be reported as not measured.
     pub reason: Unmeasured,
     /// A message for the operator that states the cause and the remedy.
-    #[doc(alias = "message")]
-    pub because: String,
+    pub message: String,
 }
 
 impl HostCapabilities {
@@ -109,7 +108,7 @@ impl HostCapabilities {
         if needs_roots && !self.has_trusted_roots() {
             return Some(MissingPrerequisite {
                 reason: Unmeasured::Unsupported,
-                because: "this host has no trusted CA certificates; install the ca-certificates \
+                message: "this host has no trusted CA certificates; install the ca-certificates \
                     package, or set ca_file or [probe] tls_roots to a CA file"
                     .to_owned(),
             });
@@ -119,7 +118,7 @@ impl HostCapabilities {
         if spec.name.is_some() && self.families().cannot_reach(spec.target.ip()) {
             return Some(MissingPrerequisite {
                 reason: Unmeasured::NetUnreachable,
-                because: format!(
+                message: format!(
                     "this host has no {} address, so it cannot reach the origin",
                     if v6 { "IPv6" } else { "IPv4" }
                 ),
@@ -163,7 +162,7 @@ impl HostCapabilities {
             Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
                 return Some(MissingPrerequisite {
                     reason: Unmeasured::Unsupported,
-                    because: format!(
+                    message: format!(
                         "{} is disabled on this host; enable it to probe this origin",
                         if v6 { "IPv6" } else { "IPv4" }
                     ),
@@ -177,7 +176,7 @@ impl HostCapabilities {
                 let allowed = allowed.unwrap_or_default();
                 return Some(MissingPrerequisite {
                     reason: Unmeasured::NoPing,
-                    because: format!(
+                    message: format!(
                         "net.ipv4.ping_group_range is \"{}\"; use sysctl to set a range \
                          that includes one of the agent's groups, such as \"0 \
                          2147483647\"",
@@ -192,7 +191,7 @@ impl HostCapabilities {
         let lack = |because: String| {
             Some(MissingPrerequisite {
                 reason: Unmeasured::NoWay,
-                because,
+                message: because,
             })
         };
         if let Some(name) = &egress.interface
@@ -277,7 +276,7 @@ mod tests {
             .missing_prerequisite(&from([192, 0, 2, 77]))
             .expect("the address is not local");
         assert_eq!(lack.reason, Unmeasured::NoWay);
-        assert!(lack.because.contains("192.0.2.77"), "{}", lack.because);
+        assert!(lack.message.contains("192.0.2.77"), "{}", lack.message);
         let nowhere = by(Egress {
             interface: Some("nowhere0".to_owned()),
             ..Egress::default()
@@ -285,7 +284,7 @@ mod tests {
         let because = ability
             .missing_prerequisite(&nowhere)
             .expect("no such interface")
-            .because;
+            .message;
         assert!(because.contains("\"nowhere0\""), "{because}");
         assert_eq!(
             ability.missing_prerequisite(

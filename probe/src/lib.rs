@@ -74,7 +74,7 @@ pub use error::{StartError, UringError};
 pub use faults::{HostFault, NeighbourTable};
 pub use host::ephemeral_port_range;
 pub use limits::FILES_BESIDE;
-pub use once::{OnceReport, once};
+pub use once::{OnceReport, probe_once};
 pub use options::{Backend, Options, OptionsError, THREADS_MAX, UnknownBackend};
 pub use prober::Prober;
 pub use start::{detect_fallbacks, try_port_range};

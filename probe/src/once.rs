@@ -27,8 +27,7 @@ pub struct OnceReport {
     /// The reason why io_uring was not used, if the options allowed it and it was unavailable.
     pub fallback: Option<String>,
     /// The transcript of the data that the probe sent and received.
-    #[doc(alias = "transcript")]
-    pub tape: Transcript,
+    pub transcript: Transcript,
 }
 
 /// The extra time to wait for the probe's report, in addition to twice its timeout.
@@ -39,8 +38,7 @@ const REPORT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// # Errors
 ///
 /// Fails if the probe thread cannot be started.
-#[doc(alias = "probe_once")]
-pub fn once(spec: CheckSpec, options: &Options) -> Result<OnceReport, StartError> {
+pub fn probe_once(spec: CheckSpec, options: &Options) -> Result<OnceReport, StartError> {
     let parker = Parker::new();
     let unparker = parker.unparker().clone();
     let options = Options {
@@ -83,6 +81,6 @@ pub fn once(spec: CheckSpec, options: &Options) -> Result<OnceReport, StartError
         phases,
         backend: prober.backend(),
         fallback: prober.fallback().map(str::to_owned),
-        tape: recorder.with(core::mem::take),
+        transcript: recorder.with(core::mem::take),
     })
 }

@@ -256,7 +256,7 @@ impl Prober {
             degraded: false,
             kind: ReportKind::Opinion {
                 request_id,
-                answer: Vote::Silent,
+                answer: Vote::Abstain,
                 outcome: Outcome::NotMeasured(Unmeasured::InFlightFull),
                 phases: Phases::default(),
             },

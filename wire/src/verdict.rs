@@ -80,8 +80,7 @@ pub enum Vote {
     /// The probe failed on the voting member too.
     Fail,
     /// The member abstains, because its probe measured nothing or it does not know the check.
-    #[doc(alias = "Abstain")]
-    Silent,
+    Abstain,
 }
 
 /// Declares an enum of reasons, each with a numeric code, a machine-readable key and a

@@ -1,4 +1,4 @@
-//! Defines an operator's override (a [`Decision`]), its ID, and the types for requesting and
+//! Defines an operator's override (a [`Override`]), its ID, and the types for requesting and
 //! persisting it.
 
 use std::sync::Arc;
@@ -39,8 +39,7 @@ pub struct DecisionId {
 /// An operator's override, which applies to one or more targets. Overrides are ordered by ID; the
 /// other fields only break a tie between duplicate IDs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[doc(alias = "Override")]
-pub struct Decision {
+pub struct Override {
     /// The ID that orders this override relative to others for the same target.
     pub id: DecisionId,
     /// The operation that the operator requested.
@@ -56,11 +55,11 @@ pub struct Decision {
     pub why: Arc<str>,
 }
 
-impl Decision {
+impl Override {
     /// Converts an override from its wire format. Returns `None` if the operator's name or the
     /// reason is too long or contains a control character.
     #[must_use]
-    pub fn from_wire(wire_decision: &wire::Decision) -> Option<Self> {
+    pub fn from_wire(wire_decision: &wire::Override) -> Option<Self> {
         let fits = wire_decision.who.len() <= WHO_BYTES && wire_decision.why.len() <= WHY_BYTES;
         let plain = |text: &str| !text.chars().any(char::is_control);
         (fits && plain(&wire_decision.who) && plain(&wire_decision.why)).then(|| Self {
@@ -78,8 +77,8 @@ impl Decision {
 
     /// Converts this override to its wire format, with `names` as its targets.
     #[must_use]
-    pub fn to_wire(&self, names: Vec<String>) -> wire::Decision {
-        wire::Decision {
+    pub fn to_wire(&self, names: Vec<String>) -> wire::Override {
+        wire::Override {
             counter: self.id.counter,
             by: self.id.by,
             op: self.op,
@@ -139,7 +138,7 @@ pub struct DecisionRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decided {
     /// The override that was created.
-    pub decision: Arc<Decision>,
+    pub decision: Arc<Override>,
     /// The number of clocks on which the POP time of the override's expiry is based.
     pub clocks: usize,
     /// The [`PersistedOverrides::version`] that must be on disk for the override to survive a
@@ -200,5 +199,5 @@ pub struct PersistedOverrides {
     /// The greatest override counter (logical timestamp) that the node has seen.
     pub counter: u64,
     /// Each stored override, with the targets for which it is the latest one.
-    pub decisions: Vec<(Arc<Decision>, Vec<Arc<str>>)>,
+    pub decisions: Vec<(Arc<Override>, Vec<Arc<str>>)>,
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
 
-use crate::decision::{Decision, PersistedOverrides};
+use crate::decision::{Override, PersistedOverrides};
 use crate::gate::Sealing;
 use crate::pop_clock::Wall;
 use crate::probe_purpose::ProbePurpose;
@@ -314,7 +314,7 @@ pub enum Output {
         /// The name of the origin, which need not be configured on this agent.
         name: Arc<str>,
         /// The active override, or `None` if probe results apply again.
-        what: Option<Arc<Decision>>,
+        what: Option<Arc<Override>>,
     },
     /// All active overrides have been emitted. Until this output, the table keeps the overrides
     /// that the previous agent instance wrote.
@@ -438,14 +438,14 @@ pub enum Event {
     /// An operator submitted an override on this agent or on another member.
     Decided {
         /// The submitted override.
-        decision: Arc<Decision>,
+        decision: Arc<Override>,
         /// The names of the affected origins. An empty name refers to the whole POP.
         names: Vec<Arc<str>>,
     },
     /// An override has expired.
     DecisionEnded {
         /// The expired override.
-        decision: Arc<Decision>,
+        decision: Arc<Override>,
         /// The names of the affected origins. An empty name refers to the whole POP.
         names: Vec<Arc<str>>,
     },

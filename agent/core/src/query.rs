@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use watchfire_wire::message::replica::{ProbeSummary, Question};
+use watchfire_wire::message::replica::{ProbeRequest, ProbeSummary};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured};
 
 use crate::limits::{
@@ -125,10 +125,10 @@ impl PopQueries {
         &mut self,
         now: Time,
         from: Actor,
-        question: Question,
+        question: ProbeRequest,
         able: bool,
     ) -> Option<u64> {
-        let Question {
+        let ProbeRequest {
             request_id: query,
             check,
             wait_ms,
@@ -221,7 +221,7 @@ impl PopQueries {
 
     /// Returns the next probe request and its recipient, if one is due. Requests are at least
     /// [`QUERY_GAP`] apart.
-    pub(crate) fn take_due_request(&mut self, now: Time) -> Option<(NodeId, Question)> {
+    pub(crate) fn take_due_request(&mut self, now: Time) -> Option<(NodeId, ProbeRequest)> {
         if now < self.send_at {
             return None;
         }
@@ -239,7 +239,7 @@ impl PopQueries {
                 if summary.is_none() {
                     let wait =
                         u32::try_from(round.deadline.saturating_duration_since(now).as_millis());
-                    let question = Question {
+                    let question = ProbeRequest {
                         request_id: query,
                         check: round.check,
                         wait_ms: wait.unwrap_or(u32::MAX),
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn a_repeated_request_is_answered_again_but_probed_once() {
         let mut queries = PopQueries::with_ids_after(0);
-        let question = Question {
+        let question = ProbeRequest {
             request_id: 5,
             check: CHECK,
             wait_ms: 3_000,
@@ -396,7 +396,7 @@ mod tests {
         let mut queries = PopQueries::with_ids_after(0);
         let mut probes = 0;
         for request_id in 0..10_000 {
-            let question = Question {
+            let question = ProbeRequest {
                 request_id,
                 check: CHECK,
                 wait_ms: u32::MAX,

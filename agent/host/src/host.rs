@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use watchfire_core::io::{Action, CheckMeta, Event, Input, Output, Published};
 use watchfire_core::node::Node;
-use watchfire_core::overrides::{Decided, Decision, DecisionError, DecisionRequest};
+use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest, Override};
 use watchfire_core::prefetch::BATCH;
 use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_core::query::TooManyQueries;
@@ -333,13 +333,13 @@ impl<H: Storage> Host<H> {
 
     /// Returns the active override of the origin `name`, if any.
     #[must_use]
-    pub fn active_override(&self, name: &str) -> Option<&Arc<Decision>> {
+    pub fn active_override(&self, name: &str) -> Option<&Arc<Override>> {
         self.publisher.writer.overrides.override_for(name)
     }
 
     /// Returns the operator's freeze of the POP, if one is active.
     #[must_use]
-    pub const fn active_freeze(&self) -> Option<&Arc<Decision>> {
+    pub const fn active_freeze(&self) -> Option<&Arc<Override>> {
         self.publisher.writer.overrides.active_freeze()
     }
 

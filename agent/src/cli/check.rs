@@ -12,7 +12,7 @@ use watchfire_config::{AgentConfig, ConfigErrors, USER_AGENT, user_agent};
 use watchfire_host::dns::check_addresses::select_addresses;
 use watchfire_host::per_address::{entry_name, expand_templates, split_entry_name};
 use watchfire_host::{Combine, OriginChecks, Origins, Refusal};
-use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, once};
+use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, probe_once};
 use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::tape::Transcript;
@@ -453,7 +453,7 @@ fn report_not_measured(
         phases: Phases::default(),
         backend: config.probe.backend,
         fallback: None,
-        tape: Transcript::default(),
+        transcript: Transcript::default(),
     };
     if !format.json {
         outln!("not measured: {words}");
@@ -471,7 +471,7 @@ fn probe_until_pass(
 ) -> Result<Vec<(serde_json::Value, Outcome)>, Failure> {
     let mut results = Vec::new();
     for spec in specs {
-        let report = once(spec.clone(), probe)?;
+        let report = probe_once(spec.clone(), probe)?;
         if !format.json {
             print_probe_report(spec, &report);
         }
@@ -571,7 +571,7 @@ fn print_probe_report(spec: &CheckSpec, report: &OnceReport) {
     if report.phases.degraded {
         outln!("  degraded    the response matches a degraded_* condition of the check");
     }
-    transcript::print_transcript(&report.tape, &spec.kind);
+    transcript::print_transcript(&report.transcript, &spec.kind);
     let verdict = match report.outcome {
         Outcome::Pass => "passed",
         Outcome::Fail(_) => "failed",
@@ -608,6 +608,6 @@ fn probe_report_to_json(spec: &CheckSpec, report: &OnceReport) -> serde_json::Va
         "first_byte_us": report.phases.first_byte_us,
         "total_us": report.phases.total_us,
         "degraded": report.phases.degraded,
-        "tape": transcript::transcript_to_json(&report.tape, &spec.kind),
+        "tape": transcript::transcript_to_json(&report.transcript, &spec.kind),
     })
 }

@@ -313,7 +313,7 @@ fn record_opinions(driver: &mut GossipDriver, check: CheckId, said: Vec<(NodeId,
         said: match answer {
             Some(Vote::Pass) => "pass",
             Some(Vote::Fail) => "fail",
-            Some(Vote::Silent) | None => "silent",
+            Some(Vote::Abstain) | None => "silent",
         }
         .to_owned(),
     });

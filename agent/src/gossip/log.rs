@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use watchfire_core::io::{BrakeReleaseReason, Event, Implausible};
 use watchfire_core::node::Node;
-use watchfire_core::overrides::{Decision, Op, POP, member_name_from_key};
+use watchfire_core::overrides::{Op, Override, POP, member_name_from_key};
 use watchfire_host::{Host, TableProblem};
 use watchfire_table::FileStorage;
 
@@ -126,7 +126,7 @@ pub(super) fn log_host_error(trouble: TableProblem) {
 }
 
 /// Logs that this agent was evicted from the POP. The caller repeats the message periodically.
-pub(super) fn log_own_eviction(decision: &Decision) {
+pub(super) fn log_own_eviction(decision: &Override) {
     tracing::error!(
         who = &*decision.who,
         why = &*decision.why,
@@ -137,7 +137,7 @@ pub(super) fn log_own_eviction(decision: &Decision) {
     );
 }
 
-fn log_member_override(decision: &Decision, members: &[&str], node: &Node) {
+fn log_member_override(decision: &Override, members: &[&str], node: &Node) {
     let by = member_name(node, decision.id.by.node);
     let (who, why) = (&*decision.who, &*decision.why);
     let until = format_expiry(decision.until_ms);
@@ -165,7 +165,7 @@ fn log_member_override(decision: &Decision, members: &[&str], node: &Node) {
 }
 
 /// Logs a new override, freeze or eviction, together with the operator who made it.
-fn log_override(decision: &Decision, names: &[Arc<str>], node: &Node) {
+fn log_override(decision: &Override, names: &[Arc<str>], node: &Node) {
     let members = list_member_names(names);
     if !members.is_empty() {
         return log_member_override(decision, &members, node);
@@ -209,7 +209,7 @@ fn log_override(decision: &Decision, names: &[Arc<str>], node: &Node) {
 }
 
 /// Logs that an override, a freeze or an eviction has expired.
-fn log_override_expiry(decision: &Decision, names: &[Arc<str>]) {
+fn log_override_expiry(decision: &Override, names: &[Arc<str>]) {
     let (who, why, op) = (&*decision.who, &*decision.why, decision.op.as_str());
     let members = list_member_names(names);
     if !members.is_empty() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use watchfire_api::{OverrideStatus, OverridesStatus};
-use watchfire_core::overrides::{Decision, Op, POP, member_name_from_key};
+use watchfire_core::overrides::{Op, Override, POP, member_name_from_key};
 use watchfire_host::Host;
 use watchfire_table::FileStorage;
 
@@ -26,7 +26,7 @@ pub(super) fn describe_past_override(name: &str, decided: &DecisionRecord) -> Ov
 
 pub(super) fn describe_override(
     name: &str,
-    decision: &Decision,
+    decision: &Override,
     in_force: bool,
     host: &Host<FileStorage>,
 ) -> OverrideStatus {
@@ -116,7 +116,7 @@ pub(super) fn own_eviction(host: &Host<FileStorage>) -> Option<OverrideStatus> {
 
 /// Converts the override `decision` to a history record. Returns `None` if `names` contains only
 /// members, as for an eviction.
-pub(super) fn to_history_record(decision: &Decision, names: &[Arc<str>]) -> Option<DecisionRecord> {
+pub(super) fn to_history_record(decision: &Override, names: &[Arc<str>]) -> Option<DecisionRecord> {
     let names = names
         .iter()
         .filter(|name| member_name_from_key(name).is_none());

@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use watchfire_core::overrides::{Decision, DecisionId, Op, PersistedOverrides};
+use watchfire_core::overrides::{DecisionId, Op, Override, PersistedOverrides};
 use watchfire_wire::message::overrides as wire;
 use watchfire_wire::{Actor, NodeId};
 
@@ -140,7 +140,7 @@ impl DecisionsFile {
 }
 
 fn to_file_content(kept: &PersistedOverrides) -> Content {
-    let row = |(decision, names): &(Arc<Decision>, Vec<Arc<str>>)| Row {
+    let row = |(decision, names): &(Arc<Override>, Vec<Arc<str>>)| Row {
         counter: decision.id.counter,
         node: decision.id.by.node.0,
         epoch: decision.id.by.epoch,
@@ -172,7 +172,7 @@ fn parse_overrides(text: &str) -> Result<PersistedOverrides, String> {
         ..PersistedOverrides::default()
     };
     for row in content.decisions {
-        let wire_decision = wire::Decision {
+        let wire_decision = wire::Override {
             counter: row.counter,
             by: Actor {
                 node: NodeId(row.node),
@@ -187,7 +187,7 @@ fn parse_overrides(text: &str) -> Result<PersistedOverrides, String> {
             why: row.why,
             names: Vec::new(),
         };
-        let decision = Decision::from_wire(&wire_decision)
+        let decision = Override::from_wire(&wire_decision)
             .ok_or_else(|| format!("override record {} is invalid", row.counter))?;
         debug_assert_eq!(
             decision.id,
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     fn sample_overrides() -> PersistedOverrides {
-        let decision = Decision {
+        let decision = Override {
             id: DecisionId {
                 counter: 7,
                 by: Actor {

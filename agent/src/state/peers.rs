@@ -211,7 +211,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use watchfire_core::overrides::{Decision, member_key};
+    use watchfire_core::overrides::{Override, member_key};
     use watchfire_wire::Actor;
 
     use super::*;
@@ -256,7 +256,7 @@ mod tests {
             epoch: 1,
             boot: 1,
         };
-        let decision = Decision {
+        let decision = Override {
             id: DecisionId { counter, by },
             op: Op::Forget,
             at_ms: 1,

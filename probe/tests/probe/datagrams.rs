@@ -336,9 +336,9 @@ fn echoes_want_a_right(backend: Backend) {
         let lack = lack.expect("it is known");
         assert_eq!(lack.reason, Unmeasured::NoPing);
         assert!(
-            lack.because.contains("ping_group_range"),
+            lack.message.contains("ping_group_range"),
             "{}",
-            lack.because
+            lack.message
         );
     }
     bench.settle();

@@ -10,7 +10,7 @@ pub use watchfire_core::mutations::Mutation;
 use watchfire_core::mutations::Mutations;
 use watchfire_core::node::{Node, NodeConfig};
 use watchfire_core::overrides::{
-    Decided, Decision, DecisionError, DecisionRequest, POP, PersistedOverrides,
+    Decided, DecisionError, DecisionRequest, Override, POP, PersistedOverrides,
 };
 use watchfire_core::swim::State;
 use watchfire_host::{Effect, Host, OriginChange, TriggerQuota};
@@ -215,7 +215,7 @@ impl Agent {
     /// Returns the active override for the origin `name`, or the active freeze if `name` is
     /// [`POP`].
     #[must_use]
-    pub fn active_override(&self, name: &str) -> Option<&Arc<Decision>> {
+    pub fn active_override(&self, name: &str) -> Option<&Arc<Override>> {
         if name == POP {
             self.host.active_freeze()
         } else {

@@ -8,7 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use watchfire_wire::Actor;
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::message::access;
-use watchfire_wire::message::swim::ArchivedNews;
+use watchfire_wire::message::swim::ArchivedMemberState;
 
 fuzz_target!(|body: &[u8]| {
     let aligned = FrameBuf::copied(body);
@@ -18,7 +18,7 @@ fuzz_target!(|body: &[u8]| {
     let mut seen = Actor::from(&packet.from).epoch;
     for rumor in packet.rumors.iter() {
         seen ^= Actor::from(&rumor.about).boot;
-        if let ArchivedNews::Alive(profile) = &rumor.news {
+        if let ArchivedMemberState::Alive(profile) = &rumor.news {
             seen ^= profile.name.len() as u64 + u64::from(SocketAddr::from(&profile.addr).port());
         }
     }

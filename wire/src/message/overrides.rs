@@ -1,5 +1,5 @@
 //! The messages that replicate operators' overrides, including a freeze of the POP and evictions of
-//! members. An override is called a [`Decision`] in this module.
+//! members. An override is called a [`Override`] in this module.
 
 #![allow(
     missing_docs,
@@ -35,14 +35,13 @@ pub enum OverridesBody {
         /// The number of times that this broadcast has been forwarded.
         hops: u8,
         /// The overrides, in arbitrary order.
-        decisions: Vec<Decision>,
+        decisions: Vec<Override>,
     },
 }
 
 /// One override by an operator, and the targets that it applies to.
-#[doc(alias = "Override")]
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Decision {
+pub struct Override {
     /// A logical timestamp that is greater than that of every override known to the accepting
     /// agent.
     pub counter: u64,

@@ -75,7 +75,7 @@ pub enum Replica {
     /// Requests second opinions: the receiver probes each listed check once and returns its vote.
     SecondOpinionRequest {
         /// One request per check to probe.
-        questions: Vec<Question>,
+        questions: Vec<ProbeRequest>,
     },
     /// Returns the votes that a [`Replica::SecondOpinionRequest`] requested.
     Opinion {
@@ -86,7 +86,7 @@ pub enum Replica {
     /// result.
     Query {
         /// The check to probe, and the ID of the query.
-        question: Question,
+        question: ProbeRequest,
     },
     /// Returns the probe result that a [`Replica::Query`] requested.
     QueryResponse {
@@ -186,9 +186,8 @@ impl ProbeSummary {
 }
 
 /// A request to probe one check once, in a [`Replica::SecondOpinionRequest`] or a [`Replica::Query`].
-#[doc(alias = "ProbeRequest")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Question {
+pub struct ProbeRequest {
     /// The request ID, which the reply echoes.
     pub request_id: u64,
     /// The check to probe.

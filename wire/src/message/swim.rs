@@ -98,8 +98,7 @@ pub enum Swim {
         epoch_floor: u64,
     },
     /// Carries only the packet's rumors, to spread urgent membership updates.
-    #[doc(alias = "Gossip")]
-    News,
+    Gossip,
     /// Sends digests of the sender's member list, after the two members have found that their lists
     /// differ. The receiver replies with [`Swim::Roster`] messages for the parts that differ.
     View {
@@ -123,14 +122,12 @@ pub struct Rumor {
     /// The member's SWIM incarnation number within its current epoch.
     pub incarnation: u32,
     /// The state that the rumor asserts for the member.
-    #[doc(alias = "state")]
-    pub news: News,
+    pub state: MemberState,
 }
 
 /// The state that a [`Rumor`] asserts for a member.
-#[doc(alias = "MemberState")]
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
-pub enum News {
+pub enum MemberState {
     /// The member is alive and has published this profile.
     Alive(Profile),
     /// The member is suspected of having failed. Suspicions from different members confirm each
@@ -197,7 +194,7 @@ impl Profile {
 /// Returns an upper bound on the number of bytes that `rumor` adds to a packet.
 #[must_use]
 pub fn rumor_bytes(rumor: &Rumor) -> usize {
-    let News::Alive(profile) = &rumor.news else {
+    let MemberState::Alive(profile) = &rumor.state else {
         return size_of::<ArchivedRumor>();
     };
     // rkyv stores a string of up to 8 bytes inline. A longer name and the key IDs are stored before

@@ -7,9 +7,11 @@ use proptest::prelude::*;
 use watchfire_wire::frame::{self, FrameBuf, Seal};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
 use watchfire_wire::limits::{DATAGRAM_BYTES, DATAGRAM_READ_BYTES};
-use watchfire_wire::message::overrides::{Decision, Op, OverridesBody};
+use watchfire_wire::message::overrides::{Op, Override, OverridesBody};
 use watchfire_wire::message::replica::{Claim, Delta, Hold, Replica, Slot, Value};
-use watchfire_wire::message::swim::{ArchivedNews, News, Profile, Rumor, Swim, rumor_bytes};
+use watchfire_wire::message::swim::{
+    ArchivedMemberState, MemberState, Profile, Rumor, Swim, rumor_bytes,
+};
 use watchfire_wire::message::{
     ArchivedBody, Body, EncodeError, PACKET_BYTES, Packet, decode, encode,
 };
@@ -27,7 +29,7 @@ fn alive_rumor(name: &str) -> Rumor {
     Rumor {
         about: sample_actor(3),
         incarnation: 4,
-        news: News::Alive(Profile {
+        state: MemberState::Alive(Profile {
             name: name.to_owned(),
             addr: SocketAddr::from(([127, 0, 1, 2], 7946)),
             capacity: 100,
@@ -112,7 +114,7 @@ fn sample_packets() -> Vec<Packet> {
         }),
         Body::Overrides(OverridesBody::Decisions {
             hops: 1,
-            decisions: vec![Decision {
+            decisions: vec![Override {
                 counter: 1,
                 by: sample_actor(1),
                 op: Op::Drain,
@@ -169,7 +171,7 @@ fn an_encoded_packet_is_read_in_place() {
     let ArchivedBody::Swim(_) = &read.body else {
         panic!("expected a membership message")
     };
-    let ArchivedNews::Alive(profile) = &read.rumors[0].news else {
+    let ArchivedMemberState::Alive(profile) = &read.rumors[0].state else {
         panic!("expected an alive rumor")
     };
     assert_eq!(profile.name, "a-name-longer-than-inline");
@@ -308,7 +310,7 @@ fn read_rumor_fields(body: &[u8]) -> usize {
     let mut seen = 1;
     for rumor in packet.rumors.iter() {
         seen += Actor::from(&rumor.about).epoch as usize & 1;
-        if let ArchivedNews::Alive(profile) = &rumor.news {
+        if let ArchivedMemberState::Alive(profile) = &rumor.state {
             seen += profile.name.len() + SocketAddr::from(&profile.addr).port() as usize;
         }
     }

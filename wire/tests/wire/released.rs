@@ -17,12 +17,12 @@ use watchfire_wire::keys::KeyRing;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate, RecentHead, Route};
 use watchfire_wire::message::evidence::EvidencePacket;
-use watchfire_wire::message::overrides::{Decision, MEMBER_MARK, Op, OverridesBody};
+use watchfire_wire::message::overrides::{MEMBER_MARK, Op, Override, OverridesBody};
 use watchfire_wire::message::replica::{
-    Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeSummary, Question, Replica,
-    Slot, Value,
+    Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeRequest, ProbeSummary,
+    Replica, Slot, Value,
 };
-use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
+use watchfire_wire::message::swim::{MemberState, Profile, Rumor, Swim};
 use watchfire_wire::message::traffic::{
     CheckReport, KnownBackground, RateSum, Traffic, TrafficPacket,
 };
@@ -44,7 +44,7 @@ const fn sample_actor(n: u64) -> Actor {
 
 fn sample_rumors() -> Vec<Rumor> {
     let alive = |addr: [u8; 4]| {
-        News::Alive(Profile {
+        MemberState::Alive(Profile {
             name: "a-name-longer-than-inline".to_owned(),
             addr: SocketAddr::from((addr, 7946)),
             capacity: 100,
@@ -60,14 +60,14 @@ fn sample_rumors() -> Vec<Rumor> {
     let by = NodeId(9);
     let all = [
         alive([127, 0, 1, 2]),
-        News::Suspect { by },
-        News::Dead { by },
-        News::Left,
+        MemberState::Suspect { by },
+        MemberState::Dead { by },
+        MemberState::Left,
     ];
     let rumor = |(incarnation, news)| Rumor {
         about: sample_actor(3),
         incarnation,
-        news,
+        state: news,
     };
     (4..).zip(all).map(rumor).collect()
 }
@@ -106,7 +106,7 @@ fn sample_swim_messages() -> Vec<Swim> {
             nonce,
             epoch_floor: 9,
         },
-        Swim::News,
+        Swim::Gossip,
         Swim::View {
             parts: vec![1, 2],
             answer: true,
@@ -138,7 +138,7 @@ fn sample_replica_messages() -> Vec<Replica> {
         node: NodeId(1),
         epoch: 2,
     }];
-    let question = Question {
+    let question = ProbeRequest {
         request_id: ask,
         check: CHECK,
         wait_ms: 4,
@@ -187,7 +187,7 @@ fn sample_replica_messages() -> Vec<Replica> {
             questions: vec![question],
         },
         Replica::Opinion {
-            opinions: [Vote::Pass, Vote::Fail, Vote::Silent]
+            opinions: [Vote::Pass, Vote::Fail, Vote::Abstain]
                 .map(|answer| Opinion {
                     request_id: ask,
                     check: CHECK,
@@ -225,7 +225,7 @@ fn sample_replica_messages() -> Vec<Replica> {
 }
 
 fn sample_override_messages() -> Vec<OverridesBody> {
-    let decision = |op| Decision {
+    let decision = |op| Override {
         counter: 1,
         by: sample_actor(2),
         op,
@@ -272,7 +272,7 @@ fn recorded_name(body: &Body) -> &'static str {
             Swim::JoinToken { .. } => "join-token",
             Swim::Join { .. } => "join",
             Swim::Welcome { .. } => "welcome",
-            Swim::News => "news",
+            Swim::Gossip => "news",
             Swim::View { .. } => "view",
             Swim::Roster => "roster",
         },
@@ -394,7 +394,7 @@ fn encode_remaining_samples() -> Vec<String> {
     let profile = |flag| Rumor {
         about: from,
         incarnation: flag,
-        news: News::Alive(Profile {
+        state: MemberState::Alive(Profile {
             name: "edge-1".to_owned(),
             addr: "[2001:db8::1]:7946".parse().expect("an address"),
             capacity: 100,
@@ -407,7 +407,7 @@ fn encode_remaining_samples() -> Vec<String> {
             protocol_max: 7,
         }),
     };
-    let eviction = Decision {
+    let eviction = Override {
         counter: 1,
         by: from,
         op: Op::Evict,

@@ -464,7 +464,7 @@ pub(crate) fn refusal_reason(
     let lack = ability.missing_prerequisite(spec)?;
     Some(Refusal {
         reason: lack.reason,
-        because: lack.because.into(),
+        because: lack.message.into(),
     })
 }
 

@@ -1,7 +1,7 @@
 //! Computes how many items of each kind fit into one datagram.
 
 use watchfire_wire::message::replica::{
-    ArchivedClaim, ArchivedFloor, ArchivedHead, ArchivedQuestion,
+    ArchivedClaim, ArchivedFloor, ArchivedHead, ArchivedProbeRequest,
 };
 
 use super::{DELTA_BYTES, FLOORS_PER_PULL, PACKET_BYTES, SLOT_BYTES};
@@ -33,7 +33,7 @@ pub const fn heads_per_notify(datagram_bytes: usize) -> usize {
 /// Returns how many second-opinion requests or votes fit in a datagram of `datagram_bytes`.
 #[must_use]
 pub const fn questions_per_datagram(datagram_bytes: usize) -> usize {
-    items_per_datagram(datagram_bytes, size_of::<ArchivedQuestion>())
+    items_per_datagram(datagram_bytes, size_of::<ArchivedProbeRequest>())
 }
 
 const fn items_per_datagram(datagram_bytes: usize, each_bytes: usize) -> usize {

@@ -1,7 +1,7 @@
 use watchfire_wire::Vote;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::replica::{
-    Claim, Cover, Delta, Floor, Head, Opinion, Question, Replica,
+    Claim, Cover, Delta, Floor, Head, Opinion, ProbeRequest, Replica,
 };
 use watchfire_wire::message::{Body, Packet};
 use watchfire_wire::{Actor, CheckId, NodeId};
@@ -31,7 +31,7 @@ fn the_largest_messages_fit_in_their_datagrams() {
             seq: 1,
             digest: 2,
         };
-        let question = Question {
+        let question = ProbeRequest {
             request_id: 1,
             check,
             wait_ms: 1,

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use watchfire_wire::Time;
 
 use crate::io::Event;
-use crate::overrides::{Decision, Op, member_name_from_key};
+use crate::overrides::{Op, Override, member_name_from_key};
 
 /// A member that an operator has evicted, or that is blocked temporarily while the POP forgets it.
 #[derive(Clone, Debug)]
 pub struct BlockedMember {
     pub(super) key: Arc<str>,
-    pub(super) decision: Arc<Decision>,
+    pub(super) decision: Arc<Override>,
     /// The time at which a block caused by `forget` ends. `None` for an eviction.
     pub(super) until: Option<Time>,
     /// The member's gossip address at the time of its removal.
@@ -29,7 +29,7 @@ impl BlockedMember {
 
     /// Returns the override that removed the member.
     #[must_use]
-    pub const fn decision(&self) -> &Arc<Decision> {
+    pub const fn decision(&self) -> &Arc<Override> {
         &self.decision
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use rkyv::rancor::Failure;
 use watchfire_wire::message::Body;
-use watchfire_wire::message::overrides::{ArchivedOverridesBody, Decision as WireDecision};
+use watchfire_wire::message::overrides::{ArchivedOverridesBody, Override as WireOverride};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::blocked::BlockedMember;
@@ -22,7 +22,7 @@ use super::transport::Datagram;
 use crate::budget::Class;
 use crate::mutations::{Mutation, Mutations};
 use crate::overrides::{
-    Decision, DecisionError, DecisionRequest, Op, Overrides, member_key, member_name_from_key,
+    DecisionError, DecisionRequest, Op, Override, Overrides, member_key, member_name_from_key,
 };
 use crate::swim::Membership;
 
@@ -37,7 +37,7 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct Evictions {
     blocked: BTreeMap<NodeId, BlockedMember>,
-    own: Option<Arc<Decision>>,
+    own: Option<Arc<Override>>,
     mutations: Mutations,
 }
 
@@ -67,7 +67,7 @@ impl Evictions {
 
     /// Returns the override that evicts this node itself, if this node has received one.
     #[must_use]
-    pub const fn own_eviction(&self) -> Option<&Arc<Decision>> {
+    pub const fn own_eviction(&self) -> Option<&Arc<Override>> {
         self.own.as_ref()
     }
 
@@ -203,13 +203,13 @@ impl Evictions {
 /// Extracts the overrides in `body` that evict the member called `name`. A node accepts only these
 /// overrides from a sender that it does not know as a live member, because an evicted node no
 /// longer sees any live peers.
-pub(super) fn extract_own_evictions(name: &str, body: &ArchivedOverridesBody) -> Vec<WireDecision> {
+pub(super) fn extract_own_evictions(name: &str, body: &ArchivedOverridesBody) -> Vec<WireOverride> {
     let ArchivedOverridesBody::Decisions { decisions, .. } = body else {
         return Vec::new();
     };
     let key = member_key(name).to_string();
     let mut decisions =
-        rkyv::deserialize::<Vec<WireDecision>, Failure>(decisions).unwrap_or_default();
+        rkyv::deserialize::<Vec<WireOverride>, Failure>(decisions).unwrap_or_default();
     decisions.retain(|wire_decision| {
         wire_decision.op == Op::Evict && wire_decision.names.contains(&key)
     });

@@ -4,7 +4,7 @@ use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
 use watchfire_wire::message::batch::{ArchivedBatchPacket, BatchPacket};
-use watchfire_wire::message::replica::{ArchivedReplica, Opinion, ProbeSummary, Question};
+use watchfire_wire::message::replica::{ArchivedReplica, Opinion, ProbeRequest, ProbeSummary};
 use watchfire_wire::message::{ArchivedBody, ArchivedPacket, PacketType};
 use watchfire_wire::{Actor, CheckId, Time};
 
@@ -87,7 +87,7 @@ impl Node {
         let node = peer.actor.node;
         match body {
             ArchivedReplica::SecondOpinionRequest { questions } => {
-                let questions = rkyv::deserialize::<Vec<Question>, Failure>(questions);
+                let questions = rkyv::deserialize::<Vec<ProbeRequest>, Failure>(questions);
                 self.with_ownership(now, |ownership, ctx| {
                     for question in questions.unwrap_or_default() {
                         ownership.on_vote_request(ctx, peer.actor, question);
@@ -103,7 +103,7 @@ impl Node {
                 });
             }
             ArchivedReplica::Query { question } => {
-                if let Ok(question) = rkyv::deserialize::<Question, Failure>(question) {
+                if let Ok(question) = rkyv::deserialize::<ProbeRequest, Failure>(question) {
                     let check = question.check;
                     let able = self.prober_healthy && self.ownership.checks().can_probe(check);
                     if let Some(request_id) = self

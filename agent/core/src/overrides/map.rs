@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::decision::{Decision, DecisionId};
+use crate::decision::{DecisionId, Override};
 use crate::limits::{OVERRIDE_BUCKETS, OVERRIDES};
 use crate::mutations::{Mutation, Mutations};
 
@@ -36,7 +36,7 @@ pub struct Map {
 
 #[derive(Clone, Debug)]
 struct Latest {
-    decision: Arc<Decision>,
+    decision: Arc<Override>,
     is_active: bool,
 }
 
@@ -73,7 +73,7 @@ impl Map {
     pub fn merge_override(
         &mut self,
         name: &Arc<str>,
-        decision: &Arc<Decision>,
+        decision: &Arc<Override>,
         pop_ms: Option<u64>,
     ) -> MergeResult {
         self.observe_counter(decision.id.counter);
@@ -118,7 +118,7 @@ impl Map {
 
     /// Deactivates the overrides that expire at or before the POP time `pop_ms`, and returns them
     /// with their targets.
-    pub fn expire_overrides(&mut self, pop_ms: u64) -> Vec<(Arc<str>, Arc<Decision>)> {
+    pub fn expire_overrides(&mut self, pop_ms: u64) -> Vec<(Arc<str>, Arc<Override>)> {
         let mut ended = Vec::new();
         while let Some((until, name)) = self.expiries.first().cloned() {
             if until > pop_ms {
@@ -148,20 +148,20 @@ impl Map {
 
     /// Returns the active override for the target `name`, if there is one.
     #[must_use]
-    pub fn active_override(&self, name: &str) -> Option<&Arc<Decision>> {
+    pub fn active_override(&self, name: &str) -> Option<&Arc<Override>> {
         let entry = self.entries.get(name)?;
         entry.is_active.then_some(&entry.decision)
     }
 
     /// Returns the latest override for the target `name`, and whether it is still active.
     #[must_use]
-    pub fn latest_override(&self, name: &str) -> Option<(&Arc<Decision>, bool)> {
+    pub fn latest_override(&self, name: &str) -> Option<(&Arc<Override>, bool)> {
         let entry = self.entries.get(name)?;
         Some((&entry.decision, entry.is_active))
     }
 
     /// Iterates over each target name, its latest override and whether that override is active.
-    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Decision>, bool)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Override>, bool)> {
         self.entries
             .iter()
             .map(|(name, entry)| (name, &entry.decision, entry.is_active))
@@ -209,14 +209,14 @@ impl Map {
         self.entries.is_empty()
     }
 
-    fn supersedes(&self, new: &Arc<Decision>, held: &Arc<Decision>) -> bool {
+    fn supersedes(&self, new: &Arc<Override>, held: &Arc<Override>) -> bool {
         if self.mutations.is_enabled(Mutation::OverridesDiverge) {
             return new.id.counter > held.id.counter;
         }
         new > held
     }
 
-    fn insert(&mut self, name: &Arc<str>, decision: &Arc<Decision>, is_active: bool) {
+    fn insert(&mut self, name: &Arc<str>, decision: &Arc<Override>, is_active: bool) {
         self.order
             .insert((is_active, decision.id, Arc::clone(name)));
         if let Some(until) = decision.until_ms.filter(|_| is_active) {
@@ -244,7 +244,7 @@ impl Map {
 
     /// Combines the hash of one entry with its bucket's hash by `combine` (addition or
     /// subtraction), and recomputes the digest.
-    fn update_digest(&mut self, name: &str, decision: &Decision, combine: fn(u64, u64) -> u64) {
+    fn update_digest(&mut self, name: &str, decision: &Override, combine: fn(u64, u64) -> u64) {
         let sum = &mut self.sums[Self::bucket_index(name)];
         *sum = combine(*sum, hash_entry(name, decision));
         self.digest = if self.entries.is_empty() {
@@ -260,7 +260,7 @@ impl Map {
 }
 
 /// Hashes the target `name` together with all fields of `decision`.
-fn hash_entry(name: &str, decision: &Decision) -> u64 {
+fn hash_entry(name: &str, decision: &Override) -> u64 {
     let mut hasher = Xxh3::new();
     for number in [
         decision.id.counter,
@@ -290,8 +290,8 @@ mod tests {
 
     use super::*;
 
-    fn test_decision(counter: u64, node: u64, op: Op, until_ms: Option<u64>) -> Arc<Decision> {
-        Arc::new(Decision {
+    fn test_decision(counter: u64, node: u64, op: Op, until_ms: Option<u64>) -> Arc<Override> {
+        Arc::new(Override {
             id: DecisionId {
                 counter,
                 by: Actor {
@@ -314,7 +314,7 @@ mod tests {
         map
     }
 
-    fn stored_entries(map: &Map) -> Vec<(Arc<str>, Arc<Decision>)> {
+    fn stored_entries(map: &Map) -> Vec<(Arc<str>, Arc<Override>)> {
         map.iter()
             .map(|(name, decision, _)| (Arc::clone(name), Arc::clone(decision)))
             .collect()
@@ -397,7 +397,7 @@ mod tests {
         assert_eq!(map.max_counter(), 4);
     }
 
-    fn any_decision() -> impl Strategy<Value = (u8, Arc<Decision>)> {
+    fn any_decision() -> impl Strategy<Value = (u8, Arc<Override>)> {
         let op = prop::sample::select(vec![Op::Auto, Op::Up, Op::Down, Op::Drain]);
         (0_u8..6, 1_u64..9, 1_u64..4, op)
             .prop_map(|(name, counter, node, op)| (name, test_decision(counter, node, op, None)))

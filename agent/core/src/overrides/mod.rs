@@ -20,7 +20,7 @@ use std::sync::Arc;
 use rkyv::rancor::Failure;
 use watchfire_wire::limits::{WHO_BYTES, WHY_BYTES};
 use watchfire_wire::message::overrides::{
-    ArchivedOverridesBody, Decision as WireDecision, OverridesBody as Body,
+    ArchivedOverridesBody, Override as WireOverride, OverridesBody as Body,
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
@@ -29,7 +29,7 @@ pub use self::push::OutgoingMessage;
 use self::repair::Repair;
 use crate::budget::Class;
 pub use crate::decision::{
-    Decided, Decision, DecisionError, DecisionId, DecisionRequest, Op, POP, PersistedOverrides,
+    Decided, DecisionError, DecisionId, DecisionRequest, Op, Override, POP, PersistedOverrides,
     member_key, member_name_from_key,
 };
 use crate::io::{Event, Output};
@@ -66,7 +66,7 @@ crate::counters::counters! {
 /// once POP time is known.
 #[derive(Clone, Debug)]
 struct EarlyOverride {
-    decision: Arc<Decision>,
+    decision: Arc<Override>,
     names: Vec<Arc<str>>,
     given: Time,
 }
@@ -180,7 +180,7 @@ impl Overrides {
     /// Returns a snapshot of the overrides for writing to disk.
     #[must_use]
     pub fn snapshot_for_disk(&self) -> PersistedOverrides {
-        let mut by_decision: BTreeMap<&Arc<Decision>, Vec<Arc<str>>> = BTreeMap::new();
+        let mut by_decision: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
         for (name, decision, _) in self.map.iter() {
             let names = by_decision.entry(decision).or_default();
             names.push(Arc::clone(name));
@@ -197,7 +197,7 @@ impl Overrides {
 
     /// Returns the members whose overrides have changed or expired since the last call. Each entry
     /// has the member's key, its latest override and whether that override is active.
-    pub fn take_member_changes(&mut self) -> Vec<(Arc<str>, Arc<Decision>, bool)> {
+    pub fn take_member_changes(&mut self) -> Vec<(Arc<str>, Arc<Override>, bool)> {
         let changed = core::mem::take(&mut self.members);
         let with = |name: Arc<str>| {
             let (decision, is_active) = self.map.latest_override(&name)?;
@@ -209,7 +209,7 @@ impl Overrides {
     /// Builds the message that notifies the member with map key `key` of the override `decision`
     /// about it.
     #[must_use]
-    pub fn build_member_notice(&self, key: &Arc<str>, decision: &Arc<Decision>) -> Option<Body> {
+    pub fn build_member_notice(&self, key: &Arc<str>, decision: &Arc<Override>) -> Option<Body> {
         let names = core::slice::from_ref(key);
         let bodies =
             push::pack_into_messages([(decision, names)].into_iter(), HOPS, self.datagram_bytes);
@@ -251,7 +251,7 @@ impl Overrides {
         }
         let pop_ms = self.clock.now_or_local_ms(now);
         let trusted_ms = self.clock.trusted_now_ms(now);
-        let decision = Decision {
+        let decision = Override {
             id: DecisionId {
                 counter: self.next_counter(trusted_ms),
                 by: me,
@@ -323,7 +323,7 @@ impl Overrides {
             };
             last = at_ms.max(last + 1);
             let lasts = |until: u64| until.saturating_sub(decision.at_ms);
-            let stamped = Decision {
+            let stamped = Override {
                 id: DecisionId {
                     counter: last,
                     by: me,
@@ -332,7 +332,7 @@ impl Overrides {
                 until_ms: decision
                     .until_ms
                     .map(|until| at_ms.saturating_add(lasts(until))),
-                ..Decision::clone(&decision)
+                ..Override::clone(&decision)
             };
             self.merge_and_forward(now, &Arc::new(stamped), names, 0, out);
         }
@@ -365,7 +365,7 @@ impl Overrides {
                 }
             }
             ArchivedOverridesBody::Decisions { hops, decisions } => {
-                let Ok(decisions) = rkyv::deserialize::<Vec<WireDecision>, Failure>(decisions)
+                let Ok(decisions) = rkyv::deserialize::<Vec<WireOverride>, Failure>(decisions)
                 else {
                     return;
                 };
@@ -440,7 +440,7 @@ impl Overrides {
     pub fn on_own_eviction_received(
         &mut self,
         now: Time,
-        wire_decision: &WireDecision,
+        wire_decision: &WireOverride,
         out: &mut VecDeque<Output>,
     ) {
         self.on_override_received(now, wire_decision, HOPS - 1, out);
@@ -450,7 +450,7 @@ impl Overrides {
     fn on_override_received(
         &mut self,
         now: Time,
-        wire_decision: &WireDecision,
+        wire_decision: &WireOverride,
         hops: u8,
         out: &mut VecDeque<Output>,
     ) {
@@ -459,7 +459,7 @@ impl Overrides {
             .now_or_local_ms(now)
             .saturating_add(COUNTER_AHEAD_MS);
         let plausible = wire_decision.counter <= bound;
-        let decision = Decision::from_wire(wire_decision).filter(|_| plausible);
+        let decision = Override::from_wire(wire_decision).filter(|_| plausible);
         let Some(decision) = decision.map(Arc::new) else {
             self.counters.refused += 1;
             return;
@@ -475,7 +475,7 @@ impl Overrides {
     fn merge_and_forward(
         &mut self,
         now: Time,
-        decision: &Arc<Decision>,
+        decision: &Arc<Override>,
         names: Vec<Arc<str>>,
         hops: u8,
         out: &mut VecDeque<Output>,
@@ -534,7 +534,7 @@ impl Overrides {
     /// Expires the overrides that end at or before `pop_ms`, and publishes the changes.
     fn expire_overrides(&mut self, pop_ms: u64, out: &mut VecDeque<Output>) {
         let ended = self.map.expire_overrides(pop_ms);
-        let mut names: BTreeMap<Arc<Decision>, Vec<Arc<str>>> = BTreeMap::new();
+        let mut names: BTreeMap<Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
         for (name, decision) in ended {
             self.publish_override(&name, out);
             names.entry(decision).or_default().push(name);

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use watchfire_wire::limits::BUFFER_ALIGN;
 use watchfire_wire::message::overrides::{
-    ArchivedDecision, ArchivedOverridesBody, Decision as WireDecision, OverridesBody as Body,
+    ArchivedOverride, ArchivedOverridesBody, Override as WireOverride, OverridesBody as Body,
 };
 use watchfire_wire::message::{self};
 use watchfire_wire::timing::Backoff;
 use watchfire_wire::{NodeId, Time};
 
 use crate::budget::Class;
-use crate::decision::Decision;
+use crate::decision::Override;
 use crate::limits::{HOPS, OVERRIDES_GOSSIPED};
 use crate::replica::{Peer, broadcast_tree_children};
 use crate::rng::Rng;
@@ -43,7 +43,7 @@ const SMALL_PUSH_DATAGRAMS: usize = 2;
 /// An override that has pushes remaining.
 #[derive(Clone, Debug)]
 struct PendingPush {
-    decision: Arc<Decision>,
+    decision: Arc<Override>,
     names: Vec<Arc<str>>,
     hops: u8,
     round: u8,
@@ -62,7 +62,7 @@ impl DecisionPushes {
     pub(super) fn queue_push(
         &mut self,
         now: Time,
-        decision: &Arc<Decision>,
+        decision: &Arc<Override>,
         names: Vec<Arc<str>>,
         hops: u8,
     ) {
@@ -125,14 +125,14 @@ impl DecisionPushes {
 
 /// Packs each override in `all`, with its target names, into messages that fit in `datagram_bytes`.
 pub(super) fn pack_into_messages<'a>(
-    all: impl Iterator<Item = (&'a Arc<Decision>, &'a [Arc<str>])>,
+    all: impl Iterator<Item = (&'a Arc<Override>, &'a [Arc<str>])>,
     hops: u8,
     datagram_bytes: usize,
 ) -> Vec<Body> {
     let fixed = message::PACKET_BYTES + size_of::<ArchivedOverridesBody>() + 2 * BUFFER_ALIGN;
     let room = datagram_bytes.saturating_sub(fixed);
     let mut bodies = Vec::new();
-    let mut decisions: Vec<WireDecision> = Vec::new();
+    let mut decisions: Vec<WireOverride> = Vec::new();
     let mut used = 0;
     for (decision, names) in all {
         let head = encoded_header_bytes(decision);
@@ -163,9 +163,9 @@ pub(super) fn pack_into_messages<'a>(
     bodies
 }
 
-fn encoded_header_bytes(decision: &Decision) -> usize {
+fn encoded_header_bytes(decision: &Override) -> usize {
     // The strings precede the struct, and both it and the list of names may need padding.
-    size_of::<ArchivedDecision>() + decision.who.len() + decision.why.len() + 2 * BUFFER_ALIGN
+    size_of::<ArchivedOverride>() + decision.who.len() + decision.why.len() + 2 * BUFFER_ALIGN
 }
 
 /// Returns the encoded size of `name`. The archive stores a string of up to 8 bytes inline, and a
@@ -187,13 +187,13 @@ mod tests {
     use crate::gate::{Gate, Sealing};
     use crate::rng::Rng;
 
-    fn test_decision(counter: u64, words: usize) -> Arc<Decision> {
+    fn test_decision(counter: u64, words: usize) -> Arc<Override> {
         let by = Actor {
             node: NodeId(1),
             epoch: 2,
             boot: 3,
         };
-        Arc::new(Decision {
+        Arc::new(Override {
             id: DecisionId { counter, by },
             op: Op::Down,
             at_ms: 1,

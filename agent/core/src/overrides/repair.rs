@@ -10,7 +10,7 @@ use watchfire_wire::message::overrides::OverridesBody as Body;
 use super::map::Map;
 use super::{Overrides, push};
 use crate::budget::Class;
-use crate::decision::Decision;
+use crate::decision::Override;
 use crate::limits::{HOPS, OVERRIDE_BUCKETS, OVERRIDE_DATAGRAMS};
 use crate::replica::output::Peer;
 use crate::rng::Rng;
@@ -150,7 +150,7 @@ fn pack_differing_buckets(
     names.sort_unstable_by_key(|(bucket, _, _)| rank(*bucket));
     // Each name takes at least 8 bytes, so more names than this cannot fit.
     names.truncate(OVERRIDE_DATAGRAMS * datagram_bytes / 8);
-    let mut by_decision: BTreeMap<&Arc<Decision>, Vec<Arc<str>>> = BTreeMap::new();
+    let mut by_decision: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
     for (_, name, decision) in names {
         let names = by_decision.entry(decision).or_default();
         names.push(Arc::clone(name));

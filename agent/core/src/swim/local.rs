@@ -3,7 +3,7 @@
 use core::cmp::Ordering;
 use core::net::SocketAddr;
 
-use watchfire_wire::message::swim::{ArchivedNews, News, Profile, Rumor};
+use watchfire_wire::message::swim::{ArchivedMemberState, MemberState, Profile, Rumor};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::members::merge::compare_instances;
@@ -79,7 +79,7 @@ impl LocalMember {
         Rumor {
             about: self.actor,
             incarnation: self.incarnation,
-            news: News::Alive(self.profile.clone()),
+            state: MemberState::Alive(self.profile.clone()),
         }
     }
 
@@ -120,7 +120,7 @@ impl LocalMember {
         &self,
         about: Actor,
         incarnation: u32,
-        news: &ArchivedNews,
+        news: &ArchivedMemberState,
         is_leaving: bool,
     ) -> Reaction {
         let ordering = compare_instances(about, self.actor);
@@ -134,7 +134,7 @@ impl LocalMember {
                 Ordering::Greater => Reaction::RaiseEpoch { above: about.epoch },
             };
         }
-        let is_alive = if let ArchivedNews::Alive(profile) = news {
+        let is_alive = if let ArchivedMemberState::Alive(profile) = news {
             let at = SocketAddr::from(&profile.addr);
             if at != self.profile.addr {
                 return Reaction::NameConflict { at };
@@ -157,25 +157,29 @@ impl LocalMember {
     fn reaction_for_current_instance(
         &self,
         incarnation: u32,
-        news: &ArchivedNews,
+        news: &ArchivedMemberState,
         is_leaving: bool,
     ) -> Reaction {
-        let is_suspicion = matches!(news, ArchivedNews::Suspect { .. });
+        let is_suspicion = matches!(news, ArchivedMemberState::Suspect { .. });
         match news {
             // Only this node raises its incarnation. A rumor with a higher one must not be able to
             // override the node's own announcements.
-            ArchivedNews::Alive(_) if incarnation > self.incarnation => Reaction::RaiseIncarnation,
-            ArchivedNews::Suspect { .. } | ArchivedNews::Dead { .. }
+            ArchivedMemberState::Alive(_) if incarnation > self.incarnation => {
+                Reaction::RaiseIncarnation
+            }
+            ArchivedMemberState::Suspect { .. } | ArchivedMemberState::Dead { .. }
                 if incarnation >= self.incarnation =>
             {
                 Reaction::Refute { is_suspicion }
             }
-            ArchivedNews::Suspect { .. } | ArchivedNews::Dead { .. } => Reaction::SendCorrection,
+            ArchivedMemberState::Suspect { .. } | ArchivedMemberState::Dead { .. } => {
+                Reaction::SendCorrection
+            }
             // A leave is final for an instance, so this node must become a new instance.
-            ArchivedNews::Left if !is_leaving => Reaction::RaiseEpoch {
+            ArchivedMemberState::Left if !is_leaving => Reaction::RaiseEpoch {
                 above: self.actor.epoch,
             },
-            ArchivedNews::Alive(_) | ArchivedNews::Left => Reaction::Nothing,
+            ArchivedMemberState::Alive(_) | ArchivedMemberState::Left => Reaction::Nothing,
         }
     }
 }

@@ -3,7 +3,7 @@
 use core::net::SocketAddr;
 
 use watchfire_wire::NodeId;
-use watchfire_wire::message::swim::{News, Rumor, Swim as Body, rumor_bytes};
+use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body, rumor_bytes};
 
 use super::context::Ctx;
 use super::dissemination::Dissemination;
@@ -85,7 +85,7 @@ impl Outbox<'_> {
             self.ctx.out.push(Output::Send {
                 class,
                 to,
-                body: Body::News,
+                body: Body::Gossip,
                 rumors: vec![rumor],
             });
         } else {
@@ -101,14 +101,14 @@ impl Outbox<'_> {
         let is_local = self.members.suspicions().is_local(ping.target);
         let state_rumor = self.members.get(ping.target).and_then(|member| {
             let news = match member.state {
-                State::Suspect if !is_local => News::Suspect { by },
-                State::Dead => News::Dead { by },
+                State::Suspect if !is_local => MemberState::Suspect { by },
+                State::Dead => MemberState::Dead { by },
                 State::Suspect | State::Alive | State::Left => return None,
             };
             Some(Rumor {
                 about: member.actor,
                 incarnation: member.incarnation,
-                news,
+                state: news,
             })
         });
         let alive_rumor = ping.includes_alive_rumor.then(|| self.local.alive_rumor());

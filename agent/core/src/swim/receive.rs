@@ -2,7 +2,7 @@
 
 use core::net::SocketAddr;
 
-use watchfire_wire::message::swim::{ArchivedNews, ArchivedRumor, ArchivedSwim};
+use watchfire_wire::message::swim::{ArchivedMemberState, ArchivedRumor, ArchivedSwim};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::anti_entropy;
@@ -111,7 +111,7 @@ impl Router {
     fn is_own_name_taken(&self, rumors: &[ArchivedRumor]) -> bool {
         rumors.iter().any(|rumor| {
             Actor::from(&rumor.about).node == self.local.node()
-                && matches!(&rumor.news, ArchivedNews::Alive(profile)
+                && matches!(&rumor.state, ArchivedMemberState::Alive(profile)
                     if SocketAddr::from(&profile.addr) != self.local.profile().addr)
         })
     }

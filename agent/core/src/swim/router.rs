@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 
 use smallvec::SmallVec;
 use watchfire_wire::limits::RUMORS_PER_PACKET;
-use watchfire_wire::message::swim::{ArchivedNews, ArchivedRumor, News, Profile, Rumor};
+use watchfire_wire::message::swim::{
+    ArchivedMemberState, ArchivedRumor, MemberState, Profile, Rumor,
+};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::context::{Ctx, Shared};
@@ -185,7 +187,7 @@ impl Router {
             if is_banned || about.epoch > self.epoch_max || incarnation == u32::MAX {
                 self.shared.counters.rumors_refused += 1;
             } else if about.node == self.local.node() {
-                self.on_rumor_about_self(now, sender, about, incarnation, &rumor.news, out);
+                self.on_rumor_about_self(now, sender, about, incarnation, &rumor.state, out);
             } else if self.apply_update(now, &Update::from_rumor(rumor, delivery), out)
                 && delivery == Delivery::MemberList
                 && disputed.len() < DISPUTED
@@ -225,13 +227,13 @@ impl Router {
         sender: Sender,
         about: Actor,
         incarnation: u32,
-        news: &ArchivedNews,
+        news: &ArchivedMemberState,
         out: &mut Vec<Output>,
     ) {
         let is_accusation = about == self.local.actor()
             && matches!(
                 news,
-                ArchivedNews::Suspect { .. } | ArchivedNews::Dead { .. }
+                ArchivedMemberState::Suspect { .. } | ArchivedMemberState::Dead { .. }
             );
         if is_accusation
             && self
@@ -420,7 +422,7 @@ impl Router {
         let rumor = Rumor {
             about: suspect,
             incarnation,
-            news: News::Suspect { by },
+            state: MemberState::Suspect { by },
         };
         let outbox = &mut self.borrow_parts(now, out).outbox;
         outbox.send_rumor(Class::Retry, addr, rumor);

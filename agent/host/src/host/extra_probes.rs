@@ -76,7 +76,7 @@ impl<H: Storage> Host<H> {
         let target = record.map(|record| record.spec().target().ip());
         let is_admitted = target.is_none_or(|ip| self.admit(now, check, Purpose::PathTest(ip)));
         if !is_admitted {
-            let answer = Vote::Silent;
+            let answer = Vote::Abstain;
             let abstention = Report {
                 check,
                 generation: 0,

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use watchfire_core::overrides::{Decision, Op};
+use watchfire_core::overrides::{Op, Override};
 use watchfire_table::agentcheck::is_down_while_draining;
 use watchfire_table::{Entry, Flags, TableVerdict};
 use watchfire_wire::{Cause, Unmeasured};
@@ -18,8 +18,8 @@ use watchfire_wire::{Cause, Unmeasured};
 #[derive(Debug, Default)]
 pub(crate) struct ActiveOverrides {
     /// The active override of each origin. The origin need not be configured.
-    pub(super) forced: BTreeMap<Arc<str>, Arc<Decision>>,
-    frozen: Option<Arc<Decision>>,
+    pub(super) forced: BTreeMap<Arc<str>, Arc<Override>>,
+    frozen: Option<Arc<Override>>,
     /// Whether the POP core has delivered all active overrides since startup. Until then, table
     /// entries that a previous run flagged as forced or frozen are left unchanged.
     pub(super) is_loaded: bool,
@@ -118,7 +118,7 @@ impl ActiveOverrides {
     }
 
     /// Sets the override of the origin `name`, or clears it if `what` is `None`.
-    pub(crate) fn set_override(&mut self, name: &Arc<str>, what: Option<Arc<Decision>>) {
+    pub(crate) fn set_override(&mut self, name: &Arc<str>, what: Option<Arc<Override>>) {
         match what {
             Some(decision) => self.forced.insert(Arc::clone(name), decision),
             None => self.forced.remove(name),
@@ -126,7 +126,7 @@ impl ActiveOverrides {
     }
 
     /// Starts or replaces the freeze, or ends it if `what` is `None`.
-    pub(crate) fn set_freeze(&mut self, what: Option<Arc<Decision>>) {
+    pub(crate) fn set_freeze(&mut self, what: Option<Arc<Override>>) {
         match (&self.frozen, &what) {
             (None, Some(freeze)) => {
                 let covered = self.forced.keys().filter_map(|name| {
@@ -153,12 +153,12 @@ impl ActiveOverrides {
     }
 
     /// Returns the active override of the origin `name`, if any.
-    pub(crate) fn override_for(&self, name: &str) -> Option<&Arc<Decision>> {
+    pub(crate) fn override_for(&self, name: &str) -> Option<&Arc<Override>> {
         self.forced.get(name)
     }
 
     /// Returns the active freeze, if any.
-    pub(crate) const fn active_freeze(&self) -> Option<&Arc<Decision>> {
+    pub(crate) const fn active_freeze(&self) -> Option<&Arc<Override>> {
         self.frozen.as_ref()
     }
 }
@@ -173,7 +173,7 @@ pub(crate) const fn forced_verdict(op: Op) -> TableVerdict {
     }
 }
 
-fn forced_entry(decision: &Decision, measured: Entry) -> Entry {
+fn forced_entry(decision: &Override, measured: Entry) -> Entry {
     Entry {
         verdict: forced_verdict(decision.op),
         flags: Flags::FORCED,
@@ -186,7 +186,7 @@ fn forced_entry(decision: &Decision, measured: Entry) -> Entry {
 
 /// Estimates what the entry `now` was when `freeze` began. A Down verdict from after that time
 /// becomes Unknown, and any other entry is unchanged.
-fn entry_at_freeze_start(freeze: &Decision, now: Entry) -> Entry {
+fn entry_at_freeze_start(freeze: &Override, now: Entry) -> Entry {
     if now.verdict != TableVerdict::Down || now.since_ms <= freeze.at_ms {
         return now;
     }
@@ -204,13 +204,13 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(crate) fn override_with_op(op: Op) -> Arc<Decision> {
+    pub(crate) fn override_with_op(op: Op) -> Arc<Override> {
         let by = Actor {
             node: NodeId(7),
             epoch: 1,
             boot: 1,
         };
-        Arc::new(Decision {
+        Arc::new(Override {
             id: DecisionId { counter: 1, by },
             op,
             at_ms: 9,

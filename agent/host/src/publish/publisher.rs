@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use watchfire_core::io::{Carried, Output, Published};
-use watchfire_core::overrides::{Decision, POP};
+use watchfire_core::overrides::{Override, POP};
 use watchfire_core::prefetch::{BATCH, prefetch};
 use watchfire_table::{Entry, Flags, ProbedAddress, Storage, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Unmeasured, Verdict};
@@ -260,7 +260,7 @@ impl<H: Storage> Publisher<H> {
     pub(crate) fn apply_override(
         &mut self,
         name: &Arc<str>,
-        what: Option<Arc<Decision>>,
+        what: Option<Arc<Override>>,
         wall_ms: u64,
     ) {
         if &**name != POP {

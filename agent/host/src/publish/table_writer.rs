@@ -4,7 +4,7 @@ use core::fmt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use watchfire_core::overrides::Decision;
+use watchfire_core::overrides::Override;
 use watchfire_table::{
     Condition, Entry, Flags, Notice, PopState, ProbedAddress, Storage, TableError, TableVerdict,
     Writer,
@@ -211,7 +211,7 @@ impl<H: Storage> TableWriter<H> {
     }
 
     /// Starts the freeze, or ends it if `what` is `None`, and updates the POP state in the table.
-    pub(crate) fn set_freeze(&mut self, what: Option<Arc<Decision>>) {
+    pub(crate) fn set_freeze(&mut self, what: Option<Arc<Override>>) {
         self.overrides.set_freeze(what);
         self.set_braked_since(self.braked_ms);
         self.set_unreachable(self.unreachable);

@@ -264,7 +264,7 @@ impl Suspect {
             }
 
             (Event::Timer, State::Voting(..) | State::Widening(..)) => {
-                return self.on_vote(now, Some(Vote::Silent), role);
+                return self.on_vote(now, Some(Vote::Abstain), role);
             }
             (Event::Timer, State::Probing(source) | State::Refreshing(_, source)) => {
                 return self.on_bad_probe(now, source, Overdue, role);
@@ -387,7 +387,7 @@ impl Suspect {
         };
         match (vote, self.state) {
             (Some(Vote::Fail), _) => self.avoid(now, episode, Scope::Pop),
-            (Some(Vote::Silent), _) if rank + 1 < AVOIDANCE_VOTERS => {
+            (Some(Vote::Abstain), _) if rank + 1 < AVOIDANCE_VOTERS => {
                 return Some(self.request_vote(now, episode, rank + 1));
             }
             (_, State::Widening(avoidance, _)) => self.schedule_retry(now, avoidance),

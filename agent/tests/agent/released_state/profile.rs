@@ -6,7 +6,9 @@ use std::sync::mpsc::{Receiver, channel};
 
 use watchfire_wire::frame::{self, FrameBuf, NONCE_BYTES, Seal};
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::swim::{ArchivedNews, ArchivedSwim, News, Profile, Rumor, Swim};
+use watchfire_wire::message::swim::{
+    ArchivedMemberState, ArchivedSwim, MemberState, Profile, Rumor, Swim,
+};
 use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, decode, encode};
 use watchfire_wire::{Actor, NodeId};
 
@@ -54,7 +56,7 @@ fn join_member(protocol_max: u8) -> (Running, Receiver<(u8, u8)>) {
             boot: 1,
         },
         incarnation: 0,
-        news: News::Alive(Profile {
+        state: MemberState::Alive(Profile {
             name: "edge-2".into(),
             addr: SEED.parse().unwrap(),
             capacity: 100,
@@ -78,8 +80,8 @@ fn join_member(protocol_max: u8) -> (Running, Receiver<(u8, u8)>) {
             let mut received = FrameBuf::from_slice(&datagram[..length]);
             let body = frame::decrypt(received.as_mut_slice(), Seal::Checksum).unwrap();
             let packet = decode(body).unwrap();
-            if let Some(ArchivedNews::Alive(profile)) =
-                packet.rumors.first().map(|rumor| &rumor.news)
+            if let Some(ArchivedMemberState::Alive(profile)) =
+                packet.rumors.first().map(|rumor| &rumor.state)
             {
                 let _ = sender.send((profile.protocol_min, profile.protocol_max));
             }

@@ -91,10 +91,10 @@ impl Report {
     ) -> Self {
         let answer = match outcome {
             // A pass by silence must not outvote a member that saw the origin fail.
-            Outcome::Pass if phases.silent => Vote::Silent,
+            Outcome::Pass if phases.silent => Vote::Abstain,
             Outcome::Pass => Vote::Pass,
             Outcome::Fail(_) => Vote::Fail,
-            Outcome::NotMeasured(_) => Vote::Silent,
+            Outcome::NotMeasured(_) => Vote::Abstain,
         };
         Self {
             check,

@@ -100,7 +100,7 @@ fn a_request_is_retransmitted_once_and_then_the_silence_key_decides() {
     for (silence, expected) in [
         ("fail", (Outcome::Fail(Reason::NoAnswer), Vote::Fail, false)),
         // A pass by silence abstains from the vote.
-        ("pass", (Outcome::Pass, Vote::Silent, true)),
+        ("pass", (Outcome::Pass, Vote::Abstain, true)),
     ] {
         let mut probe = Probe::start_connected(silence);
         assert_eq!(probe.advance_to(248), []);
@@ -151,7 +151,7 @@ fn silence_during_a_stall_is_not_measured() {
         }
         assert_eq!(probe.advance_to(1_002), [SocketAction::Cancel(0)]);
         let late = Outcome::NotMeasured(Unmeasured::Late);
-        assert_eq!(probe.take_result(), Some((late, Vote::Silent, false)));
+        assert_eq!(probe.take_result(), Some((late, Vote::Abstain, false)));
     }
     // The socket is not even connected before the timeout.
     let mut probe = Probe::start_udp_probe("pass");

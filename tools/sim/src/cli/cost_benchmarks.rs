@@ -39,7 +39,7 @@ fn measure_seal_and_open_us() -> (f64, f64) {
     let mut gate = Gate::new(Sealing::Sealed(ring), Rng::from_seed([1; 32]));
     let packet = Packet {
         from: sample_actor(1),
-        body: Body::Swim(Swim::News),
+        body: Body::Swim(Swim::Gossip),
         rumors: Vec::new(),
     };
     let seal = measure_us(5_000, |_| {

@@ -45,7 +45,7 @@ impl MessageClassifier {
                 | ArchivedSwim::JoinToken { .. }
                 | ArchivedSwim::Join { .. }
                 | ArchivedSwim::Welcome { .. } => 5,
-                ArchivedSwim::News => 6,
+                ArchivedSwim::Gossip => 6,
                 ArchivedSwim::View { .. } => 7,
                 ArchivedSwim::Roster => 8,
             },

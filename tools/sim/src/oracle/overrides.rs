@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use watchfire_core::overrides::{Decision, Op, POP};
+use watchfire_core::overrides::{Op, Override, POP};
 use watchfire_table::{Condition, Flags, TableVerdict};
 use watchfire_wire::Time;
 
@@ -82,7 +82,7 @@ pub(crate) fn check_overrides(world: &mut World) {
 fn compare_table_override(
     agent: &Agent,
     name: &str,
-    expected: Option<&Arc<Decision>>,
+    expected: Option<&Arc<Override>>,
     now: Time,
 ) -> (String, bool) {
     let shown = agent.table_entry(name, now);

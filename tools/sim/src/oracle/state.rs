@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::gate::GateOracle;
 use super::reports::ReportMemory;
-use watchfire_core::overrides::{Decision, DecisionId};
+use watchfire_core::overrides::{DecisionId, Override};
 use watchfire_wire::Actor;
 
 use crate::limits;
@@ -203,7 +203,7 @@ impl Coverage {
 #[derive(Debug, Default)]
 pub(crate) struct SubmittedOverrides {
     /// For each target name, the override with the highest ID and the time of its submission.
-    pub(crate) last: BTreeMap<&'static str, (Arc<Decision>, u64)>,
+    pub(crate) last: BTreeMap<&'static str, (Arc<Override>, u64)>,
     /// For each host, the ID of the last override that it accepted.
     pub(crate) by_host: BTreeMap<usize, DecisionId>,
 }

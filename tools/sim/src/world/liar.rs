@@ -10,11 +10,11 @@ use watchfire_core::gate::{Gate, Sealing};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::PacketType;
-use watchfire_wire::message::overrides::{Decision, Op as WireOp, OverridesBody};
+use watchfire_wire::message::overrides::{Op as WireOp, Override, OverridesBody};
 use watchfire_wire::message::replica::{
-    ArchivedReplica, Claim, Delta, Floor, Head, Hold, Opinion, Question, Replica, Slot, Value,
+    ArchivedReplica, Claim, Delta, Floor, Head, Hold, Opinion, ProbeRequest, Replica, Slot, Value,
 };
-use watchfire_wire::message::swim::{News, Profile, Rumor, Swim};
+use watchfire_wire::message::swim::{MemberState, Profile, Rumor, Swim};
 use watchfire_wire::message::{ArchivedBody, Body, Packet};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
@@ -145,7 +145,7 @@ impl Liar {
             epoch: u64::MAX,
             boot: u64::MAX,
         };
-        let decision = Decision {
+        let decision = Override {
             counter: u64::MAX,
             by: nobody,
             op: WireOp::Down,
@@ -162,7 +162,7 @@ impl Liar {
             hops: 0,
             decisions: vec![decision],
         }));
-        all.push(Body::Swim(Swim::News));
+        all.push(Body::Swim(Swim::Gossip));
         all
     }
 
@@ -193,14 +193,14 @@ impl Liar {
         let rumor = |about, incarnation, news| Rumor {
             about,
             incarnation,
-            news,
+            state: news,
         };
         vec![
-            rumor(about, u32::MAX, News::Suspect { by }),
-            rumor(about, u32::MAX, News::Dead { by }),
-            rumor(about, 0, News::Dead { by }),
-            rumor(buried, 0, News::Alive(profile.clone())),
-            rumor(about, u32::MAX, News::Alive(profile)),
+            rumor(about, u32::MAX, MemberState::Suspect { by }),
+            rumor(about, u32::MAX, MemberState::Dead { by }),
+            rumor(about, 0, MemberState::Dead { by }),
+            rumor(buried, 0, MemberState::Alive(profile.clone())),
+            rumor(about, u32::MAX, MemberState::Alive(profile)),
         ]
     }
 
@@ -298,7 +298,7 @@ fn forge_replication_messages(
         check,
         answer: watchfire_wire::Vote::Fail,
     };
-    let question = Question {
+    let question = ProbeRequest {
         request_id: u64::MAX,
         check,
         wait_ms: u32::MAX,

@@ -49,7 +49,7 @@ impl Ownership {
                 ctx,
                 request_id,
                 if is_own_delay {
-                    Vote::Silent
+                    Vote::Abstain
                 } else {
                     Vote::Fail
                 },

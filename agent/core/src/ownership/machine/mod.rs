@@ -16,7 +16,7 @@ mod unmeasured;
 
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{Hold, Opinion, Question};
+use watchfire_wire::message::replica::{Hold, Opinion, ProbeRequest};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
 
 use self::announced::AnnouncedChecks;
@@ -424,7 +424,7 @@ impl Ownership {
     }
 
     /// Handles a request from the live member `from` for a vote in a second opinion.
-    pub fn on_vote_request(&mut self, ctx: &mut Ctx<'_>, from: Actor, mut question: Question) {
+    pub fn on_vote_request(&mut self, ctx: &mut Ctx<'_>, from: Actor, mut question: ProbeRequest) {
         self.scale_opinion_limits(ctx.now);
         let members = &self.roster.members;
         if self.responder.has_too_many_requesters() {
@@ -478,7 +478,7 @@ impl Ownership {
                     || is_contradicted && self.paths.may_be_silent(family)
             });
         let abstains = answer == Vote::Fail && (lacks_path || !self.ready);
-        let answer = if abstains { Vote::Silent } else { answer };
+        let answer = if abstains { Vote::Abstain } else { answer };
         ctx.counters.opinions += u64::from(self.responder.on_probe_result(request_id, answer));
     }
 
@@ -503,7 +503,7 @@ impl Ownership {
     }
 
     /// Removes and returns the queued vote requests, grouped by peer.
-    pub fn take_vote_requests(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
+    pub fn take_vote_requests(&mut self) -> BTreeMap<NodeId, Vec<ProbeRequest>> {
         self.opinions.rounds.take_requests()
     }
 

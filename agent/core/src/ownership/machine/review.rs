@@ -82,7 +82,7 @@ impl Reconciler<'_, '_> {
         };
         match opinion.answer {
             Vote::Pass => self.on_overruled(ix, 1),
-            Vote::Silent if review.voter + 1 < PEERS_CALLED => {
+            Vote::Abstain if review.voter + 1 < PEERS_CALLED => {
                 self.request_review_vote(ix, review.voter + 1);
             }
             _ => {}

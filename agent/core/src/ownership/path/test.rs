@@ -104,7 +104,7 @@ impl Test {
     pub(super) fn poll_probe(&mut self, now: Time) -> Option<usize> {
         for index in 0..self.progress.len() {
             if self.progress[index].deadline.is_some_and(|at| at <= now) {
-                self.record_result(index, Vote::Silent);
+                self.record_result(index, Vote::Abstain);
             }
         }
         while self.finding.is_none() {
@@ -150,7 +150,7 @@ impl Test {
                 is_idle || !is_repeating && is_settled && !self.awaits_all && self.lost == 0;
             if is_reached && may_end {
                 self.finding = Some(Finding::Reached);
-            } else if is_idle && 2 * self.count_results(Vote::Silent) > self.open {
+            } else if is_idle && 2 * self.count_results(Vote::Abstain) > self.open {
                 self.finding = Some(Finding::Skipped);
             } else if is_idle {
                 self.finding = Some(Finding::Silent);
@@ -239,7 +239,7 @@ impl Test {
             .iter()
             .zip(&self.progress)
             .take(self.open);
-        let measured = all.filter(|(_, probe)| probe.result != Some(Vote::Silent));
+        let measured = all.filter(|(_, probe)| probe.result != Some(Vote::Abstain));
         measured.map(|(witness, probe)| (witness, probe.result == Some(Vote::Pass)))
     }
 

@@ -5,12 +5,12 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use watchfire_wire::NodeId;
-use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::message::replica::{Opinion, ProbeRequest};
 use watchfire_wire::timing::Deadlines;
 
 use crate::limits::OPINIONS;
 
-/// The bit of [`Question::wait_ms`] that requests a prompt vote, because a new field would change the
+/// The bit of [`ProbeRequest::wait_ms`] that requests a prompt vote, because a new field would change the
 /// encoding of that message.
 const PROMPT_FLAG: u32 = 1 << 31;
 
@@ -20,7 +20,7 @@ pub(crate) fn encode_limit(limit: Duration) -> Duration {
 }
 
 /// Removes the flag from `question`, and returns its limit if it requests a prompt vote.
-pub(crate) fn take_limit(question: &mut Question) -> Option<Duration> {
+pub(crate) fn take_limit(question: &mut ProbeRequest) -> Option<Duration> {
     question.wait_ms = question.wait_ms.checked_sub(PROMPT_FLAG)?;
     Some(Duration::from_millis(question.wait_ms.into()))
 }
@@ -66,7 +66,7 @@ mod tests {
         let limit = Duration::from_millis(0x123);
         assert_eq!(encode_limit(limit).as_millis(), 0x8000_0123);
         for (wait_ms, expected) in [(0x8000_0123, Some(limit)), (0x7fff_ffff, None)] {
-            let mut question = Question {
+            let mut question = ProbeRequest {
                 request_id: 1,
                 check: CheckId([2; 16]),
                 wait_ms,

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::message::replica::{Opinion, ProbeRequest};
 use watchfire_wire::timing::{Deadlines, TokenBucket};
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Vote};
 
@@ -77,11 +77,11 @@ impl Responder {
         &mut self,
         now: Time,
         from: Actor,
-        question: Question,
+        question: ProbeRequest,
         able: bool,
         linger: Duration,
     ) -> Intake {
-        let Question {
+        let ProbeRequest {
             request_id,
             check,
             wait_ms,
@@ -98,7 +98,7 @@ impl Responder {
         }
         let full = self.known.len() >= limits::OPINIONS;
         if !able || full || !self.rate.try_acquire(now) {
-            self.queue_reply(from, request_id, check, Vote::Silent);
+            self.queue_reply(from, request_id, check, Vote::Abstain);
             return Intake::Refused;
         }
         self.next += 1;
@@ -191,8 +191,8 @@ mod tests {
     const CHECK: CheckId = CheckId([3; 16]);
     const LINGER: Duration = Duration::from_secs(2);
 
-    const fn vote_request(request_id: u64) -> Question {
-        Question {
+    const fn vote_request(request_id: u64) -> ProbeRequest {
+        ProbeRequest {
             request_id,
             check: CHECK,
             wait_ms: 500,
@@ -231,7 +231,7 @@ mod tests {
         let taken = responder.on_vote_request(now, actor(2), vote_request(1), false, LINGER);
         assert_eq!(taken, Intake::Refused);
         let answers = responder.take_replies();
-        assert_eq!(answers[&actor(2)][0].answer, Vote::Silent);
+        assert_eq!(answers[&actor(2)][0].answer, Vote::Abstain);
         let probes = (2..5_000)
             .filter(|&request_id| {
                 let taken = responder.on_vote_request(

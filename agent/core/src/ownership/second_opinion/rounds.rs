@@ -8,7 +8,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
-use watchfire_wire::message::replica::{Opinion, Question};
+use watchfire_wire::message::replica::{Opinion, ProbeRequest};
 use watchfire_wire::timing::{Deadlines, TokenBucket};
 use watchfire_wire::{CheckId, NodeId, Time, Vote};
 
@@ -33,7 +33,7 @@ pub(crate) struct OpinionRounds {
     /// The time until which rounds have the longer deadline, because a vote has missed its round.
     congested_until: Time,
     /// The requests that are waiting to be sent, by peer.
-    questions: BTreeMap<NodeId, Vec<Question>>,
+    questions: BTreeMap<NodeId, Vec<ProbeRequest>>,
 }
 
 /// The failing check on which peers vote in a second opinion.
@@ -190,7 +190,7 @@ impl OpinionRounds {
         wait: Duration,
     ) -> u64 {
         self.next_ask += 1;
-        self.questions.entry(peer).or_default().push(Question {
+        self.questions.entry(peer).or_default().push(ProbeRequest {
             request_id: self.next_ask,
             check,
             wait_ms: saturating_millis(wait),
@@ -252,7 +252,7 @@ impl OpinionRounds {
         let waiting: Vec<CheckIx> = rounds.map(|(&ix, _)| ix).collect();
         waiting
             .into_iter()
-            .filter_map(|ix| self.record_vote(env, ix, node, Vote::Silent))
+            .filter_map(|ix| self.record_vote(env, ix, node, Vote::Abstain))
             .collect()
     }
 
@@ -304,7 +304,7 @@ impl OpinionRounds {
     }
 
     /// Removes and returns the queued vote requests, grouped by peer.
-    pub(crate) fn take_requests(&mut self) -> BTreeMap<NodeId, Vec<Question>> {
+    pub(crate) fn take_requests(&mut self) -> BTreeMap<NodeId, Vec<ProbeRequest>> {
         core::mem::take(&mut self.questions)
     }
 
@@ -347,7 +347,7 @@ impl OpinionRounds {
         } = env;
         let wanted = config.opinions.min(limits::PEERS_ASKED) + usize::from(round.is_tied());
         let before = round.peers.len();
-        let silent = round.count_votes(Vote::Silent);
+        let silent = round.count_votes(Vote::Abstain);
         let room = wanted
             .saturating_sub(before - silent)
             .min(limits::PEERS_CALLED - before);
@@ -400,7 +400,7 @@ impl OpinionRounds {
                 *given = Some(answer);
             }
         }
-        if answer == Vote::Silent || round.is_tied() {
+        if answer == Vote::Abstain || round.is_tied() {
             let _ = self.add_voters(env, &mut round);
         }
         if round.awaits_votes() {
@@ -414,7 +414,7 @@ impl OpinionRounds {
     fn queue_requests(&mut self, now: Time, round: &Round, from: usize) {
         for (&(peer, given), &request_id) in round.peers.iter().zip(&round.asks).skip(from) {
             if given.is_none() {
-                let question = Question {
+                let question = ProbeRequest {
                     request_id,
                     check: round.subject.check,
                     wait_ms: saturating_millis(round.ends.saturating_duration_since(now)),
@@ -489,7 +489,7 @@ mod tests {
         assert_eq!(asked, RoundStart::Running { new: true });
         let first: Vec<u64> = rounds.take_requests().keys().map(|node| node.0).collect();
         assert_eq!(first, [1, 2]);
-        assert_eq!(take_vote(&mut rounds, 1, Vote::Silent), (None, vec![3]));
+        assert_eq!(take_vote(&mut rounds, 1, Vote::Abstain), (None, vec![3]));
         assert_eq!(take_vote(&mut rounds, 2, Vote::Fail), (None, vec![]));
         assert_eq!(take_vote(&mut rounds, 3, Vote::Pass), (None, vec![4]));
         let (result, _) = take_vote(&mut rounds, 4, Vote::Fail);

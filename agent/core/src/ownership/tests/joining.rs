@@ -1,14 +1,14 @@
 //! The votes of a node that has not started to probe yet.
 
-use watchfire_wire::message::replica::Question;
+use watchfire_wire::message::replica::ProbeRequest;
 
 use super::*;
 
 #[test]
 fn a_joining_node_can_overrule_a_down_but_not_confirm_it() {
-    for (outcome, vote) in [(Vote::Pass, Vote::Pass), (Vote::Fail, Vote::Silent)] {
+    for (outcome, vote) in [(Vote::Pass, Vote::Pass), (Vote::Fail, Vote::Abstain)] {
         let mut bench = Bench::new_joining(2, 1);
-        let question = Question {
+        let question = ProbeRequest {
             request_id: 1,
             check: check_id(0),
             wait_ms: 650,

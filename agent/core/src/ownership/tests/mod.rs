@@ -69,7 +69,7 @@ fn check_id(n: u32) -> CheckId {
 fn abstain_from_all_requests(ownership: &mut Ownership, ctx: &mut Ctx<'_>) {
     for (peer, questions) in ownership.take_vote_requests() {
         let (request_id, check, answer) =
-            (questions[0].request_id, questions[0].check, Vote::Silent);
+            (questions[0].request_id, questions[0].check, Vote::Abstain);
         ownership.on_vote_received(
             ctx,
             peer,

@@ -199,7 +199,7 @@ fn each_lost_repeat_requires_three_more_timeouts() {
 #[test]
 fn a_test_that_cannot_probe_delays_a_down_by_a_limited_time() {
     let mut bench = Bench::with_networks(1, 0..9);
-    bench.fail_first_check(|_, _| Vote::Silent);
+    bench.fail_first_check(|_, _| Vote::Abstain);
     bench.advance(UNCONFIRMED_WAIT - SECOND);
     assert!(!bench.is_down(0) && !bench.ownership.checks()[0].is_current);
     bench.advance(SECOND);

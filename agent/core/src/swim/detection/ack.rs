@@ -4,7 +4,7 @@ use core::cmp::Ordering;
 use core::net::SocketAddr;
 
 use watchfire_wire::Actor;
-use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
+use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
 
 use crate::budget::Class;
 use crate::swim::members::member::State;
@@ -55,7 +55,7 @@ pub(crate) fn answer_ping(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Act
         first.push(Rumor {
             about: sender,
             incarnation: member.incarnation,
-            news: News::Dead { by },
+            state: MemberState::Dead { by },
         });
         first.push(outbox.local.alive_rumor());
     }

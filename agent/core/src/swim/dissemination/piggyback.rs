@@ -106,7 +106,7 @@ impl Piggyback {
 #[cfg(test)]
 mod tests {
     use watchfire_wire::Actor;
-    use watchfire_wire::message::swim::News;
+    use watchfire_wire::message::swim::MemberState;
 
     use super::*;
 
@@ -118,7 +118,7 @@ mod tests {
                 boot: 1,
             },
             incarnation: 0,
-            news: News::Left,
+            state: MemberState::Left,
         }
     }
 

@@ -84,7 +84,7 @@ impl Push {
                 ctx.out.push(Output::Send {
                     class: Class::News,
                     to: member.addr,
-                    body: Body::News,
+                    body: Body::Gossip,
                     rumors: rumors.clone(),
                 });
             }

@@ -8,7 +8,7 @@
 use core::net::{IpAddr, SocketAddr};
 
 use watchfire_wire::limits::MEMBERS;
-use watchfire_wire::message::swim::{ArchivedNews, ArchivedRumor, Rumor, Swim as Body};
+use watchfire_wire::message::swim::{ArchivedMemberState, ArchivedRumor, Rumor, Swim as Body};
 use watchfire_wire::{Actor, Time};
 
 use super::duplicates::Duplicates;
@@ -83,9 +83,9 @@ impl Admission {
             .any(|window| self.compute_token(from, proof.nonce, window) == proof.token);
         let mut rumors = rumors.iter();
         let sender_rumor = rumors.find(|rumor| Actor::from(&rumor.about) == sender);
-        let Some((alive_rumor, ArchivedNews::Alive(profile))) = sender_rumor
+        let Some((alive_rumor, ArchivedMemberState::Alive(profile))) = sender_rumor
             .filter(|_| is_token_valid)
-            .map(|rumor| (rumor, &rumor.news))
+            .map(|rumor| (rumor, &rumor.state))
         else {
             outbox.ctx.shared.counters.bad_joins += 1;
             return None;

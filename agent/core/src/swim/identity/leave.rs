@@ -2,7 +2,7 @@
 //! sending, so the other members do not need to suspect it.
 
 use watchfire_wire::Time;
-use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
+use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
 
 use crate::budget::Class;
 use crate::swim::limits::{LEAVE_BROADCASTS, LEAVE_FANOUT, LEAVE_INTERVAL};
@@ -61,7 +61,7 @@ impl Presence {
         let leave_rumor = Rumor {
             about: outbox.local.actor(),
             incarnation: outbox.local.incarnation(),
-            news: News::Left,
+            state: MemberState::Left,
         };
         let rng = &mut outbox.ctx.shared.rng;
         for node in outbox.members.pick_random_living(LEAVE_FANOUT, &[], rng) {
@@ -69,7 +69,7 @@ impl Presence {
                 outbox.ctx.out.push(Output::Send {
                     class: Class::Vital,
                     to: member.addr,
-                    body: Body::News,
+                    body: Body::Gossip,
                     rumors: vec![leave_rumor.clone()],
                 });
             }

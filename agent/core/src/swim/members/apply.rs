@@ -6,7 +6,7 @@ use core::net::SocketAddr;
 use rkyv::rancor::Failure;
 use watchfire_wire::limits::{KEYS, MEMBERS, NODE_NAME_BYTES};
 use watchfire_wire::message::swim::{
-    ArchivedNews, ArchivedProfile, ArchivedRumor, News, Profile, Rumor,
+    ArchivedMemberState, ArchivedProfile, ArchivedRumor, MemberState, Profile, Rumor,
 };
 use watchfire_wire::{Actor, NodeId};
 
@@ -59,11 +59,11 @@ impl<'a> Update<'a> {
     /// Creates an update from a rumor that another member sent.
     pub(crate) fn from_rumor(rumor: &'a ArchivedRumor, delivery: Delivery) -> Self {
         let about = Actor::from(&rumor.about);
-        let (state, by, profile) = match &rumor.news {
-            ArchivedNews::Alive(profile) => (State::Alive, about.node, Some(profile)),
-            ArchivedNews::Suspect { by } => (State::Suspect, by.into(), None),
-            ArchivedNews::Dead { by } => (State::Dead, by.into(), None),
-            ArchivedNews::Left => (State::Left, about.node, None),
+        let (state, by, profile) = match &rumor.state {
+            ArchivedMemberState::Alive(profile) => (State::Alive, about.node, Some(profile)),
+            ArchivedMemberState::Suspect { by } => (State::Suspect, by.into(), None),
+            ArchivedMemberState::Dead { by } => (State::Dead, by.into(), None),
+            ArchivedMemberState::Left => (State::Left, about.node, None),
         };
         Self {
             status: MemberStatus {
@@ -98,10 +98,10 @@ impl<'a> Update<'a> {
         Rumor {
             about: self.status.actor,
             incarnation: self.status.incarnation,
-            news: match self.status.state {
-                State::Dead => News::Dead { by },
-                State::Left => News::Left,
-                State::Suspect | State::Alive => News::Suspect { by },
+            state: match self.status.state {
+                State::Dead => MemberState::Dead { by },
+                State::Left => MemberState::Left,
+                State::Suspect | State::Alive => MemberState::Suspect { by },
             },
         }
     }
@@ -240,7 +240,7 @@ fn apply_alive(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) ->
     let rumor = Rumor {
         about,
         incarnation: update.status.incarnation,
-        news: News::Alive(profile),
+        state: MemberState::Alive(profile),
     };
     match update.delivery {
         Delivery::MemberList => Forwarding::Skip,

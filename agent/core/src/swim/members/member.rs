@@ -2,7 +2,7 @@
 
 use core::net::SocketAddr;
 
-use watchfire_wire::message::swim::{News, Profile, Rumor};
+use watchfire_wire::message::swim::{MemberState, Profile, Rumor};
 use watchfire_wire::{Actor, NodeId, Time};
 
 /// The state of a member in this node's view.
@@ -76,10 +76,10 @@ impl Member {
         Rumor {
             about: self.actor,
             incarnation: self.incarnation,
-            news: match self.state {
-                State::Alive | State::Suspect => News::Alive(self.profile.clone()),
-                State::Dead => News::Dead { by },
-                State::Left => News::Left,
+            state: match self.state {
+                State::Alive | State::Suspect => MemberState::Alive(self.profile.clone()),
+                State::Dead => MemberState::Dead { by },
+                State::Left => MemberState::Left,
             },
         }
     }

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use watchfire_wire::frame::FrameBuf;
-use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
+use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
 use watchfire_wire::message::{ArchivedBody, Packet, decode, encode};
 use watchfire_wire::{Actor, NodeId};
 
@@ -71,7 +71,7 @@ fn a_non_member_gets_only_a_token_no_larger_than_its_request() {
         token: 6,
         asked: true,
     };
-    for body in [ping, view, forged, Body::News, Body::Roster] {
+    for body in [ping, view, forged, Body::Gossip, Body::Roster] {
         let sent = inject_and_collect_replies(
             &mut world,
             encode_datagram(99, 0, non_member_actor(), body),
@@ -108,7 +108,7 @@ fn a_join_token_is_valid_only_for_its_address() {
         let alive = Rumor {
             about: non_member_actor(),
             incarnation: 0,
-            news: News::Alive(make_profile("newcomer", node_addr(address))),
+            state: MemberState::Alive(make_profile("newcomer", node_addr(address))),
         };
         let datagram = encode_with_rumors(address, 0, non_member_actor(), join, vec![alive]);
         world.inject_datagram(datagram, Duration::ZERO);

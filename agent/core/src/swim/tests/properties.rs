@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use proptest::prelude::*;
 use watchfire_wire::frame::FrameBuf;
-use watchfire_wire::message::swim::{News, Rumor, Swim as Body};
+use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
 use watchfire_wire::message::{Packet, decode, encode};
 use watchfire_wire::{Actor, NodeId, Time};
 
@@ -44,13 +44,13 @@ fn arb_rumor() -> impl Strategy<Value = Rumor> {
                 boot,
             },
             incarnation,
-            news: match kind {
-                0..4 => News::Alive(make_profile(name, node_addr(1 + name.len()))),
-                4 | 5 => News::Suspect {
+            state: match kind {
+                0..4 => MemberState::Alive(make_profile(name, node_addr(1 + name.len()))),
+                4 | 5 => MemberState::Suspect {
                     by: NodeId(u64::from(kind)),
                 },
-                6 => News::Dead { by: NodeId(9) },
-                _ => News::Left,
+                6 => MemberState::Dead { by: NodeId(9) },
+                _ => MemberState::Left,
             },
         },
     )
@@ -65,7 +65,7 @@ fn deliver_rumors(swim: &mut Membership, now: Time, rumors: &[Rumor]) -> Vec<Out
                 epoch: 1,
                 boot: 1,
             },
-            body: watchfire_wire::message::Body::Swim(Body::News),
+            body: watchfire_wire::message::Body::Swim(Body::Gossip),
             rumors: rumors.to_vec(),
         };
         let mut frame = FrameBuf::new();
@@ -81,7 +81,7 @@ fn deliver_rumors(swim: &mut Membership, now: Time, rumors: &[Rumor]) -> Vec<Out
 /// only after a suspicion.
 fn arb_non_death_rumor() -> impl Strategy<Value = Rumor> {
     arb_rumor().prop_filter("deaths follow suspicions", |rumor| {
-        !matches!(rumor.news, News::Dead { .. })
+        !matches!(rumor.state, MemberState::Dead { .. })
     })
 }
 
@@ -97,7 +97,7 @@ fn introduce_instances(swim: &mut Membership, rumors: &[Rumor]) {
             instances.push(Rumor {
                 about: rumor.about,
                 incarnation: 0,
-                news: News::Alive(make_profile(name, node_addr(1 + name.len()))),
+                state: MemberState::Alive(make_profile(name, node_addr(1 + name.len()))),
             });
         }
     }
@@ -173,7 +173,7 @@ proptest! {
         let accused = rumors
             .iter()
             .filter(|rumor| rumor.about == local_actor())
-            .filter(|rumor| matches!(rumor.news, News::Suspect { .. } | News::Dead { .. }))
+            .filter(|rumor| matches!(rumor.state, MemberState::Suspect { .. } | MemberState::Dead { .. }))
             .map(|rumor| rumor.incarnation)
             .max();
         if let Some(worst) = accused {

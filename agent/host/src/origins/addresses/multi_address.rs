@@ -440,10 +440,10 @@ impl MultiAddressChecks {
         let saw_all = request.parts.iter().all(|(_, result)| measured(result));
         let answer = match outcome {
             // An unmeasured address may be the one that failed for the owner, so do not vote Pass.
-            Outcome::Pass if request.combine == Combine::All && !saw_all => Vote::Silent,
+            Outcome::Pass if request.combine == Combine::All && !saw_all => Vote::Abstain,
             Outcome::Pass => Vote::Pass,
             Outcome::Fail(_) => Vote::Fail,
-            Outcome::NotMeasured(_) => Vote::Silent,
+            Outcome::NotMeasured(_) => Vote::Abstain,
         };
         Some(Report {
             check: request.check,

@@ -173,7 +173,7 @@ fn an_owner_whose_voter_passes_needs_a_second_bad_probe_and_acts_alone() {
         Some(Action::RequestVote(0))
     );
     assert_eq!(
-        send(Event::Vote(Some(Vote::Silent))),
+        send(Event::Vote(Some(Vote::Abstain))),
         Some(Action::RequestVote(1))
     );
     assert_eq!(send(Event::Vote(Some(Vote::Pass))), Some(Action::Confirm));

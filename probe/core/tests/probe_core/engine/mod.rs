@@ -249,7 +249,7 @@ fn a_second_opinion_runs_once_outside_the_schedule() {
         .collect();
     assert_eq!(
         answers,
-        [(7, Vote::Pass), (8, Vote::Fail), (9, Vote::Silent)]
+        [(7, Vote::Pass), (8, Vote::Fail), (9, Vote::Abstain)]
     );
     assert_eq!((world.starts.len(), world.engine.checks()), (3, 0));
 }

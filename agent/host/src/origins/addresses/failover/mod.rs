@@ -419,7 +419,7 @@ pub(crate) const fn opinion_report(
     let answer = match outcome {
         Outcome::Pass => Vote::Pass,
         Outcome::Fail(_) => Vote::Fail,
-        Outcome::NotMeasured(_) => Vote::Silent,
+        Outcome::NotMeasured(_) => Vote::Abstain,
     };
     Report {
         check,

@@ -265,7 +265,7 @@ fn a_second_opinion_covers_all_addresses() {
     for (last, expected) in [
         (Outcome::Pass, Vote::Pass),
         (REFUSED, Vote::Fail),
-        (late, Vote::Silent),
+        (late, Vote::Abstain),
     ] {
         let mut fixture = Fixture::with_one_active_address(40);
         fixture.origins.insert(40, last);

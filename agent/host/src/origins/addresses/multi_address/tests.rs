@@ -273,9 +273,9 @@ fn a_one_off_probe_is_reported_once_all_addresses_have_a_result() {
     for (addresses, first, second, answer) in [
         (all(), refused, Outcome::Pass, Vote::Fail),
         (any(), refused, Outcome::Pass, Vote::Pass),
-        (any(), refused, silent, Vote::Silent),
+        (any(), refused, silent, Vote::Abstain),
         // A member that can measure only one of two addresses cannot confirm that both pass.
-        (all(), Outcome::Pass, silent, Vote::Silent),
+        (all(), Outcome::Pass, silent, Vote::Abstain),
         (any(), Outcome::Pass, silent, Vote::Pass),
     ] {
         let mut fixture = Fixture::new(addresses, &[A, B]);
@@ -289,7 +289,7 @@ fn a_one_off_probe_is_reported_once_all_addresses_have_a_result() {
         assert_eq!(fixture.commands.len(), 2);
         let opinion = |outcome| ReportKind::Opinion {
             request_id: 9,
-            answer: Vote::Silent,
+            answer: Vote::Abstain,
             outcome,
             phases: Phases::default(),
         };
