@@ -3,7 +3,7 @@
 //!
 //! This crate does not interpret responses and knows nothing about other agents. A [`Prober`] owns
 //! the threads, accepts checks and returns [`Report`]s without blocking. Any thread can read its
-//! [`Statistics`]. [`once()`] runs a single probe, and a [`Benchmark`] measures the threads.
+//! [`Statistics`]. [`probe_once`] runs a single probe, and a [`Benchmark`] measures the threads.
 //!
 //! ```
 //! use std::net::TcpListener;

@@ -15,7 +15,7 @@ use crate::options::{Backend, Options};
 use crate::prober::Prober;
 use crate::tls_roots::TrustedRoots;
 
-/// The result of a single probe that [`once`] ran.
+/// The result of a single probe that [`probe_once`] ran.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OnceReport {
     /// The outcome of the probe (passed, failed or not measured), with its reason.

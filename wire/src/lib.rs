@@ -14,7 +14,7 @@
 //! use watchfire_wire::frame::{self, FrameBuf, Seal};
 //! use watchfire_wire::keys::KeyRing;
 //! use watchfire_wire::limits::DATAGRAM_BYTES;
-//! use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, access, encode};
+//! use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, decode, encode};
 //! use watchfire_wire::message::swim::{ArchivedSwim, Swim};
 //! use watchfire_wire::{Actor, NodeId};
 //!
@@ -31,11 +31,11 @@
 //! let sent = encode(&packet, DATAGRAM_BYTES, &mut buffer)?;
 //! let sent = sent.seal(PacketType::Base.code(), Seal::Keyed(id, key), &nonce);
 //!
-//! let mut received = FrameBuf::copied(sent);
-//! let header = frame::peek(received.as_slice())?;
+//! let mut received = FrameBuf::from_slice(sent);
+//! let header = frame::parse_header(received.as_slice())?;
 //! let key = header.key.and_then(|id| Some(Seal::Keyed(id, keys.get(id)?)));
-//! let body = frame::open(received.as_mut_slice(), key.expect("the key is in the ring"))?;
-//! let read = access(body)?;
+//! let body = frame::decrypt(received.as_mut_slice(), key.expect("the key is in the ring"))?;
+//! let read = decode(body)?;
 //! assert_eq!(Actor::from(&read.from), packet.from);
 //! assert!(matches!(&read.body, ArchivedBody::Swim(ArchivedSwim::Nack { seq }) if *seq == 5));
 //! # Ok::<(), Box<dyn std::error::Error>>(())

@@ -41,7 +41,7 @@
 //!     }
 //!     for (from, to, bytes) in network {
 //! // A node decrypts a frame in place, so the buffer must be aligned.
-//!         let mut frame = FrameBuf::copied(&bytes);
+//!         let mut frame = FrameBuf::from_slice(&bytes);
 //!         let (bytes, age) = (frame.as_mut_slice(), Duration::ZERO);
 //!         let to = usize::from(to == addr(1));
 //!         nodes[to].handle(now, Input::Datagram { from, bytes, age });

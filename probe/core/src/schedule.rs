@@ -4,7 +4,7 @@
 //! every server and after every restart. The caller samples the wall clock once to build the
 //! [`Schedule`]. All later times are monotonic, so a clock step has no effect.
 //!
-//! Waking a thread costs more than a probe. The schedule therefore [batches](Schedule::gather)
+//! Waking a thread costs more than a probe. The schedule therefore [batches](Schedule::set_batching_rate)
 //! starts by rounding phases down to a grid that is coarse enough for several probes to start
 //! together.
 

@@ -18,7 +18,7 @@ pub struct Options {
     pub checks: usize,
     /// The faults to inject.
     pub faults: FaultSet,
-    /// The fraction of datagrams that [`Fault::Loss`] drops.
+    /// The fraction of datagrams that [`Fault::Loss`](crate::faults::Fault::Loss) drops.
     pub loss: f64,
     /// The check interval, in microseconds.
     pub interval_us: u64,

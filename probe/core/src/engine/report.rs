@@ -42,7 +42,8 @@ pub struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportKind {
     /// A probe passed or failed. The first such probe after a start, after
-    /// [`Engine::report_next_outcome`](super::Engine::request_report) or after unmeasured probes is always reported.
+    /// [`Engine::report_next_outcome`](super::Engine::report_next_outcome) or after unmeasured
+    /// probes is always reported.
     /// Others are reported if they change the verdict, start or end a run of contradicting
     /// outcomes, or change the degraded state. So is the first connect timeout or refusal of a
     /// check that was Down for another reason.
