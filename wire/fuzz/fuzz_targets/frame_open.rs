@@ -5,16 +5,16 @@
 use libfuzzer_sys::fuzz_target;
 use watchfire_wire::frame::{self, FrameBuf, Seal};
 use watchfire_wire::keys::{Key, KeyId};
-use watchfire_wire::message::access;
+use watchfire_wire::message::decode;
 
 const KEY: KeyId = KeyId::new(1).expect("not 0");
 
 fuzz_target!(|bytes: &[u8]| {
     let key = Key::from_bytes(&[7; 32]);
-    let mut sealed = FrameBuf::copied(bytes);
-    assert!(frame::open(sealed.as_mut_slice(), Seal::Keyed(KEY, &key)).is_err());
-    let mut checked = FrameBuf::copied(bytes);
-    if let Ok(body) = frame::open(checked.as_mut_slice(), Seal::Checksum) {
-        let _ = access(body);
+    let mut sealed = FrameBuf::from_slice(bytes);
+    assert!(frame::decrypt(sealed.as_mut_slice(), Seal::Keyed(KEY, &key)).is_err());
+    let mut checked = FrameBuf::from_slice(bytes);
+    if let Ok(body) = frame::decrypt(checked.as_mut_slice(), Seal::Checksum) {
+        let _ = decode(body);
     }
 });

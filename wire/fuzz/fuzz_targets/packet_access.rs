@@ -7,18 +7,18 @@ use core::net::SocketAddr;
 use libfuzzer_sys::fuzz_target;
 use watchfire_wire::Actor;
 use watchfire_wire::frame::FrameBuf;
-use watchfire_wire::message::access;
+use watchfire_wire::message::decode;
 use watchfire_wire::message::swim::ArchivedMemberState;
 
 fuzz_target!(|body: &[u8]| {
-    let aligned = FrameBuf::copied(body);
-    let Ok(packet) = access(aligned.as_slice()) else {
+    let aligned = FrameBuf::from_slice(body);
+    let Ok(packet) = decode(aligned.as_slice()) else {
         return;
     };
     let mut seen = Actor::from(&packet.from).epoch;
     for rumor in packet.rumors.iter() {
         seen ^= Actor::from(&rumor.about).boot;
-        if let ArchivedMemberState::Alive(profile) = &rumor.news {
+        if let ArchivedMemberState::Alive(profile) = &rumor.state {
             seen ^= profile.name.len() as u64 + u64::from(SocketAddr::from(&profile.addr).port());
         }
     }
