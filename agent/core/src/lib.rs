@@ -27,7 +27,7 @@
 //! };
 //! let mut nodes = [start(0), start(1)];
 //!
-//! while nodes.iter().any(|node| node.living() < 2) {
+//! while nodes.iter().any(|node| node.live_member_count() < 2) {
 //!     now = nodes.iter().map(Node::next_timeout).min().expect("two nodes").max(now);
 //!     assert!(now < Time::ZERO + Duration::from_secs(5), "discovery timed out");
 //!     let mut network = Vec::new();
