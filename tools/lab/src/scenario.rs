@@ -199,17 +199,20 @@ impl PopSpec {
 
     /// Copies the timing from `[defaults]` of the agent configuration `example`.
     fn adopt_timing(&mut self, mut example: toml::Table) -> Result<()> {
+        /// The agent's timeout for a check that sets none.
+        const DEFAULT_TIMEOUT: Length = Length(Duration::from_secs(2));
         #[derive(Deserialize)]
         struct Timing {
             interval: Length,
-            timeout: Length,
+            timeout: Option<Length>,
             fast_interval: Option<Length>,
             rise: u8,
             fall: u8,
         }
         let defaults = example.remove("defaults").context("the table is missing")?;
         let timing = Timing::deserialize(defaults)?;
-        (self.interval, self.timeout) = (timing.interval, timing.timeout);
+        self.interval = timing.interval;
+        self.timeout = timing.timeout.unwrap_or(DEFAULT_TIMEOUT);
         self.fast_interval = timing.fast_interval.unwrap_or(timing.interval);
         (self.rise, self.fall) = (timing.rise, timing.fall);
         Ok(())
@@ -495,6 +498,10 @@ mod tests {
         pop.adopt_timing(example.parse().unwrap()).unwrap();
         let seconds = [pop.interval, pop.fast_interval, pop.timeout].map(|it| it.0.as_secs());
         assert_eq!((seconds, pop.rise, pop.fall), ([3, 3, 7], 4, 5));
+
+        let packaged = include_str!("../../../agent/examples/agent.toml");
+        pop.adopt_timing(packaged.parse().unwrap()).unwrap();
+        assert_eq!([pop.interval.0.as_secs(), pop.timeout.0.as_secs()], [1, 2]);
     }
 
     #[test]
