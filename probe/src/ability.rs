@@ -135,7 +135,7 @@ impl HostCapabilities {
 
     /// Returns the IP address families in which this host can reach other hosts.
     #[must_use]
-    pub fn families(&self) -> Families {
+    pub(crate) fn families(&self) -> Families {
         *self.families.get_or_init(Families::detect)
     }
 

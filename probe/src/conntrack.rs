@@ -15,7 +15,6 @@ use crate::limits::{CONNTRACK_POLL, CONNTRACK_PRESSURE_PERCENT, FAULT_LOG_EVERY}
 
 /// The usage of the connection tracking table in this network namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Conntrack {
     /// The number of entries in the table (`net.netfilter.nf_conntrack_count`).
     pub count: u64,

@@ -209,7 +209,7 @@ impl Prober {
     /// Sets whether a check uses its `fast_interval` while its verdict is Unknown or its last
     /// outcome contradicts the verdict. The default is `true`. Each thread applies the setting in
     /// its next loop iteration.
-    pub fn set_fast_interval_enabled(&mut self, use_fast_interval: bool) {
+    pub(crate) fn set_fast_interval_enabled(&mut self, use_fast_interval: bool) {
         for handle in &self.threads {
             handle
                 .mailbox

@@ -51,7 +51,7 @@ impl From<&ArchivedAddr> for SocketAddr {
 
 /// Makes rkyv archive a [`SocketAddr`] field as an [`Addr`].
 #[derive(Debug)]
-pub struct AsAddr;
+pub(crate) struct AsAddr;
 
 impl ArchiveWith<SocketAddr> for AsAddr {
     type Archived = ArchivedAddr;

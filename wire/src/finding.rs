@@ -6,7 +6,6 @@
     feature = "gossip",
     derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)
 )]
-#[non_exhaustive]
 pub enum Severity {
     /// The sender does not count successes.
     Uncounted,
@@ -49,7 +48,6 @@ impl Severity {
     feature = "gossip",
     derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)
 )]
-#[non_exhaustive]
 pub struct Finding {
     /// Whether the proxy failed to connect, which a client cannot provoke.
     pub is_connect_failure: bool,

@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// A `node.name` that two running agents use.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct DuplicateName {
     /// The name.
     pub name: String,
@@ -17,7 +16,6 @@ pub struct DuplicateName {
 
 /// A source of gossip datagrams that do not match this agent's keys.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct RejectedSender {
     /// The source address of the datagrams, which is not authenticated.
     pub address: String,
@@ -31,7 +29,6 @@ pub struct RejectedSender {
 
 /// A write to the state directory that is slow or does not finish.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct SlowWrite {
     /// The path of the file.
     pub file: String,

@@ -6,7 +6,6 @@ use utoipa::ToSchema;
 /// The text with which `watchfire why` and the status page explain a verdict. Its wording can change
 /// in any release.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Explanation {
     /// The sentence that states the origin's verdict on this server.
     pub headline: String,
@@ -24,7 +23,6 @@ impl Explanation {
 
 /// One detail of an explanation.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Fact {
     /// The subject, such as `owner`. It is in capitals if it needs attention, and empty if the text
     /// continues the previous fact.

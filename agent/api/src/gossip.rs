@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// A lasting fault that keeps verdicts from reaching this server, or keeps it out of the POP.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct GossipFault {
     /// `transfer_stalled` (TCP), `request_unanswered` (UDP) or `wrong_source` if one member's verdicts are
     /// missing. `ignored`, `join_unfinished` or `join_from_wrong_source` if the POP has not admitted this agent.

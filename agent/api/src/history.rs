@@ -7,7 +7,6 @@ use utoipa::{IntoParams, ToSchema};
 #[derive(Clone, Debug, Default, Deserialize, IntoParams, PartialEq, Eq, Serialize)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct HistoryQuery {
     /// Omits spans that ended before this time, in Unix milliseconds.
     pub since_ms: u64,
@@ -27,7 +26,6 @@ pub struct HistoryQuery {
 /// The part of one server's history that matches a query.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ServerHistory {
     /// The server's name.
     pub node: String,
@@ -44,7 +42,6 @@ pub struct ServerHistory {
 /// A period in which an agent was running and recording.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RecordedPeriod {
     /// The start, in Unix milliseconds.
     pub began_ms: u64,
@@ -73,7 +70,6 @@ pub struct RecordedPeriod {
     ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum SpanKind {
     /// The POP's verdict was Down.
     Down,
@@ -118,7 +114,6 @@ impl SpanKind {
 /// A period in which one state applied to an origin, or to all origins, on one server.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct HistorySpan {
     /// The state.
     pub kind: SpanKind,

@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// A fault of this server because of which the agent cannot measure some origins.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct HostFaultStatus {
     /// The kind of fault: `conntrack_table_full`, `neighbour_table_full` or `link_lost`.
     pub cause: String,
@@ -19,7 +18,6 @@ pub struct HostFaultStatus {
 
 /// The results of the tests of `watchfire doctor` that depend on the agent's process.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct HostDiagnosis {
     /// The agent's process ID in its own PID namespace.
     pub pid: u32,
@@ -33,7 +31,6 @@ pub struct HostDiagnosis {
 
 /// The result of one test.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct HostFinding {
     /// The subject of the test, such as `open files`.
     pub what: String,

@@ -12,4 +12,4 @@ pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum size of an admin API response that a subcommand reads, in bytes. If the response is
 /// larger, the subcommand fails.
-pub const ANSWER_BYTES: usize = 512 << 20;
+pub(crate) const ANSWER_BYTES: usize = 512 << 20;

@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// The state that is particular to this server, such as the origins that it alone cannot reach.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct LocalStatus {
     /// The number of checks that are Down in this server's table only.
     pub checks_down: usize,
@@ -94,7 +93,6 @@ pub struct LocalStatus {
 /// An origin that is Up, but whose last probes have failed or are overdue. Proxies prefer the other
 /// servers of a pool that can spare it.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct AvoidedOrigin {
     /// The origin's name.
     pub origin: String,
@@ -104,7 +102,6 @@ pub struct AvoidedOrigin {
 
 /// An origin that the local proxy has reported, and that this server cannot probe.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct UnmeasuredOrigin {
     /// The origin's name.
     pub origin: String,
@@ -116,7 +113,6 @@ pub struct UnmeasuredOrigin {
 
 /// A period in which this server's table has flagged an origin as avoided.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct RecentAvoidance {
     /// The start, in Unix milliseconds.
     pub began_ms: u64,
@@ -130,7 +126,6 @@ pub struct RecentAvoidance {
 
 /// An origin with a check that is Down in this server's table only.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct LocalDown {
     /// The origin's name.
     pub origin: String,

@@ -7,7 +7,6 @@ use utoipa::{IntoParams, ToSchema};
 #[derive(Clone, Debug, Default, Deserialize, IntoParams, PartialEq, Eq, Serialize)]
 #[into_params(parameter_in = Query)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct OutagesQuery {
     /// The start of the period, in Unix milliseconds. By default, the period starts with the record.
     pub since_ms: u64,
@@ -27,7 +26,6 @@ pub struct OutagesQuery {
 
 /// The outages of a period, and their summary.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct OutageReport {
     /// The start of the period, in Unix milliseconds. It is never before the start of the record.
     pub since_ms: u64,
@@ -59,7 +57,6 @@ pub struct OutageReport {
 
 /// A period during which an agent was running and recording.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct RecordedRange {
     /// The start, in Unix milliseconds.
     pub start_ms: u64,
@@ -69,7 +66,6 @@ pub struct RecordedRange {
 
 /// A member whose history could not be read.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct UnansweredMember {
     /// The member's name.
     pub name: String,
@@ -81,7 +77,6 @@ pub struct UnansweredMember {
 
 /// A period during which at least one server routed no requests, or fewer, to an origin.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Outage {
     /// The origin's name.
     pub origin: String,
@@ -124,7 +119,6 @@ pub struct Outage {
 
 /// Outages of several origins that began together, such as those of a lost data centre.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct OutageGroup {
     /// The kind of all outages in the group.
     pub kind: String,
@@ -140,7 +134,6 @@ pub struct OutageGroup {
 
 /// The downtime of an origin or a pool during the recorded parts of the period.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct OutageSummary {
     /// The name of the origin or pool.
     pub name: String,

@@ -7,7 +7,6 @@ use crate::Dispute;
 
 /// A proxy whose configuration the agent follows.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct FollowedProxy {
     /// The kind of proxy: `haproxy`, `nginx`, `envoy` or `varnish`.
     pub kind: String,
@@ -31,7 +30,6 @@ pub struct FollowedProxy {
 
 /// The servers of a proxy to which verdicts apply and do not apply.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Coverage {
     /// The number of servers that match a probed origin, whose verdict then decides for them.
     pub covered: usize,
@@ -51,7 +49,6 @@ pub struct Coverage {
 
 /// A server, or a group of servers, to which no verdict applies.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct UncoveredServer {
     /// The name or the address that identifies the server in the proxy's configuration.
     pub server: String,
@@ -72,7 +69,6 @@ impl UncoveredServer {
 /// The totals of the dry runs for one kind of proxy on this server.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TrialSummary {
     /// The kind of proxy: `haproxy` or `varnish`.
     pub kind: String,
@@ -98,7 +94,6 @@ pub struct TrialSummary {
 
 /// The probes of a proxy's own checks, as far as the agent has converted them.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct OwnProbes {
     /// The probes per hour that the proxy sends.
     pub running_per_hour: u64,
@@ -108,7 +103,6 @@ pub struct OwnProbes {
 
 /// The summary that `watchfire status`, `watchfire top` and the status page share.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Overview {
     /// The states that need attention, the most far-reaching first.
     pub problems: Vec<Problem>,
@@ -120,7 +114,6 @@ pub struct Overview {
 
 /// A state that needs attention.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Problem {
     /// The kind of problem, such as `REJECTED`.
     pub label: String,

@@ -185,7 +185,6 @@ pub struct SourceStatus {
 
 /// The state of a proxy module or a `watchfire sync` process, as a reader of the table.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct IntegrationStatus {
     /// The integration's description of itself.
     pub name: String,
@@ -224,7 +223,6 @@ pub struct IntegrationStatus {
 
 /// A lasting difference between a converted check and the proxy's own check.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Dispute {
     /// The proxy's name for the server.
     pub server: String,
@@ -238,7 +236,6 @@ pub struct Dispute {
 
 /// The state of a `watchfire sync` process, which applies the verdicts to a proxy.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct SyncStatus {
     /// The path of the proxy's runtime socket.
     pub socket: String,

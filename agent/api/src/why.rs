@@ -283,7 +283,6 @@ pub struct MemberProbeResult {
 
 /// The complete response of `GET /v1/why`.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct WhyDetails {
     /// The verdict and its history.
     #[serde(flatten)]

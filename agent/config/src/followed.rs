@@ -17,7 +17,6 @@ use crate::source::{ConfigError, Source};
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "the variants are the programs' names")]
-#[non_exhaustive]
 pub enum Proxy {
     Haproxy,
     Nginx,
@@ -57,7 +56,6 @@ impl Proxy {
 
 /// The configuration of a proxy, with everything that its conversion needs.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct ProxyFiles {
     /// The proxy program.
     pub kind: Proxy,
@@ -98,7 +96,6 @@ impl fmt::Display for ProxyFiles {
 
 /// The settings for following a proxy's configuration.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Followed {
     /// The configuration to convert.
     pub proxy: ProxyFiles,

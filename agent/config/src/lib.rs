@@ -70,8 +70,8 @@ pub use named_files::{read_headers_file, to_sensitive_headers};
 #[cfg(feature = "nats")]
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
 pub use origins::{
-    FileIndex, FileOrigin, FileOrigins, OriginDefaults, OriginSet, PackedOrigins, Scope,
-    StoredOrigins, delayed, expand, generated, is_origins_file, merge, parse,
+    FileIndex, FileOrigin, FileOrigins, OriginDefaults, OriginSet, Scope, StoredOrigins, delayed,
+    expand, generated, is_origins_file, merge, parse,
 };
 pub use probe::{USER_AGENT, user_agent};
 pub use quota::{QuotaUsage, Quotas};

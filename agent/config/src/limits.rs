@@ -35,7 +35,7 @@ pub const PEM_FILE_BYTES: u64 = 256 * 1_024;
 pub const WATCHED_FILES: usize = 1_024;
 
 /// Maximum duration that any key accepts. A configuration with a longer duration is rejected.
-pub const DURATION_MAX: Duration = Duration::from_secs(24 * 3_600);
+pub(crate) const DURATION_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// Maximum number of `[tenants.NAME]` sections in `agent.toml`. A configuration with more sections
 /// is rejected.
@@ -47,15 +47,15 @@ pub const NAMESERVERS: usize = 8;
 
 /// Maximum value of `resolver.queries_per_s`, in DNS queries per second. A configuration with a
 /// larger value is rejected.
-pub const QUERIES_PER_S_MAX: i64 = 100_000;
+pub(crate) const QUERIES_PER_S_MAX: i64 = 100_000;
 
 /// Minimum interval between requests to the control plane (`origins.remote.every`). A configuration
 /// with a shorter interval is rejected.
-pub const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Maximum number of `[[origins.proxy]]` sections in `agent.toml`, and of `[[origins.follow]]`
 /// sections. A configuration with more sections is rejected.
 pub const PROXY_SOURCES: usize = 64;
 
 /// The most DNS names in `gossip.join`. A longer list is an error.
-pub const JOIN_NAMES: usize = 64;
+pub(crate) const JOIN_NAMES: usize = 64;

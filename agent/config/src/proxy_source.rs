@@ -28,7 +28,6 @@ const RESERVED_KEYS: [&str; 5] = ["name", "address", "addresses", "url", "use"];
 
 /// The settings for polling a running proxy for its servers, which the agent checks as origins.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct ProxySource {
     /// The proxy program.
     pub kind: ProxyKind,
@@ -89,7 +88,6 @@ impl fmt::Display for ProxySource {
 /// The check settings for the servers of every pool (HAProxy backend or Envoy cluster) whose name
 /// matches a pattern.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct PoolTemplate {
     /// The glob patterns that select backends or clusters by name.
     pub patterns: Vec<Pattern>,

@@ -190,7 +190,7 @@ impl NameTemplate {
 impl Remote {
     /// Returns whether the service discovery `label` is listed in `origins.remote.ignore_labels`,
     /// so that it must not set an origin key.
-    pub fn ignores(&self, label: &str) -> bool {
+    pub(crate) fn ignores(&self, label: &str) -> bool {
         self.ignore_labels.iter().any(|ignored| ignored == label)
     }
 

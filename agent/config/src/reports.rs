@@ -12,7 +12,6 @@ pub const REPORTS_SOCKET: &str = "/run/watchfire/reports.sock";
 
 /// The socket on which the agent receives failure reports.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct ReportsConfig {
     /// The path of the Unix datagram socket.
     pub socket: PathBuf,

@@ -134,7 +134,7 @@ impl Source {
     /// # Errors
     ///
     /// The file is missing, unreadable, not a regular file, too large or not UTF-8.
-    pub fn read_text(path: &Path) -> Result<String, ConfigError> {
+    pub(crate) fn read_text(path: &Path) -> Result<String, ConfigError> {
         let error = |what: String, hint: &str| ConfigError::for_file(path, what, hint);
         let (meta, bytes) = read_regular_file(path, FILE_BYTES).map_err(|unread| match unread {
             ReadError::Failed(e) => {
@@ -269,7 +269,7 @@ impl Source {
 
     /// Returns the number of the line that contains the start of the byte range `span`, counted
     /// from 1.
-    pub fn line(&self, span: Range<usize>) -> usize {
+    pub(crate) fn line(&self, span: Range<usize>) -> usize {
         let ends = memchr::memchr_iter(b'\n', self.text.as_bytes());
         let ends =
             (self.line_ends).get_or_init(|| ends.map_while(|at| at.try_into().ok()).collect());

@@ -27,7 +27,7 @@ const FLAGS: [&str; 7] = [
 
 /// Converts `text` to the TOML type that `key` expects, because service discovery labels are always
 /// strings. If the conversion fails, the value stays a string, and the origin parser rejects it.
-pub fn typed_value_from_text(key: &str, text: String) -> Toml {
+pub(crate) fn typed_value_from_text(key: &str, text: String) -> Toml {
     let typed = if NUMBERS.contains(&key) {
         text.parse().ok().map(Toml::Integer)
     } else if FLAGS.contains(&key) {

@@ -13,7 +13,6 @@ pub(crate) const URL: &str = "url";
 
 /// The parts of a check's URL, `KIND://HOST:PORT/PATH`, in an origins file or on the command line.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct CheckUrl<'a> {
     /// The name of the check kind.
     pub kind: &'static str,

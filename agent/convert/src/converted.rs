@@ -74,7 +74,6 @@ pub struct Converted {
 
 /// A server, or a group of servers, to which no verdict applies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Uncovered {
     /// The name or the address that identifies the server in the proxy's configuration.
     pub server: String,
@@ -87,7 +86,7 @@ pub struct Uncovered {
 
 impl Uncovered {
     /// Records that `server` is not covered because of `cause`.
-    pub fn new(server: impl Into<String>, cause: impl Into<String>) -> Self {
+    pub(crate) fn new(server: impl Into<String>, cause: impl Into<String>) -> Self {
         Self {
             server: server.into(),
             cause: cause.into(),
@@ -98,7 +97,6 @@ impl Uncovered {
 
 /// A server that has an origin, but still depends on the proxy's own check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct OwnCheck {
     /// The name of the server's origin.
     pub origin: String,
@@ -109,7 +107,6 @@ pub struct OwnCheck {
 /// The reason why an origin's verdict does not replace the proxy's check of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum OwnCheckCause {
     /// The origin has a host name, so its verdict can describe another address than the proxy uses.
     HostName,

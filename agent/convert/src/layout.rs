@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 /// The layout of a configuration. Only the fields of the converted program are filled.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Layout {
     /// HAProxy's Unix sockets with `level admin`.
     pub admin_sockets: Vec<AdminSocket>,
@@ -20,7 +19,6 @@ pub struct Layout {
 
 /// A `stats socket` of HAProxy.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct AdminSocket {
     /// The socket's path.
     pub path: String,
@@ -32,7 +30,6 @@ pub struct AdminSocket {
 
 /// The directives in nginx's main context.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct NginxLayout {
     /// Whether the input is the output of `nginx -T`.
     pub is_dump: bool,
@@ -50,7 +47,6 @@ pub struct NginxLayout {
 
 /// A block in nginx's main context.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct NginxBlock {
     /// The block's directive.
     pub name: String,
@@ -70,7 +66,6 @@ pub struct NginxBlock {
 
 /// The settings of an Envoy cluster that interact with Watchfire's module.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct EnvoyCluster {
     /// The cluster's name.
     pub name: String,

@@ -52,7 +52,7 @@ pub use self::write::file;
 ///
 /// The input is unreadable or larger than [`watchfire_config::limits::FILE_BYTES`], or
 /// [`convert`] fails.
-pub fn convert_path(program: Program, path: &Path) -> Result<Converted, ConfigError> {
+pub(crate) fn convert_path(program: Program, path: &Path) -> Result<Converted, ConfigError> {
     Input::read(&[path.to_owned()])?.convert(program)
 }
 

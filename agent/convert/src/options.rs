@@ -7,7 +7,6 @@ use watchfire_config::followed::Mounts;
 
 /// The settings of [`Input::convert_with`](crate::Input::convert_with).
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Options {
     /// HAProxy's environment variables, or `None` to use those of this process.
     pub variables: Option<BTreeMap<String, String>>,
@@ -24,7 +23,6 @@ pub struct Options {
 
 /// Selects the servers of Envoy and Varnish that become origins without a check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Checks {
     /// No server does.
     #[default]
@@ -38,7 +36,6 @@ pub enum Checks {
 
 /// A file that a conversion has tried to read, or a directory that it has listed.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Dependency {
     /// The path of the file or directory.
     pub path: PathBuf,

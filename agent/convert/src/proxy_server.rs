@@ -8,7 +8,6 @@ use crate::avoidance::{Obstacle, only_moves_clients};
 
 /// The names and addresses by which an integration matches a server to an origin.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ProxyServer {
     /// The upstream, backend or cluster, or an empty string.
     pub pool: String,

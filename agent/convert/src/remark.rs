@@ -35,7 +35,6 @@ fn shortened(text: String) -> String {
 
 /// The consequence of a [`Remark`] for the operator, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub enum Severity {
     /// The conversion is exact if an assumption about the proxy's environment holds.
     Assumption,
@@ -47,7 +46,6 @@ pub enum Severity {
 
 /// A message about a setting in a proxy's configuration that was skipped or converted inexactly.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-#[non_exhaustive]
 pub struct Remark {
     /// The file of the setting, if the input has several files.
     #[serde(skip_serializing_if = "Option::is_none")]

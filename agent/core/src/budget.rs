@@ -48,7 +48,7 @@ pub enum Class {
 
 impl Class {
     /// All traffic classes, from the lowest priority to the highest.
-    pub const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Echo,
         Self::Repair,
         Self::News,
@@ -62,7 +62,7 @@ impl Class {
 
     /// Returns the name of this class for use as a metric label.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Echo => "echo",
             Self::Repair => "repair",
@@ -78,7 +78,7 @@ impl Class {
 
     /// Returns the name of the counter for withheld datagrams of this class.
     #[must_use]
-    pub const fn withheld_counter_name(self) -> &'static str {
+    pub(crate) const fn withheld_counter_name(self) -> &'static str {
         match self {
             Self::Echo => "datagrams_withheld_echo",
             Self::Repair => "datagrams_withheld_repair",
@@ -113,19 +113,19 @@ impl Class {
 /// A snapshot of the datagram bucket's level. Protocol components spend from a copy while they
 /// decide what to send, and the node charges the actual datagrams to its [`Budget`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Allowance {
+pub(crate) struct Allowance {
     milli_tokens: i64,
 }
 
 impl Allowance {
     /// The allowance of a full bucket.
-    pub const FULL: Self = Self {
+    pub(crate) const FULL: Self = Self {
         milli_tokens: to_milli_tokens(DATAGRAM_BURST),
     };
 
     /// Returns `true` if a datagram of `class` may be sent.
     #[must_use]
-    pub const fn allows(self, class: Class) -> bool {
+    pub(crate) const fn allows(self, class: Class) -> bool {
         self.milli_tokens > class.reserved_milli_tokens()
     }
 
@@ -138,7 +138,7 @@ impl Allowance {
 
     /// Deducts one datagram if `class` may send one. Returns `true` if the datagram may be sent.
     #[must_use]
-    pub const fn try_spend(&mut self, class: Class) -> bool {
+    pub(crate) const fn try_spend(&mut self, class: Class) -> bool {
         let granted = self.allows(class);
         if granted {
             self.milli_tokens -= to_milli_tokens(1);
@@ -147,20 +147,20 @@ impl Allowance {
     }
 
     /// Deducts one datagram, regardless of the remaining allowance.
-    pub const fn force_spend(&mut self) {
+    pub(crate) const fn force_spend(&mut self) {
         self.milli_tokens -= to_milli_tokens(1);
     }
 
     /// Returns the number of datagrams of `class` that may be sent now.
     #[must_use]
-    pub fn available_datagrams(self, class: Class) -> usize {
+    pub(crate) fn available_datagrams(self, class: Class) -> usize {
         let above = (self.milli_tokens - class.reserved_milli_tokens()).max(0);
         usize::try_from(above / to_milli_tokens(1)).unwrap_or(0)
     }
 
     /// Returns the bucket's fill level in tenths, from 0 (empty) to 10 (full).
     #[must_use]
-    pub fn fill_tenths(self) -> u32 {
+    pub(crate) fn fill_tenths(self) -> u32 {
         let tenths = self.milli_tokens.max(0) * 10 / to_milli_tokens(DATAGRAM_BURST);
         u32::try_from(tenths).unwrap_or(10)
     }
@@ -182,7 +182,7 @@ impl Allowance {
 /// The token buckets that limit one node's datagrams, acks per peer and bulk bytes. The datagram
 /// bucket and the bulk bucket are always refilled together.
 #[derive(Clone, Debug)]
-pub struct Budget {
+pub(crate) struct Budget {
     /// The bucket for datagrams, in thousandths of a datagram.
     datagrams: TokenBucket,
     /// The bucket for bulk streams, in bytes.
@@ -195,7 +195,7 @@ pub struct Budget {
 impl Budget {
     /// Creates a budget whose buckets are full.
     #[must_use]
-    pub const fn new(_now: Time) -> Self {
+    pub(crate) const fn new(_now: Time) -> Self {
         Self {
             datagrams: datagram_bucket(DATAGRAMS_PER_SECOND, DATAGRAM_BURST),
             bulk: TokenBucket::metered(BULK_BYTES_PER_SECOND as i64, 1_000_000, BULK_BURST as i64),
@@ -207,7 +207,7 @@ impl Budget {
 
     /// Refills the buckets, and returns the datagram allowance at `now`.
     #[inline]
-    pub fn allowance(&mut self, now: Time) -> Allowance {
+    pub(crate) fn allowance(&mut self, now: Time) -> Allowance {
         self.bulk.refill(now);
         Allowance {
             milli_tokens: self.datagrams.refill(now),
@@ -215,7 +215,7 @@ impl Budget {
     }
 
     /// Charges a sent datagram of size `bytes` to the datagram bucket.
-    pub fn charge_datagram(&mut self, now: Time, bytes: usize) {
+    pub(crate) fn charge_datagram(&mut self, now: Time, bytes: usize) {
         self.bulk.refill(now);
         self.datagrams.spend(now, datagram_cost_milli(bytes));
     }
@@ -223,7 +223,7 @@ impl Budget {
     /// Takes a token from the ack bucket of `to`, and returns `true` if the ack may be sent. Each
     /// address has its own bucket, so that a peer that floods this node with pings cannot use up
     /// the acks of other peers.
-    pub fn try_grant_ack(&mut self, now: Time, to: SocketAddr) -> bool {
+    pub(crate) fn try_grant_ack(&mut self, now: Time, to: SocketAddr) -> bool {
         let full = to_milli_tokens(ACK_BURST_PER_PEER);
         if self.acks.len() >= crate::limits::ACK_BUCKETS && !self.acks.contains_key(&to) {
             // A full bucket is equivalent to a missing one, so it can be dropped.
@@ -244,7 +244,7 @@ impl Budget {
 
     /// Returns `true` if a frame may be sent on a bulk stream at `now`, and counts a deferral
     /// otherwise. One frame may overdraw the bucket, in which case the next frame waits.
-    pub fn try_grant_bulk_frame(&mut self, now: Time) -> bool {
+    pub(crate) fn try_grant_bulk_frame(&mut self, now: Time) -> bool {
         self.datagrams.refill(now);
         let is_granted = self.bulk.refill(now) > 0;
         if !is_granted {
@@ -254,7 +254,7 @@ impl Budget {
     }
 
     /// Charges a sent bulk frame of size `bytes` to the bulk bucket.
-    pub fn charge_bulk_frame(&mut self, now: Time, bytes: usize) {
+    pub(crate) fn charge_bulk_frame(&mut self, now: Time, bytes: usize) {
         let cost = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.datagrams.refill(now);
         self.bulk.spend(now, cost);
@@ -262,7 +262,7 @@ impl Budget {
 
     /// Returns the earliest time at which the next bulk frame may be sent.
     #[must_use]
-    pub fn next_bulk_send_time(&self) -> Time {
+    pub(crate) fn next_bulk_send_time(&self) -> Time {
         if self.bulk.level_at(Time::ZERO) > 0 {
             return Time::ZERO;
         }
@@ -270,19 +270,19 @@ impl Budget {
     }
 
     /// Counts a datagram of `class` that was not sent because the budget did not allow it.
-    pub const fn record_withheld(&mut self, class: Class) {
+    pub(crate) const fn record_withheld(&mut self, class: Class) {
         self.withheld[class as usize] += 1;
     }
 
     /// Returns the number of withheld datagrams for each class, in the order of [`Class::ALL`].
     #[must_use]
-    pub const fn withheld_counts(&self) -> &[u64; Class::ALL.len()] {
+    pub(crate) const fn withheld_counts(&self) -> &[u64; Class::ALL.len()] {
         &self.withheld
     }
 
     /// Returns how many times a bulk frame had to wait for the bulk bucket.
     #[must_use]
-    pub const fn bulk_deferred_count(&self) -> u64 {
+    pub(crate) const fn bulk_deferred_count(&self) -> u64 {
         self.bulk_deferred
     }
 }

@@ -77,7 +77,7 @@ impl Override {
 
     /// Converts this override to its wire format, with `names` as its targets.
     #[must_use]
-    pub fn to_wire(&self, names: Vec<String>) -> wire::Override {
+    pub(crate) fn to_wire(&self, names: Vec<String>) -> wire::Override {
         wire::Override {
             counter: self.id.counter,
             by: self.id.by,
@@ -93,7 +93,7 @@ impl Override {
     /// Returns whether `name` is a valid target for this override's operation. For example, only
     /// the POP can be frozen and only a member can be evicted.
     #[must_use]
-    pub fn is_valid_target(&self, name: &str) -> bool {
+    pub(crate) fn is_valid_target(&self, name: &str) -> bool {
         let (text, max_bytes) = match member_name_from_key(name) {
             Some(member) => (member, NODE_NAME_BYTES),
             None => (name, ORIGIN_NAME_BYTES),

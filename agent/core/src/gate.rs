@@ -15,7 +15,7 @@ use crate::rng::Rng;
 
 /// The maximum number of unknown key IDs that are tracked. At the limit, a new ID replaces the
 /// least frequent one.
-pub const UNKNOWN_KEYS: usize = 8;
+pub(crate) const UNKNOWN_KEYS: usize = 8;
 
 /// The minimum number of frames that must use an unknown key ID before the ID is reported. A real
 /// member sends that many within a second, but a sender of random IDs does not.
@@ -143,7 +143,7 @@ crate::counters::counters! {
 impl GateCounters {
     /// Returns the total number of rejected frames, for all reasons.
     #[must_use]
-    pub const fn refused_total(&self) -> u64 {
+    pub(crate) const fn refused_total(&self) -> u64 {
         self.short
             + self.not_ours
             + self.protocol
@@ -217,7 +217,7 @@ impl Gate {
     ///
     /// # Errors
     /// Returns the errors of `open` or [`FrameRefused::Replayed`], and counts the rejection.
-    pub fn open_datagram<'a>(
+    pub(crate) fn open_datagram<'a>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],
@@ -251,7 +251,7 @@ impl Gate {
 
     /// Records `from` as the known address of the sender of the last opened datagram. That sender's
     /// frames from other addresses use a separate replay window.
-    pub fn confirm_sender_addr(&mut self, from: SocketAddr) {
+    pub(crate) fn confirm_sender_addr(&mut self, from: SocketAddr) {
         let sender = self.last_sender;
         self.replay_filter.set_known_addr(&sender, from);
     }
@@ -294,7 +294,7 @@ impl Gate {
 
     /// Replaces the keys, for example after the key file was reloaded, and forgets the unknown key
     /// IDs.
-    pub fn set_keys(&mut self, keys: Sealing) {
+    pub(crate) fn set_keys(&mut self, keys: Sealing) {
         self.keys = keys;
         self.unknown_keys.clear();
     }
@@ -339,7 +339,7 @@ impl Gate {
 
     /// Records that the unknown key `id` was reported. While the ID stays tracked, it is not due
     /// for another report until the keys change.
-    pub fn mark_key_reported(&mut self, id: KeyId) {
+    pub(crate) fn mark_key_reported(&mut self, id: KeyId) {
         if let Some(known) = self.unknown_keys.iter_mut().find(|known| known.id == id) {
             known.is_reported = true;
         }

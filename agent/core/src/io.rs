@@ -119,7 +119,6 @@ pub struct CheckMeta {
 
 /// How likely it is that this node has to probe a check soon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Proximity {
     /// This node is among the three highest-ranked members for the check.
     Ranked,
@@ -193,10 +192,8 @@ pub enum ReportKind {
 
 /// An action that a node requests from its driver. The driver must perform actions in order.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Action {
     /// Probe a check once, like [`Output::ProbeOnce`], which this variant replaces.
-    #[non_exhaustive]
     Probe {
         /// The check to probe.
         check: CheckId,

@@ -8,8 +8,9 @@ mod datagrams;
 mod path;
 mod transfers;
 
-pub use self::datagrams::{
-    claims_per_pull, heads_per_notify, prefixes_per_part, questions_per_datagram, slots_per_part,
+pub use self::datagrams::slots_per_part;
+pub(crate) use self::datagrams::{
+    claims_per_pull, heads_per_notify, prefixes_per_part, questions_per_datagram,
 };
 pub use self::path::*;
 pub use self::transfers::{TRANSFER_OVERLOAD_FACTOR, TRANSFER_TIMEOUT};
@@ -30,90 +31,90 @@ pub const SLOTS: usize = 4_000_000;
 
 /// Minimum quota of verdict records per member for checks that are not configured on this agent
 /// (about 15 MB). The quota allows a new configuration to reach servers one at a time.
-pub const FOREIGN_LEAST: usize = 100_000;
+pub(crate) const FOREIGN_LEAST: usize = 100_000;
 
 /// Quota of verdict records per member for checks that are not configured on this agent, as a
 /// multiple of the most checks that this agent has had. An update over the quota is rejected and
 /// counted, and replication from its author is suspended.
-pub const FOREIGN_TIMES: usize = 4;
+pub(crate) const FOREIGN_TIMES: usize = 4;
 
 /// Maximum number of departed members whose minimum accepted epoch is remembered by replication. At
 /// the limit, the entry with the lowest epoch is dropped.
-pub const FLOORS: usize = 4_096;
+pub(crate) const FLOORS: usize = 4_096;
 
 /// Maximum number of checks configured on one agent. Further checks are rejected and counted.
 pub const CHECKS: usize = 1_000_000;
 
 /// Maximum number of replication requests (pulls) that an agent has in flight. Further requests
 /// wait until one finishes.
-pub const PULLS: usize = 6;
+pub(crate) const PULLS: usize = 6;
 
 /// Maximum number of replication requests in flight to one peer. Further requests wait or go to
 /// another peer.
-pub const PULLS_PER_PEER: usize = 2;
+pub(crate) const PULLS_PER_PEER: usize = 2;
 
 /// Maximum number of replication logs that are queued for fetching. At the limit, notifications
 /// about further logs are dropped, and a later digest comparison finds the missing updates.
-pub const WANTED: usize = LOGS;
+pub(crate) const WANTED: usize = LOGS;
 
 /// Maximum number of peers that are remembered as sources for one replication log update. At the
 /// limit, the oldest source is dropped.
-pub const SOURCES: usize = 3;
+pub(crate) const SOURCES: usize = 3;
 
 /// Maximum number of minimum-epoch records in one replication request or reply. Obsolete logs that
 /// these records do not cover are rejected individually.
-pub const FLOORS_PER_PULL: usize = 8;
+pub(crate) const FLOORS_PER_PULL: usize = 8;
 
 /// Maximum number of datagrams in one replication reply. A larger reply is offered over TCP.
-pub const PARTS: usize = 6;
+pub(crate) const PARTS: usize = 6;
 
 /// Send budget level, in tenths, below which a replication reply of more than [`PARTS_LOW`]
 /// datagrams is sent over TCP.
-pub const STREAM_TENTHS: u32 = 8;
+pub(crate) const STREAM_TENTHS: u32 = 8;
 
 /// Maximum number of replication logs that an agent fetches individually. If more logs have
 /// updates, the agent fetches all logs together in batched rounds. It also does so if the send
 /// budget is below [`STREAM_TENTHS`], unless batches are arriving: membership rumors can drain the
 /// budget, and rounds would then add load to a POP that is already overloaded.
-pub const MASS_HEADS: usize = 32;
+pub(crate) const MASS_HEADS: usize = 32;
 
 /// Duration of a batched replication round for each doubling of the POP's size. With 168 members, a
 /// round lasts 208 ms.
-pub const ROUND_PER_DOUBLING: Duration = Duration::from_millis(26);
+pub(crate) const ROUND_PER_DOUBLING: Duration = Duration::from_millis(26);
 
 /// Minimum duration of a batched replication round.
-pub const ROUND_LEAST: Duration = Duration::from_millis(80);
+pub(crate) const ROUND_LEAST: Duration = Duration::from_millis(80);
 
 /// Maximum time that a batched replication round waits for the reply to the previous round, to
 /// avoid fetching the same data twice.
-pub const ROUND_PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const ROUND_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Time added to [`ROUND_PATIENCE`] for each verdict record that has already arrived in the pending
 /// reply.
-pub const ROUND_PATIENCE_PER_SLOT: Duration = Duration::from_millis(1);
+pub(crate) const ROUND_PATIENCE_PER_SLOT: Duration = Duration::from_millis(1);
 
 /// Maximum number of consecutive unanswered batched replication rounds. After that, the agent also
 /// requests individual logs over UDP.
-pub const ROUNDS_UNANSWERED: u32 = 3;
+pub(crate) const ROUNDS_UNANSWERED: u32 = 3;
 
 /// Maximum number of datagrams in one replication reply while the send budget is below
 /// [`STREAM_TENTHS`]. A larger reply is offered over TCP.
-pub const PARTS_LOW: usize = 1;
+pub(crate) const PARTS_LOW: usize = 1;
 
 /// Encoded size of one verdict record (slot), in bytes.
-pub const SLOT_BYTES: usize = size_of::<ArchivedSlot>();
+pub(crate) const SLOT_BYTES: usize = size_of::<ArchivedSlot>();
 
 /// Encoded size of one replication update (delta) without its records, in bytes.
-pub const DELTA_BYTES: usize = size_of::<ArchivedDelta>();
+pub(crate) const DELTA_BYTES: usize = size_of::<ArchivedDelta>();
 
 /// Maximum fixed overhead of a replication message, including its frame and packet headers, in
 /// bytes.
-pub const PACKET_BYTES: usize =
+pub(crate) const PACKET_BYTES: usize =
     message::PACKET_BYTES + size_of::<ArchivedReplica>() + 2 * BUFFER_ALIGN;
 
 /// Maximum number of verdict records in one frame of a TCP replication stream. Further records go
 /// in the next frame.
-pub const SLOTS_PER_BULK_FRAME: usize = 2_000;
+pub(crate) const SLOTS_PER_BULK_FRAME: usize = 2_000;
 
 /// Maximum size of one frame of a TCP replication stream, in bytes. A larger frame is counted and
 /// not sent.
@@ -121,28 +122,28 @@ pub const BULK_FRAME_BYTES: usize = 256 * 1024;
 
 /// Maximum number of frames in one TCP replication stream. The requesting agent rejects and counts
 /// a longer reply.
-pub const BULK_FRAMES: usize = 4_096;
+pub(crate) const BULK_FRAMES: usize = 4_096;
 
 /// Maximum number of pending offers of a TCP replication stream. At the limit, the oldest offer is
 /// withdrawn and its requester retries.
-pub const OFFERS: usize = 256;
+pub(crate) const OFFERS: usize = 256;
 
 /// Maximum number of pending offers of a TCP replication stream to one peer. At the limit, the
 /// oldest offer is withdrawn.
-pub const OFFERS_PER_PEER: usize = PULLS_PER_PEER + 1;
+pub(crate) const OFFERS_PER_PEER: usize = PULLS_PER_PEER + 1;
 
 /// Time after which an unused offer of a TCP replication stream expires.
-pub const OFFER_LIFETIME: Duration = Duration::from_secs(2);
+pub(crate) const OFFER_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Maximum number of hops over which a batch or an override is forwarded.
-pub const HOPS: u8 = 12;
+pub(crate) const HOPS: u8 = 12;
 
 /// Fan-out of the tree along which batches and notifications are forwarded. Three levels below the
 /// root reach 259 members in total.
-pub const TREE_WIDTH: usize = 6;
+pub(crate) const TREE_WIDTH: usize = 6;
 
 /// Maximum number of changed replication logs in a reply that does not indicate a mass event.
-pub const TREE_HEADS: usize = 8;
+pub(crate) const TREE_HEADS: usize = 8;
 
 /// Share of the send budget, in tenths, that an agent in a POP of at most [`TREE_HEADS`] members
 /// can use before it slows down and switches to batched replication rounds.
@@ -180,79 +181,79 @@ pub(crate) const BATCH_HEADS: usize = 80;
 
 /// Maximum number of unexpired second-opinion requests that an agent holds for other members.
 /// Further requests are answered without a vote.
-pub const OPINIONS: usize = 16_384;
+pub(crate) const OPINIONS: usize = 16_384;
 
 /// Maximum number of requesters whose last second-opinion request is remembered for replay
 /// protection. At the limit, requesters that are no longer members are forgotten.
-pub const ASKERS: usize = 2 * MEMBERS;
+pub(crate) const ASKERS: usize = 2 * MEMBERS;
 
 /// Maximum number of members that vote in one second opinion.
-pub const PEERS_ASKED: usize = 4;
+pub(crate) const PEERS_ASKED: usize = 4;
 
 /// Maximum number of members contacted for one second opinion, including those that return no vote.
 /// At the limit, the owner decides with the votes that it has.
-pub const PEERS_CALLED: usize = 8;
+pub(crate) const PEERS_CALLED: usize = 8;
 const _: () = assert!(PEERS_ASKED <= PEERS_CALLED);
 
 /// Number of hash buckets that two agents compare to find where their sets of configured checks
 /// differ.
-pub const SET_BUCKETS: usize = 64;
+pub(crate) const SET_BUCKETS: usize = 64;
 const _: () = assert!(SET_BUCKETS.is_power_of_two() && SET_BUCKETS <= u64::BITS as usize);
 
 /// Maximum number of newly announced addresses per second that an agent probes at once. Further
 /// addresses are probed within the first-probe window.
-pub const NEW_ADDRESSES_PER_S: u32 = 64;
+pub(crate) const NEW_ADDRESSES_PER_S: u32 = 64;
 
 /// Maximum number of its own previous check sets that an agent remembers. At the limit, the oldest
 /// set is forgotten.
-pub const SETS_OWN: usize = 8;
+pub(crate) const SETS_OWN: usize = 8;
 
 /// Maximum time that an agent waits for the next batch of a configuration change. After that, it
 /// announces the checks that it has so far.
-pub const SET_CHANGES_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const SET_CHANGES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Maximum number of distinct check sets that an agent requests from other members at once. A
 /// member with a further set is assumed to have every check.
-pub const SETS_ASKED: usize = 256;
+pub(crate) const SETS_ASKED: usize = 256;
 
 /// Maximum total number of check id prefixes that an agent stores to describe how other members'
 /// check sets differ from its own. At the limit, the set that differs most is dropped, and its
 /// members are assumed to have every check.
-pub const SETS_PREFIXES: usize = 1 << 20;
+pub(crate) const SETS_PREFIXES: usize = 1 << 20;
 
 /// Maximum number of requests for its check set that an agent answers per second. Further requests
 /// are counted and dropped, and their senders retry.
-pub const SET_ANSWERS_PER_S: u32 = 50;
+pub(crate) const SET_ANSWERS_PER_S: u32 = 50;
 
 /// Burst size of the [`SET_ANSWERS_PER_S`] rate limit, in requests.
-pub const SET_ANSWERS_BURST: u32 = 100;
+pub(crate) const SET_ANSWERS_BURST: u32 = 100;
 
 /// Maximum number of top-ranked members that may probe a check while no member is known to probe
 /// it. A lower-ranked member moves up only when one of them dies, leaves, declines or lacks the
 /// check.
-pub const RANKS_WITHOUT_EVIDENCE: usize = 3;
+pub(crate) const RANKS_WITHOUT_EVIDENCE: usize = 3;
 const _: () = assert!(RANKS_WITHOUT_EVIDENCE < RANKS);
 
 /// Maximum number of members that hand over their checks because they cannot probe. If more members
 /// than this, or more than half of the POP, are affected, the problem is treated as POP-wide and
 /// they keep their checks.
-pub const UNHEALTHY_PROBERS: usize = 16;
+pub(crate) const UNHEALTHY_PROBERS: usize = 16;
 
 /// Number of backup probes that an agent may send in a burst beyond the [`BACKUP_TENTHS`] rate
 /// limit.
-pub const BACKUP_BURST: u64 = 2;
+pub(crate) const BACKUP_BURST: u64 = 2;
 
 /// Maximum number of backup probes (of checks that have no known owner) per ten probes of the
 /// agent's own checks. Further backup probes are deferred.
-pub const BACKUP_TENTHS: u64 = 3;
+pub(crate) const BACKUP_TENTHS: u64 = 3;
 
 /// Maximum number of shadow probes (of checks whose owner is suspect) per ten probes of the agent's
 /// own checks. Further shadow probes are deferred.
-pub const SHADOW_TENTHS: u64 = 1;
+pub(crate) const SHADOW_TENTHS: u64 = 1;
 
 /// Maximum unused allowance for shadow probes, expressed as microseconds of the agent's normal
 /// probe rate.
-pub const SHADOW_SAVED_US: u64 = 1_000_000;
+pub(crate) const SHADOW_SAVED_US: u64 = 1_000_000;
 
 /// Number of second-opinion requests that an agent may send, and may serve, for each of its
 /// scheduled probes. It raises `OPINIONS_PER_S`, `QUESTIONS_PER_S` and their burst sizes.
@@ -263,18 +264,18 @@ pub const OPINIONS_PER_PROBE: u32 = 4;
 pub const OPINIONS_PER_S: u32 = 50;
 
 /// Burst size of the [`OPINIONS_PER_S`] rate limit, in requests.
-pub const OPINIONS_BURST: u32 = 500;
+pub(crate) const OPINIONS_BURST: u32 = 500;
 
 /// Maximum number of second-opinion requests that an agent with few checks sends per second.
 /// Further requests wait, and count as returning no vote if they time out.
 pub const QUESTIONS_PER_S: u32 = 100;
 
 /// Burst size of the [`QUESTIONS_PER_S`] rate limit, in requests.
-pub const QUESTIONS_BURST: u32 = 1_000;
+pub(crate) const QUESTIONS_BURST: u32 = 1_000;
 
 /// Number of top-ranked members that are cached for each check. If none of them can own the check,
 /// the agent computes the full ranking.
-pub const RANKS: usize = 4;
+pub(crate) const RANKS: usize = 4;
 
 /// Maximum average number of gossip datagrams that an agent sends per second (the send budget). At
 /// the limit, datagrams are withheld and counted, lowest priority first.
@@ -293,14 +294,14 @@ pub const DATAGRAM_COST_BYTES: u64 = (64 << 10) / DATAGRAMS_PER_SECOND;
 
 /// Maximum number of ping acknowledgements sent to one member per second. Further acknowledgements
 /// are dropped and counted.
-pub const ACKS_PER_PEER_PER_SECOND: u64 = 10;
+pub(crate) const ACKS_PER_PEER_PER_SECOND: u64 = 10;
 
 /// Burst size of the [`ACKS_PER_PEER_PER_SECOND`] rate limit, in acknowledgements.
-pub const ACK_BURST_PER_PEER: u64 = 20;
+pub(crate) const ACK_BURST_PER_PEER: u64 = 20;
 
 /// Maximum number of peers whose acknowledgement rate is tracked. If more peers send pings at the
 /// same time, the additional peers get no acknowledgement.
-pub const ACK_BUCKETS: usize = 2 * MEMBERS;
+pub(crate) const ACK_BUCKETS: usize = 2 * MEMBERS;
 
 /// Maximum bandwidth that an agent uses to send TCP replication streams, in bytes per second. At
 /// the limit, the next frame is delayed.
@@ -312,7 +313,7 @@ pub const BULK_BURST: u64 = 1 << 20;
 
 /// Maximum number of TCP replication streams that an agent serves concurrently. Further streams are
 /// rejected, and their requesters retry.
-pub const BULK_SERVED: usize = 8;
+pub(crate) const BULK_SERVED: usize = 8;
 
 /// Timeouts of successive attempts to connect a TCP replication stream. They recover from a lost
 /// SYN faster than the kernel's one-second retransmission. After the last timeout, the agent leaves
@@ -327,19 +328,19 @@ pub const BULK_RECONNECTS: [Duration; 5] = [
 
 /// Maximum number of replication requests from other members that are queued for a reply. At the
 /// limit, the oldest request is dropped.
-pub const PULLS_WAITING: usize = 64;
+pub(crate) const PULLS_WAITING: usize = 64;
 
 /// Maximum number of replication requests answered in one iteration of the gossip loop. The rest
 /// wait for the next iteration.
-pub const ANSWERS_PER_TURN: usize = 8;
+pub(crate) const ANSWERS_PER_TURN: usize = 8;
 
 /// Maximum number of checks whose ownership and verdict are re-evaluated in one step of the gossip
 /// loop. The rest wait for later steps, so that pings are still answered promptly.
-pub const CHECKS_PER_TURN: usize = 512;
+pub(crate) const CHECKS_PER_TURN: usize = 512;
 
 /// Maximum time that a replication request from another member stays queued. An older request is
 /// dropped, because its sender has already tried another peer.
-pub const PULL_STALE: Duration = Duration::from_secs(2);
+pub(crate) const PULL_STALE: Duration = Duration::from_secs(2);
 
 /// Minimum time before an unanswered replication request is retransmitted.
 pub(crate) const PULL_EARLY_REPEAT: Duration = Duration::from_millis(25);
@@ -349,58 +350,58 @@ pub(crate) const PULL_EARLY_REPEAT: Duration = Duration::from_millis(25);
 pub(crate) const PULL_EARLY_REPEATS: u8 = 5;
 
 /// Upper bound of the adaptive timeout for a replication request.
-pub const PULL_WAIT_MAX: Duration = Duration::from_secs(2);
+pub(crate) const PULL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Maximum number of timed-out replication requests whose late reply is still accepted. At the
 /// limit, the oldest request is forgotten.
-pub const PULLS_LAPSED: usize = 16;
+pub(crate) const PULLS_LAPSED: usize = 16;
 
 /// Maximum number of POP-wide probe queries that one agent runs concurrently. A further query is
 /// rejected.
 pub const QUERIES: usize = 8;
 
 /// Minimum interval between the requests that an agent sends for POP-wide probe queries.
-pub const QUERY_GAP: Duration = Duration::from_millis(25);
+pub(crate) const QUERY_GAP: Duration = Duration::from_millis(25);
 
 /// Minimum interval before a POP-wide probe query is sent again to a member that has not replied.
-pub const QUERY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const QUERY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time added to the deadline of a POP-wide probe query to allow for network and queueing delays.
-pub const QUERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
+pub(crate) const QUERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Maximum number of POP-wide probe queries that an agent takes part in at once. It answers further
 /// queries with the reason `rate_capped`.
-pub const QUERIES_ANSWERED: usize = 64;
+pub(crate) const QUERIES_ANSWERED: usize = 64;
 
 /// Maximum number of POP-wide probe queries that an agent accepts per second. It answers further
 /// queries with the reason `rate_capped`.
 pub const QUERIES_PER_S: u32 = 4;
 
 /// Burst size of the [`QUERIES_PER_S`] rate limit, in queries.
-pub const QUERIES_BURST: u32 = 16;
+pub(crate) const QUERIES_BURST: u32 = 16;
 
 /// Minimum interval between batches of second-opinion requests and votes. The interval grows as the
 /// send budget is depleted.
-pub const QUESTION_GAP: Duration = Duration::from_millis(5);
+pub(crate) const QUESTION_GAP: Duration = Duration::from_millis(5);
 
 /// Scheduling delay of the gossip loop at which an agent considers itself late (overloaded).
 pub const LATE: Duration = Duration::from_millis(50);
 
 /// Time beyond a check's period and timeout for which its verdict stays current without an owner.
 /// The proxies' own checks then resume.
-pub const OWNERLESS_GRACE: Duration = Duration::from_secs(4);
+pub(crate) const OWNERLESS_GRACE: Duration = Duration::from_secs(4);
 
 /// Time for which a Down verdict may wait for a test of the path before the previous verdict
 /// ceases to be current.
-pub const BRIEF_HOLD: Duration = Duration::from_secs(1);
+pub(crate) const BRIEF_HOLD: Duration = Duration::from_secs(1);
 
 /// Time for which an agent still counts as late after its last scheduling delay of [`LATE`] or
 /// more.
-pub const LATE_HOLD: Duration = Duration::from_secs(1);
+pub(crate) const LATE_HOLD: Duration = Duration::from_secs(1);
 
 /// Time after which an agent that is continuously late extends its failure detection timeouts
 /// further.
-pub const LATE_LONG: Duration = Duration::from_secs(3);
+pub(crate) const LATE_LONG: Duration = Duration::from_secs(3);
 
 /// Maximum factor by which an agent that has been late for [`LATE_LONG`] slows its batches and repairs down.
 pub(crate) const SLOWDOWN_MAX: u32 = 10;
@@ -421,23 +422,23 @@ pub const OVERRIDES: usize = 65_536;
 pub const NAMES_PER_DECISION: usize = 1_000;
 
 /// Number of hash buckets that two agents compare to find where their overrides differ.
-pub const OVERRIDE_BUCKETS: usize = 64;
+pub(crate) const OVERRIDE_BUCKETS: usize = 64;
 
 /// Maximum number of overrides, submitted before the agent knows the POP's time, whose timestamps
 /// are corrected later. Further overrides keep their original timestamps.
-pub const EARLY_DECISIONS: usize = 16;
+pub(crate) const EARLY_DECISIONS: usize = 16;
 
 /// Maximum number of overrides that an agent gossips at once. Further overrides reach other members
 /// through digest comparison instead.
-pub const OVERRIDES_GOSSIPED: usize = 256;
+pub(crate) const OVERRIDES_GOSSIPED: usize = 256;
 
 /// Maximum number of datagrams in one reply to an override comparison. The next comparison
 /// transfers the remaining differences.
-pub const OVERRIDE_DATAGRAMS: usize = 8;
+pub(crate) const OVERRIDE_DATAGRAMS: usize = 8;
 
 /// Maximum time that an override's logical timestamp may be ahead of the POP's time, in
 /// milliseconds. An override with a later timestamp is dropped and counted.
-pub const COUNTER_AHEAD_MS: u64 = 86_400_000;
+pub(crate) const COUNTER_AHEAD_MS: u64 = 86_400_000;
 
 const _: () =
     assert!(PACKET_BYTES + SLOTS_PER_BULK_FRAME * SLOT_BYTES + DELTA_BYTES <= BULK_FRAME_BYTES);
@@ -450,52 +451,52 @@ const _: () = assert!(SLOTS < u32::MAX as usize);
 /// Maximum time that a verdict record's logical timestamp (term) may be ahead of the POP's time, in
 /// milliseconds. An update with a later term is rejected, and replication from its author is
 /// suspended.
-pub const TERM_AHEAD_MS: u64 = 24 * 3_600_000;
+pub(crate) const TERM_AHEAD_MS: u64 = 24 * 3_600_000;
 
 /// Maximum time that an agent instance's epoch, which derives from its start time, may be ahead of
 /// the POP's time, in milliseconds. A later epoch is rejected.
-pub const EPOCH_AHEAD_MS: u64 = 366 * 24 * 3_600_000;
+pub(crate) const EPOCH_AHEAD_MS: u64 = 366 * 24 * 3_600_000;
 
 /// Initial time for which replication from an agent instance is suspended after it sends an
 /// implausible update. The time doubles on each repeat, up to [`SUSPENSION_MAX`].
-pub const SUSPENSION_MIN: Duration = Duration::from_secs(1);
+pub(crate) const SUSPENSION_MIN: Duration = Duration::from_secs(1);
 /// Maximum time for which replication from an agent instance is suspended after it sends an
 /// implausible update.
-pub const SUSPENSION_MAX: Duration = Duration::from_secs(60);
+pub(crate) const SUSPENSION_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum number of agent instances from which replication is suspended. At the limit, the
 /// suspension that would end soonest is lifted.
-pub const SUSPENDED_AUTHORS: usize = 1_024;
+pub(crate) const SUSPENDED_AUTHORS: usize = 1_024;
 
 /// Maximum number of suspended agent instances that a replication request lists, so that the peer
 /// omits their logs. The logs of further suspended instances are sent and rejected again.
-pub const SUSPENDED_AUTHORS_PER_PULL: usize = 4;
+pub(crate) const SUSPENDED_AUTHORS_PER_PULL: usize = 4;
 
 /// Number of authenticated senders in each of the two generations of the replay protection cache.
 /// When the newer generation is full, the senders that are only in the older one are forgotten.
-pub const REPLAY_SENDERS: usize = 4_096;
+pub(crate) const REPLAY_SENDERS: usize = 4_096;
 
 /// Factor by which a starting agent extends its wait for the POP's state if peers are responding or
 /// the agent is overloaded. After the wait, the agent starts probing with the state that it has.
-pub const JOIN_PATIENCE_TIMES: u32 = 5;
+pub(crate) const JOIN_PATIENCE_TIMES: u32 = 5;
 
 /// Additional time that a starting agent waits for the POP's state, as a multiple of the time that
 /// it took to load its own checks. This allows for slower agents that started at the same time.
-pub const JOIN_SETUP_TIMES: u32 = 3;
+pub(crate) const JOIN_SETUP_TIMES: u32 = 3;
 
 /// Maximum check loading time that counts toward [`JOIN_SETUP_TIMES`].
-pub const JOIN_SETUP_MAX: Duration = Duration::from_secs(40);
+pub(crate) const JOIN_SETUP_MAX: Duration = Duration::from_secs(40);
 
 /// Factor by which an overloaded agent extends its wait for further members to appear at start-up.
-pub const JOIN_CALM_TIMES: u32 = 3;
+pub(crate) const JOIN_CALM_TIMES: u32 = 3;
 
 /// Minimum interval between log messages about unknown gossip keys, so that forged frames cannot
 /// flood the log.
-pub const UNKNOWN_KEY_LOG_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const UNKNOWN_KEY_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Size of the replay protection window for one sender, in 64-bit words. The window covers 1,024
 /// frames, and an older frame is rejected as a replay.
-pub const REPLAY_WORDS: usize = 17;
+pub(crate) const REPLAY_WORDS: usize = 17;
 
 /// Time after a proxy's failure report during which an agent drops its proxy's further reports
 /// about the same check. It doubles with each accepted report.
@@ -512,7 +513,7 @@ pub const REPORT_HOLDOFF_DOUBLINGS: u32 = 3;
 pub const REPORT_MEMORY: Duration = Duration::from_secs(60);
 
 /// Time for which a proxy must keep reporting a passing check before `watchfire doctor` lists it.
-pub const REPORTS_FAILING_FOR: Duration = Duration::from_secs(60);
+pub(crate) const REPORTS_FAILING_FOR: Duration = Duration::from_secs(60);
 
 /// Maximum number of checks whose failure reports an agent tracks. At the limit, reports about
 /// other checks are dropped.
@@ -533,34 +534,34 @@ pub const PAUSE_PROBES_PER_SECOND: u32 = 20;
 
 /// Maximum number of datagrams with failure reports that an agent sends per second. At the limit,
 /// the reports for each prober are queued and combined into one datagram.
-pub const REPORT_DATAGRAMS_PER_SECOND: u32 = 20;
+pub(crate) const REPORT_DATAGRAMS_PER_SECOND: u32 = 20;
 
 /// Maximum number of probers for which failure reports are queued. At the limit, reports for other
 /// probers are dropped.
-pub const REPORT_QUEUE_PROBERS: usize = 32;
+pub(crate) const REPORT_QUEUE_PROBERS: usize = 32;
 
 /// Maximum number of probes per second that failure reports trigger on one agent. At the limit,
 /// further reports are dropped.
 pub const TRIGGERS_PER_SECOND: u32 = 200;
 
 /// Maximum number of probes that failure reports trigger at once on one agent.
-pub const TRIGGER_BURST: u32 = 200;
+pub(crate) const TRIGGER_BURST: u32 = 200;
 
 /// Maximum number of origins in one test of the path.
-pub const PATH_PANEL: usize = 40;
+pub(crate) const PATH_PANEL: usize = 40;
 
 /// Maximum number of those origins in one network.
-pub const PATH_PANEL_PER_NETWORK: usize = 12;
+pub(crate) const PATH_PANEL_PER_NETWORK: usize = 12;
 
 /// Maximum time for which a Down waits for missing votes or for a test of the path. A timeout above
 /// 500 ms extends it by twice the excess.
-pub const UNCONFIRMED_WAIT: Duration = Duration::from_secs(12);
+pub(crate) const UNCONFIRMED_WAIT: Duration = Duration::from_secs(12);
 
 /// Minimum time between two periodic votes that the owner requests on a check that stays Down.
-pub const DOWN_REVIEW_MIN: Duration = Duration::from_secs(60);
+pub(crate) const DOWN_REVIEW_MIN: Duration = Duration::from_secs(60);
 
 /// Minimum number of a check's intervals between those votes.
-pub const DOWN_REVIEW_INTERVALS: u32 = 30;
+pub(crate) const DOWN_REVIEW_INTERVALS: u32 = 30;
 
 #[cfg(test)]
 mod tests;

@@ -45,7 +45,7 @@ impl PopClock {
     /// Creates the clock of a node that starts at `now` with the wall clock `own`. POP time is
     /// initially unknown.
     #[must_use]
-    pub fn new(own: Wall, now: Time) -> Self {
+    pub(crate) fn new(own: Wall, now: Time) -> Self {
         Self {
             own,
             peer_clocks: NodeMap::new(),
@@ -56,14 +56,20 @@ impl PopClock {
     }
 
     /// Records a new reading of this node's own wall clock, and updates POP time.
-    pub fn set_own_wall_clock(&mut self, own: Wall) {
+    pub(crate) fn set_own_wall_clock(&mut self, own: Wall) {
         self.own = own;
         self.recompute_median(None);
     }
 
     /// Records that the wall clock of the member `from` shows `wall_ms` at `now`, and updates POP
     /// time.
-    pub fn record_peer_clock(&mut self, now: Time, from: NodeId, wall_ms: u64, synchronised: bool) {
+    pub(crate) fn record_peer_clock(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        wall_ms: u64,
+        synchronised: bool,
+    ) {
         let wall = Wall {
             at_zero_ms: wall_ms.saturating_sub(now.as_millis()),
             synchronised,
@@ -75,7 +81,7 @@ impl PopClock {
     }
 
     /// Discards the clocks of the members for which `living` returns `false`, and updates POP time.
-    pub fn retain_live_members(&mut self, living: impl Fn(NodeId) -> bool) {
+    pub(crate) fn retain_live_members(&mut self, living: impl Fn(NodeId) -> bool) {
         self.peer_clocks.retain(living);
         self.recompute_median(None);
     }
@@ -83,7 +89,7 @@ impl PopClock {
     /// If POP time is still unknown, computes it from the available clocks once every live member's
     /// clock is known or one minute has passed. `others` is the number of other live members, or
     /// `None` while this node is still joining.
-    pub fn fall_back_to_available_clocks(&mut self, now: Time, others: Option<usize>) {
+    pub(crate) fn fall_back_to_available_clocks(&mut self, now: Time, others: Option<usize>) {
         if self.at_zero_ms.is_some() {
             return;
         }
@@ -112,7 +118,7 @@ impl PopClock {
     /// Returns POP time in milliseconds since 1970. If it is not known yet, returns this node's
     /// wall-clock time if that clock is synchronised, and `None` otherwise.
     #[must_use]
-    pub fn trusted_now_ms(&self, now: Time) -> Option<u64> {
+    pub(crate) fn trusted_now_ms(&self, now: Time) -> Option<u64> {
         let own = self.own.synchronised.then(|| self.now_or_local_ms(now));
         self.now_ms(now).or(own)
     }
@@ -120,7 +126,7 @@ impl PopClock {
     /// Converts the POP time `pop_ms` to this node's monotonic time. Returns [`Time::NEVER`] if POP
     /// time is not known yet.
     #[must_use]
-    pub fn to_monotonic_time(&self, pop_ms: u64) -> Time {
+    pub(crate) fn to_monotonic_time(&self, pop_ms: u64) -> Time {
         self.at_zero_ms.map_or(Time::NEVER, |zero| {
             Time::from_millis(pop_ms.saturating_sub(zero))
         })
@@ -129,7 +135,7 @@ impl PopClock {
     /// Returns the time at which this node stops waiting for more clocks, or [`Time::NEVER`] if POP
     /// time is already known.
     #[must_use]
-    pub fn fallback_deadline(&self) -> Time {
+    pub(crate) fn fallback_deadline(&self) -> Time {
         match self.at_zero_ms {
             Some(_) => Time::NEVER,
             None => self.started + CLOCK_WAIT_TIMEOUT,

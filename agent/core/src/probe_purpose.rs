@@ -13,7 +13,6 @@ const REPEAT: u64 = 1 << 48;
 
 /// The reason for a probe outside a check's schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ProbePurpose {
     /// Another member has requested a vote.
     Vote,

@@ -16,7 +16,7 @@ use crate::rate::TokenBucket;
 
 /// The flag in the request ID of an [`Output::ProbeOnce`](crate::io::Output::ProbeOnce) that requests a
 /// [`ReportKind::Summary`](crate::io::ReportKind::Summary) instead of a vote.
-pub const QUERY_FLAG: u64 = ProbePurpose::Query.request_id(0);
+pub(crate) const QUERY_FLAG: u64 = ProbePurpose::Query.request_id(0);
 
 /// The error that is returned if a POP-wide probe query cannot be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

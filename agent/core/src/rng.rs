@@ -21,7 +21,7 @@ impl Rng {
 
     /// Returns a new generator whose output is independent of this generator's future output.
     #[must_use]
-    pub fn split(&mut self) -> Self {
+    pub(crate) fn split(&mut self) -> Self {
         Self::from_seed(self.random_bytes())
     }
 
@@ -33,13 +33,13 @@ impl Rng {
 
     /// Returns 32 random bits.
     #[must_use]
-    pub fn next_u32(&mut self) -> u32 {
+    pub(crate) fn next_u32(&mut self) -> u32 {
         self.0.next_u32()
     }
 
     /// Returns `N` random bytes.
     #[must_use]
-    pub fn random_bytes<const N: usize>(&mut self) -> [u8; N] {
+    pub(crate) fn random_bytes<const N: usize>(&mut self) -> [u8; N] {
         let mut bytes = [0; N];
         self.0.fill_bytes(&mut bytes);
         bytes
@@ -54,7 +54,7 @@ impl Rng {
     }
 
     /// Shuffles `items` in place with the Fisher-Yates algorithm.
-    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+    pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             let other = self.random_below(last + 1);
             items.swap(last, other);

@@ -71,9 +71,7 @@ pub use effect::{Effect, OriginTransition, ProbeEffect, TableProblem};
 pub use host::{FailureKind, Host};
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};
-pub use origins::combine::{
-    Combine, CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts,
-};
+pub use origins::combine::{Combine, CombinedChecks, CombinedVerdict, OriginChecks};
 pub use origins::{group, per_address};
 pub use probing::overload::OverloadChange;
 pub use probing::probes::Probes;

@@ -36,31 +36,31 @@ pub const TABLE_HEARTBEAT_LATEST: Duration = Duration::from_millis(250);
 /// Average CPU budget of the gossip loop, in percent of one core. Over budget, the loop services
 /// TCP replication streams only once per [`BULK_PACE`]. Work that cannot be deferred may exceed the
 /// budget.
-pub const CPU_PERCENT: u32 = 5;
+pub(crate) const CPU_PERCENT: u32 = 5;
 
 /// CPU time that the gossip loop may use in a burst before [`CPU_PERCENT`] applies.
-pub const CPU_BURST: Duration = Duration::from_secs(1);
+pub(crate) const CPU_BURST: Duration = Duration::from_secs(1);
 
 /// Maximum CPU time over budget that the gossip loop has to pay back, which takes five seconds.
 /// Further excess is not counted.
-pub const CPU_DEBT: Duration = Duration::from_millis(250);
+pub(crate) const CPU_DEBT: Duration = Duration::from_millis(250);
 
 /// Interval at which the gossip loop services TCP replication streams while it is over its CPU
 /// budget.
-pub const BULK_PACE: Duration = Duration::from_millis(50);
+pub(crate) const BULK_PACE: Duration = Duration::from_millis(50);
 
 /// Period over which the agent averages the factor by which overload stretches probe intervals.
-pub const STRETCH_WINDOW: Duration = Duration::from_secs(2);
+pub(crate) const STRETCH_WINDOW: Duration = Duration::from_secs(2);
 
 /// Length of the probe intervals, in percent of the configured length, from which an agent counts
 /// as overloaded.
 pub const OVERLOAD_PERCENT: u32 = 105;
 
 /// Time for which an agent must be overloaded before it logs a warning.
-pub const OVERLOAD_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const OVERLOAD_AFTER: Duration = Duration::from_secs(5);
 
 /// Time for which an agent must be on schedule before it logs the end of an overload.
-pub const OVERLOAD_ENDS_AFTER: Duration = Duration::from_secs(30);
+pub(crate) const OVERLOAD_ENDS_AFTER: Duration = Duration::from_secs(30);
 
 // Throttled streams must stay within the CPU budget. The debt limit must also cover the CPU time
 // that a fully busy loop uses between two heartbeats, which is when that time is charged.
@@ -70,7 +70,7 @@ const _: () = assert!(TABLE_HEARTBEAT.as_micros() < CPU_DEBT.as_micros());
 
 /// Time for which a tenant can save its unused probe rate quota for probes that failure reports
 /// trigger. Beyond that, reports trigger probes only at the unused rate.
-pub const TRIGGER_QUOTA_BURST: Duration = Duration::from_secs(10);
+pub(crate) const TRIGGER_QUOTA_BURST: Duration = Duration::from_secs(10);
 
 /// Maximum number of checks to which one failure report applies. A report about a name with more
 /// checks applies to the first ones.
@@ -91,11 +91,11 @@ pub const LOCAL_PROBES_PER_S: u32 = 200;
 pub const LOCAL_RESPONSE_PROBES_PER_S: u32 = 50;
 
 /// Time between two local probes of an origin that is reported continuously and keeps passing.
-pub const LOCAL_BACKOFF_MAX: Duration = Duration::from_secs(60);
+pub(crate) const LOCAL_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum time for which a local Down waits for a path test. The
 /// check then starts again with the next report.
-pub const LOCAL_CLEARANCE_WAIT: Duration = Duration::from_secs(30);
+pub(crate) const LOCAL_CLEARANCE_WAIT: Duration = Duration::from_secs(30);
 
 /// Maximum time for which a local Down lasts while a quota or a local problem prevents its probes.
 /// The POP's verdict then applies again.

@@ -109,8 +109,10 @@ async fn collect(handles: &Handles, query: &HistoryQuery) -> MemberHistories {
     let mut members = client
         .fetch_member_history(None, query, Share::Decided)
         .await;
-    let mut periods_only = HistoryQuery::default();
-    periods_only.until_ms = Some(0);
+    let periods_only = HistoryQuery {
+        until_ms: Some(0),
+        ..HistoryQuery::default()
+    };
     let own = handles.inspector.recorder.query_history(&periods_only);
     let now_ms = own.periods.last().map_or(0, |period| period.ended_ms);
     if let Some((name, gaps)) = select_gap_filler(&own, &members.answered, query, now_ms) {

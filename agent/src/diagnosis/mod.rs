@@ -32,9 +32,11 @@ pub(crate) fn diagnose_running_agent(
     let mut findings = check_process(&config.probe, Some(prober));
     findings.push(check_table_free_space(&config.table.path));
     findings.push(check_gossip_mtu(config));
-    let mut diagnosis = HostDiagnosis::default();
-    diagnosis.pid = std::process::id();
-    diagnosis.findings = findings.into_iter().map(Into::into).collect();
+    let mut diagnosis = HostDiagnosis {
+        pid: std::process::id(),
+        findings: findings.into_iter().map(Into::into).collect(),
+        ..HostDiagnosis::default()
+    };
     if let Ok(mut edited) = AgentConfig::load(&config.file) {
         // A test ring would compete with the agent's own rings for locked memory.
         if edited.probe.backend != Backend::IoUring || config.probe.backend == Backend::IoUring {

@@ -155,11 +155,13 @@ impl Announced {
     fn derive_source(&self, template: CheckId, spec: &CheckSpec) -> Option<AddressSource> {
         let servers = self.subscriptions.of_template(template);
         let host = spec.name.as_ref()?.as_str();
-        let mut source = AddressSource::default();
-        source.family = servers
-            .iter()
-            .map(|server| server.family)
-            .reduce(AddressFamily::union)?;
+        let mut source = AddressSource {
+            family: servers
+                .iter()
+                .map(|server| server.family)
+                .reduce(AddressFamily::union)?,
+            ..AddressSource::default()
+        };
         if servers.iter().any(|server| server.proxy.is_none()) {
             return Some(source);
         }

@@ -75,13 +75,11 @@ impl RejectedSenders {
     }
 
     pub(super) fn list(&self) -> Vec<RejectedSender> {
-        let describe = |sender: &Sender| {
-            let mut described = RejectedSender::default();
-            described.address = sender.addr.to_string();
-            described.reason = sender.reason.to_owned();
-            described.count = sender.count;
-            described.last_ms = sender.last_ms;
-            described
+        let describe = |sender: &Sender| RejectedSender {
+            address: sender.addr.to_string(),
+            reason: sender.reason.to_owned(),
+            count: sender.count,
+            last_ms: sender.last_ms,
         };
         self.0.iter().map(describe).collect()
     }
@@ -89,12 +87,10 @@ impl RejectedSenders {
 
 /// Returns the names that two running agents use.
 pub(super) fn list_duplicate_names(node: &Node) -> Vec<DuplicateName> {
-    let describe = |duplicate: watchfire_core::swim::DuplicateName| {
-        let mut described = DuplicateName::default();
-        described.name = member_name(node, duplicate.node);
-        described.address = duplicate.addr.to_string();
-        described.other_address = duplicate.other_addr.to_string();
-        described
+    let describe = |duplicate: watchfire_core::swim::DuplicateName| DuplicateName {
+        name: member_name(node, duplicate.node),
+        address: duplicate.addr.to_string(),
+        other_address: duplicate.other_addr.to_string(),
     };
     let duplicates = node.membership().duplicate_names(clock::now());
     duplicates.map(describe).collect()

@@ -48,13 +48,11 @@ pub(super) fn list_avoidances(driver: &GossipDriver, checks: &[CheckId]) -> Vec<
         .host
         .recent_avoidances()
         .filter(|record| checks.contains(&record.check));
-    let describe = |record: &AvoidanceRecord| {
-        let mut avoidance = RecentAvoidance::default();
-        avoidance.began_ms = record.began_ms;
-        avoidance.ended_ms = record.ended_ms;
-        avoidance.local = record.is_local;
-        avoidance.cause = describe_cause(record);
-        avoidance
+    let describe = |record: &AvoidanceRecord| RecentAvoidance {
+        began_ms: record.began_ms,
+        ended_ms: record.ended_ms,
+        local: record.is_local,
+        cause: describe_cause(record),
     };
     records.map(describe).collect()
 }
@@ -210,9 +208,10 @@ pub(super) fn describe(
             .origins_using_check(check)
             .filter(|name| is_wanted(name) && host.publisher().is_avoided(name));
         for name in origins.take(limit - status.avoided.len()) {
-            let mut avoided = AvoidedOrigin::default();
-            avoided.origin = name.to_string();
-            avoided.local = is_local;
+            let avoided = AvoidedOrigin {
+                origin: name.to_string(),
+                local: is_local,
+            };
             status.avoided.push(avoided);
         }
     }

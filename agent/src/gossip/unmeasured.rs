@@ -75,10 +75,11 @@ pub(super) fn describe(
         let origins = driver.host.catalogue().origins_using_check(check);
         let room = limit - status.unmeasured.len();
         for name in origins.filter(|name| is_wanted(name)).take(room) {
-            let mut entry = UnmeasuredOrigin::default();
-            entry.origin = name.to_string();
-            entry.address = format_target(driver, check);
-            entry.reason = cause.cause().key().to_owned();
+            let entry = UnmeasuredOrigin {
+                origin: name.to_string(),
+                address: format_target(driver, check),
+                reason: cause.cause().key().to_owned(),
+            };
             status.unmeasured.push(entry);
         }
     }

@@ -90,13 +90,15 @@ impl DecisionHistory {
         all.dedup();
         let to_span = |index: usize| {
             let (name, decided) = all[index];
-            let mut span = HistorySpan::default();
-            span.kind = match decided.op.as_str() {
-                "drain" => SpanKind::Drained,
-                "down" => SpanKind::ForcedDown,
-                "up" => SpanKind::ForcedUp,
-                "freeze" => SpanKind::Frozen,
-                _ => return None,
+            let mut span = HistorySpan {
+                kind: match decided.op.as_str() {
+                    "drain" => SpanKind::Drained,
+                    "down" => SpanKind::ForcedDown,
+                    "up" => SpanKind::ForcedUp,
+                    "freeze" => SpanKind::Frozen,
+                    _ => return None,
+                },
+                ..HistorySpan::default()
             };
             let next = all.get(index + 1).filter(|next| next.0 == *name);
             let expired_ms = decided.until_ms.filter(|until_ms| *until_ms <= now_ms);

@@ -24,8 +24,10 @@ fn record(shared: &Shared, class: Class, kind: SpanKind, origin: &str, began_ms:
 }
 
 fn query(shared: &Shared, name: &str) -> ServerHistory {
-    let mut query = HistoryQuery::default();
-    query.name = Some(name.to_owned());
+    let query = HistoryQuery {
+        name: Some(name.to_owned()),
+        ..HistoryQuery::default()
+    };
     shared.query_history(&query, 10_000_000)
 }
 

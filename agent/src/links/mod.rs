@@ -132,11 +132,9 @@ impl Links {
                 status.kind = Some(peer.proxy.key().to_owned());
                 status.dry_run |= peer.is_dry_run();
                 status.standby = peer.is_standby();
-                status.own_probes = peer.figures("probes").map(|[running, alone]| {
-                    let mut probes = OwnProbes::default();
-                    probes.running_per_hour = running;
-                    probes.alone_per_hour = alone;
-                    probes
+                status.own_probes = peer.figures("probes").map(|[running, alone]| OwnProbes {
+                    running_per_hour: running,
+                    alone_per_hour: alone,
                 });
                 status.empty_pools.extend(
                     peer.records(Kind::EmptyPool)

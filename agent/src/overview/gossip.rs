@@ -138,8 +138,10 @@ mod tests {
             (fault.author, fault.peer) = (Some(author.into()), Some(peer.into()));
             fault
         });
-        let mut local = LocalStatus::default();
-        local.gossip_faults = faults.into();
+        let local = LocalStatus {
+            gossip_faults: faults.into(),
+            ..LocalStatus::default()
+        };
         let [problem] = &describe_gossip_faults(&local, 2)[..] else {
             panic!("one problem");
         };

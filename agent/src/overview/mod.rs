@@ -36,11 +36,11 @@ pub(crate) fn summarize(
     limit: usize,
 ) -> Overview {
     let census = Census::new(origins, groups);
-    let mut overview = Overview::default();
-    overview.problems = problems::find(status, &census, limit);
-    overview.proxies = proxies::describe(status, limit);
-    overview.origins = census.counts;
-    overview
+    Overview {
+        problems: problems::find(status, &census, limit),
+        proxies: proxies::describe(status, limit),
+        origins: census.counts,
+    }
 }
 
 /// Returns the followed proxies that should have an integration, and have none.

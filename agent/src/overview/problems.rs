@@ -407,16 +407,20 @@ mod tests {
 
     /// Returns the banners while `shop/s1` is Down here for `reason`, and both servers are avoided.
     fn find_banners(reason: &str) -> Vec<String> {
-        let mut down = LocalDown::default();
-        down.origin = "shop/s1".into();
-        down.node = "edge-1".into();
-        down.address = "192.0.2.1:80".into();
-        down.reason = reason.into();
+        let down = LocalDown {
+            origin: "shop/s1".into(),
+            node: "edge-1".into(),
+            address: "192.0.2.1:80".into(),
+            reason: reason.into(),
+            ..LocalDown::default()
+        };
         let mut status = Status::default();
         status.local.down.push(down);
         for origin in ["shop/s1", "shop/s2"] {
-            let mut avoided = AvoidedOrigin::default();
-            avoided.origin = origin.into();
+            let avoided = AvoidedOrigin {
+                origin: origin.into(),
+                ..AvoidedOrigin::default()
+            };
             status.local.avoided.push(avoided);
         }
         let problems = find(&status, &Census::default(), 5).into_iter();

@@ -51,11 +51,11 @@ pub(crate) fn find_slow_write() -> Option<SlowWrite> {
         .filter(|(_, duration, _)| *duration >= STATE_WRITE_SLOW);
     let finished = (writes.last_slow.as_ref()).map(|(file, duration, _)| (file, *duration, true));
     let (file, duration, is_finished) = overdue.or(finished)?;
-    let mut write = SlowWrite::default();
-    write.file = file.display().to_string();
-    write.duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    write.is_finished = is_finished;
-    Some(write)
+    Some(SlowWrite {
+        file: file.display().to_string(),
+        duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
+        is_finished,
+    })
 }
 
 /// Queues a test that writes and deletes `file`, if the last slow write is long enough ago.

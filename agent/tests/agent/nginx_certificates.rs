@@ -76,8 +76,10 @@ const CASES: [(&str, &str, &str, bool); 18] = [
 
 fn convert(directory: &Path, health_path: Option<&str>) -> String {
     let file = directory.join("nginx.conf");
-    let mut options = Options::default();
-    options.health_path = health_path.map(str::to_owned);
+    let options = Options {
+        health_path: health_path.map(str::to_owned),
+        ..Options::default()
+    };
     let input = Input::read(std::slice::from_ref(&file)).unwrap();
     let converted = input.convert_with(Program::Nginx, &options).unwrap();
     watchfire_convert::file(&converted, Program::Nginx, &file)

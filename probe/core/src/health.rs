@@ -19,7 +19,7 @@ impl Transition {
     /// Returns `true` if the response that caused this transition is worth storing for diagnosis.
     /// This excludes Unknown to Up, which every healthy check goes through at startup.
     #[must_use]
-    pub const fn is_notable(self) -> bool {
+    pub(crate) const fn is_notable(self) -> bool {
         !matches!((self.from, self.to), (Verdict::Unknown, Verdict::Up))
     }
 }
@@ -139,7 +139,7 @@ impl Health {
     /// Returns `true` if the verdict is Unknown or the last outcome contradicts it. The fast
     /// interval applies in this state.
     #[must_use]
-    pub const fn in_doubt(&self) -> bool {
+    pub(crate) const fn in_doubt(&self) -> bool {
         matches!(self.verdict, Verdict::Unknown) || self.contrary() > 0
     }
 
@@ -154,7 +154,7 @@ impl Health {
     /// Returns `true` if the next outcome can change the verdict, other than from Unknown to Up
     /// (see [`Transition::is_notable`]).
     #[must_use]
-    pub fn may_transition(&self) -> bool {
+    pub(crate) fn may_transition(&self) -> bool {
         let turns = |pass| {
             self.clone()
                 .record(pass)
@@ -192,7 +192,7 @@ impl Health {
     /// Records a failure that marks the check Down immediately, because the origin's response
     /// requested it. Recovery follows the normal rule. Returns the transition if the verdict
     /// changes.
-    pub fn record_down(&mut self) -> Option<Transition> {
+    pub(crate) fn record_down(&mut self) -> Option<Transition> {
         self.passing = false;
         self.run = match self.rule {
             HealthRule::RiseFall { fall, .. } => self.run.saturating_add(1).max(fall),

@@ -178,7 +178,7 @@ pub fn choice<T: Copy>(
 /// # Errors
 ///
 /// Fails if the value is not a table of strings.
-pub fn string_table(
+pub(crate) fn string_table(
     keys: &mut dyn Keys,
     key: &'static str,
 ) -> Result<Option<Vec<(String, String)>>, KeyError> {

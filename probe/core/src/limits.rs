@@ -21,18 +21,18 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 pub(crate) const TLS_LINGER: Duration = Duration::from_millis(500);
 
 /// Maximum length of an HTTP check's path, in bytes. A check with a longer path is rejected.
-pub const PATH_BYTES: usize = 2_048;
+pub(crate) const PATH_BYTES: usize = 2_048;
 
 /// Maximum length of an HTTP check's Host header or a TLS server name, in bytes. A check with a
 /// longer value is rejected.
-pub const HOST_BYTES: usize = 255;
+pub(crate) const HOST_BYTES: usize = 255;
 
 /// Maximum length of an origin's host name, in bytes (RFC 1035). A longer name is rejected.
 pub const NAME_BYTES: usize = 253;
 
 /// Maximum length of one dot-separated label of a host name, in bytes (RFC 1035). A name with a
 /// longer label is rejected.
-pub const LABEL_BYTES: usize = 63;
+pub(crate) const LABEL_BYTES: usize = 63;
 
 /// Maximum length of a network interface name, in bytes (the kernel's limit). A longer name is
 /// rejected.
@@ -43,7 +43,7 @@ pub const USER_AGENT_BYTES: usize = 256;
 
 /// Maximum number of separate ranges in a list of HTTP status codes, after adjacent ranges are
 /// merged. A list with more ranges is rejected.
-pub const STATUS_RANGES: usize = 32;
+pub(crate) const STATUS_RANGES: usize = 32;
 
 /// Maximum value of `rise` and `fall`, in probes. A check with a larger value is rejected.
 pub const RISE_FALL_MAX: u8 = 100;
@@ -98,22 +98,22 @@ pub(crate) const BODY_CODINGS: usize = 2;
 pub(crate) const BODY_MEMBERS: usize = 64;
 
 /// Maximum size of a check's request body, in bytes. A check with a larger body is rejected.
-pub const BODY_SENT_BYTES: usize = 16 * 1_024;
+pub(crate) const BODY_SENT_BYTES: usize = 16 * 1_024;
 
 /// Maximum size of a request body for which a check can use keep-alive, in bytes. With a larger
 /// body, each probe opens a new connection.
-pub const BODY_SENT_KEPT_BYTES: usize = 4 * 1_024;
+pub(crate) const BODY_SENT_KEPT_BYTES: usize = 4 * 1_024;
 
 /// Maximum number of custom request headers in a check. A check with more headers is rejected.
 pub const HEADERS_SENT: usize = 32;
 
 /// Maximum total size of a check's custom request headers, in bytes. A check with larger headers is
 /// rejected.
-pub const HEADERS_SENT_BYTES: usize = 8 * 1_024;
+pub(crate) const HEADERS_SENT_BYTES: usize = 8 * 1_024;
 
 /// Maximum number of entries in one key that lists header rules, JSON pointers, DNS answers or
 /// steps. A check with more entries is rejected.
-pub const RULES: usize = 32;
+pub(crate) const RULES: usize = 32;
 
 /// Maximum length of a regular expression, in bytes. A longer expression is rejected.
 pub const PATTERN_BYTES: usize = 1_024;
@@ -155,7 +155,7 @@ pub(crate) const HTTP2_CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
 pub const HTTP2_WINDOW_BYTES: u32 = 128 * 1_024;
 
 /// Maximum length of a gRPC service name, in bytes. A check with a longer name is rejected.
-pub const GRPC_SERVICE_BYTES: usize = 1_024;
+pub(crate) const GRPC_SERVICE_BYTES: usize = 1_024;
 
 /// Maximum size of a gRPC health check response message, in bytes. A larger message fails the probe
 /// with `grpc_broken`.
@@ -212,7 +212,7 @@ pub(crate) const TLS_PARSED_INTERMEDIATES: usize = 128;
 
 /// Maximum amount of sent data, and of received data, that is recorded for displaying one probe, in
 /// bytes. Further bytes are only counted.
-pub const TAPE_BYTES: usize = 4 * 1_024;
+pub(crate) const TAPE_BYTES: usize = 4 * 1_024;
 
 /// Maximum number of concurrency slots of one probe thread, shared by probes in flight and idle
 /// keep-alive connections. A probe that gets no slot within half of its current interval is
@@ -252,7 +252,7 @@ pub(crate) const PARKED_SHARE: u32 = 2;
 
 /// Maximum number of checks on one probe thread. A further check is not started and is reported as
 /// not measured.
-pub const CHECKS: u32 = 1 << 22;
+pub(crate) const CHECKS: u32 = 1 << 22;
 
 /// Maximum percentage of the concurrency slots that idle keep-alive connections may hold. Further
 /// connections are closed after their probe.
@@ -332,24 +332,24 @@ pub(crate) const UNHEALTHY_RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Number of consecutive passing probes without a sign of degradation after which an origin is no
 /// longer degraded.
-pub const CLEAN_IN_A_ROW: u8 = 3;
+pub(crate) const CLEAN_IN_A_ROW: u8 = 3;
 
 /// Maximum interval of a check with early avoidance at which a reported refusal does not bring its Down
 /// forward. A longer interval exceeds the usual restart of an origin, so the earlier Down is worth more.
-pub const RESTART_INTERVAL_MAX: Duration = Duration::from_secs(10);
+pub(crate) const RESTART_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of certificates in one of a check's certificate files. A file with more
 /// certificates is rejected.
-pub const TLS_CERTIFICATES: usize = 64;
+pub(crate) const TLS_CERTIFICATES: usize = 64;
 
 /// Maximum number of protocols in a check's `alpn` list. A longer list is rejected.
 pub const ALPN_NAMES: usize = 8;
 /// Maximum length of one ALPN protocol name, in bytes. A longer name is rejected.
-pub const ALPN_BYTES: usize = 255;
+pub(crate) const ALPN_BYTES: usize = 255;
 
 /// Number of recent probe results that are kept for each check, except as described for
 /// `TRACED_PASSES`. At the limit, the oldest result is dropped.
-pub const TRACED_PROBES: usize = 64;
+pub(crate) const TRACED_PROBES: usize = 64;
 
 /// Number of checks per probe thread that always keep `TRACED_PROBES` results.
 pub(crate) const FULLY_TRACED_CHECKS: u32 = 1_024;
@@ -364,7 +364,7 @@ pub const TRACED_CHECKS: u32 = 24_576;
 
 /// Maximum number of responses that an agent keeps because they changed a verdict. At the limit,
 /// the oldest response is dropped.
-pub const TRACED_ANSWERS: usize = 512;
+pub(crate) const TRACED_ANSWERS: usize = 512;
 
 /// Maximum amount of a response that is captured when it changes a verdict, in bytes. The rest is
 /// discarded.

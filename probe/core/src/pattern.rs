@@ -69,7 +69,7 @@ impl Pattern {
 
     /// Returns the source text of the pattern.
     #[must_use]
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         self.0.as_str()
     }
 
@@ -81,7 +81,7 @@ impl Pattern {
 
     /// Returns the offset in `bytes` at which the first match ends.
     #[must_use]
-    pub fn end_of_match(&self, bytes: &[u8]) -> Option<usize> {
+    pub(crate) fn end_of_match(&self, bytes: &[u8]) -> Option<usize> {
         self.0.find(bytes).map(|part| part.end())
     }
 }

@@ -239,7 +239,7 @@ pub struct Caps {
 impl Caps {
     /// Returns the minimum probe interval that the limits impose, or zero if there is none.
     #[must_use]
-    pub fn min_interval(&self) -> Duration {
+    pub(crate) fn min_interval(&self) -> Duration {
         let caps = self.address.iter().chain(&self.prefix);
         let gap_us = caps.map(|cap| cap.share.gap_us.load(Ordering::Relaxed));
         Duration::from_micros(gap_us.max().unwrap_or(0))
@@ -269,7 +269,7 @@ impl Caps {
     /// Charges one probe to the per-address and per-prefix rate limits. Returns `false`, and
     /// charges nothing, if either limit rejects the probe.
     #[must_use]
-    pub fn take(&mut self, now: Time) -> bool {
+    pub(crate) fn take(&mut self, now: Time) -> bool {
         let address = match &mut self.address {
             None => None,
             Some(cap) => match cap.try_acquire(now) {

@@ -32,7 +32,7 @@ pub struct Schedule {
 
 /// The next due time of a check, and the number of due times that were skipped to reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NextDue {
+pub(crate) struct NextDue {
     /// The time at which the next probe is due.
     pub due: Time,
     /// The number of due times that passed without a probe.
@@ -73,7 +73,7 @@ impl Schedule {
     /// A batch has about [`GATHERED`] probes. It has more on a busy thread, and fewer if the rate
     /// is too low for even the coarsest granularity. A change of granularity can shift a check's
     /// next due time.
-    pub fn set_batching_rate(&mut self, per_1000_s: u64) {
+    pub(crate) fn set_batching_rate(&mut self, per_1000_s: u64) {
         let time_of_us = |starts: u64| starts * 1_000_000_000 / per_1000_s.max(1);
         // After a sleep, the kernel's network code runs with cold caches, which can cost as much
         // as 25 probes.
@@ -127,7 +127,13 @@ impl Schedule {
 
     /// Returns the time of the first probe of a check that starts at `now`, as `first` specifies.
     #[must_use]
-    pub fn begin(&self, check: CheckId, interval: Duration, first: First, now: Time) -> Time {
+    pub(crate) fn begin(
+        &self,
+        check: CheckId,
+        interval: Duration,
+        first: First,
+        now: Time,
+    ) -> Time {
         match first {
             First::At(first) => first.max(now),
             First::Phase { ahead } => self.first(check, interval, now + ahead) - ahead,
@@ -139,7 +145,7 @@ impl Schedule {
     /// skips. If `align` is set, the result matches the check's phase (its fixed offset within the
     /// interval `step`). Otherwise, it is a multiple of `step` after `due`.
     #[must_use]
-    pub fn next(
+    pub(crate) fn next(
         &self,
         check: CheckId,
         due: Time,
@@ -205,7 +211,7 @@ impl NextDue {
 /// interval. Only probes at the base interval are aligned to a fixed offset. If `hurry` is `false`,
 /// the check's `fast_interval` is not used.
 #[must_use]
-pub fn current_interval(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) {
+pub(crate) fn current_interval(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) {
     let other = if health.in_doubt() && !hurry {
         None
     } else if health.in_doubt() {

@@ -76,7 +76,7 @@ impl ThreadHealthTracker {
 /// count. A member already hands over any check that stays unmeasured for a long time, and the POP
 /// must keep probing even if all members are late.
 #[must_use]
-pub const fn is_local_error(outcome: Outcome) -> bool {
+pub(crate) const fn is_local_error(outcome: Outcome) -> bool {
     matches!(
         outcome,
         Outcome::NotMeasured(

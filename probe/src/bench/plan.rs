@@ -38,7 +38,6 @@ pub enum BenchRate {
 
 /// The settings with which a benchmark really runs, which can differ from its [`BenchPlan`].
 #[derive(Clone, Copy, Debug, serde::Serialize)]
-#[non_exhaustive]
 pub struct BenchSetup {
     /// The name of the check kind, such as `tcp` or `https`.
     pub kind: &'static str,

@@ -11,7 +11,6 @@ use super::sample::{Sample, Span, add_histogram, new_histogram, subtract_histogr
 /// The results of a [`Benchmark`](crate::Benchmark) over a span of time. All fields except the
 /// histograms are serialized.
 #[derive(Clone, Debug, serde::Serialize)]
-#[non_exhaustive]
 pub struct BenchReport {
     /// The settings of the run.
     #[serde(flatten)]
@@ -65,7 +64,6 @@ pub struct BenchReport {
 
 /// The results of one probe thread.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize)]
-#[non_exhaustive]
 pub struct BenchThread {
     /// The number of probes that were sent, and passed or failed.
     pub probes: u64,

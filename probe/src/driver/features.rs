@@ -74,7 +74,6 @@ impl Feature {
 ///
 /// A fallback can cost CPU time, but does not change the result of any check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Fallback {
     /// The name of the feature, such as `ring-bind`.
     pub feature: &'static str,

@@ -4,18 +4,15 @@ use core::fmt;
 
 /// A fault of this host because of which probes are reported as not measured.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum HostFault {
     /// The conntrack table is full.
     ConntrackTableFull,
     /// A neighbour table is full.
-    #[non_exhaustive]
     NeighbourTableFull {
         /// Whether the table is that of IPv6.
         v6: bool,
     },
     /// An interface that leads to origins has lost its link.
-    #[non_exhaustive]
     LinkLost {
         /// The name of the interface.
         interface: String,

@@ -27,7 +27,6 @@ const TABLE_FULLS_OFFSET: usize = 80;
 
 /// The usage of the neighbour table of one address family. All network namespaces share the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NeighbourTable {
     /// The number of entries, including the permanent ones, to which the limit does not apply.
     pub count: u32,

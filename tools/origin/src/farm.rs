@@ -147,7 +147,7 @@ impl Farm {
 
     /// Returns the index of the origin at `address`, or `None` if the address is outside the farm.
     #[must_use]
-    pub fn origin_at(&self, address: Ipv4Addr) -> Option<u32> {
+    pub(crate) fn origin_at(&self, address: Ipv4Addr) -> Option<u32> {
         let origin = address.to_bits().checked_sub(self.first.to_bits())?;
         (origin < self.count).then_some(origin)
     }
@@ -180,7 +180,7 @@ impl Farm {
     ///
     /// Panics if `origin` is out of range.
     #[must_use]
-    pub fn fault(&self, origin: u32) -> Option<OriginFault> {
+    pub(crate) fn fault(&self, origin: u32) -> Option<OriginFault> {
         self.current().fault(origin)
     }
 

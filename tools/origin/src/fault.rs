@@ -88,7 +88,7 @@ pub enum FaultError {
 
 impl OriginFault {
     /// The command-line syntax of all faults, as a comma-separated list.
-    pub const SYNTAX: &'static str = "refuse, blackhole, hang, reset-accept, reset-request, \
+    pub(crate) const SYNTAX: &'static str = "refuse, blackhole, hang, reset-accept, reset-request, \
         reset-head, reset-body, close-accept, close-request, close-head, close-body, half-close, \
         slow=MS, drip=MS, status=CODE, big-head=BYTES, big-body=BYTES, junk, 1xx, chunked, \
         bad-chunked, close-after=REQUESTS";

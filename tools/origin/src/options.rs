@@ -30,7 +30,6 @@ pub struct FarmOptions {
 
 /// The address and the encryption of a farm that differs from plaintext on loopback.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct FarmEndpoint {
     /// If set, the farm has a single origin at this address, which all threads serve. It replaces
     /// [`FarmOptions::first`], [`FarmOptions::port`] and [`FarmOptions::listen`].

@@ -55,7 +55,7 @@ pub struct AgentConfig {
 
 /// Returns the key ring that all simulated agents share, or no encryption if `sealed` is `false`.
 #[must_use]
-pub fn shared_keys(sealed: bool) -> Sealing {
+pub(crate) fn shared_keys(sealed: bool) -> Sealing {
     if !sealed {
         return Sealing::Insecure;
     }
@@ -130,12 +130,16 @@ impl Agent {
     }
 
     /// Passes `input` to the agent. See [`Host::handle`].
-    pub fn handle_input(&mut self, now: Time, input: Input<'_>) {
+    pub(crate) fn handle_input(&mut self, now: Time, input: Input<'_>) {
         self.host.handle(now, input);
     }
 
     /// Passes a proxy's failure reports for `names` to the agent. See [`Host::report_failures`].
-    pub fn report_failures<'a>(&mut self, now: Time, names: impl IntoIterator<Item = &'a str>) {
+    pub(crate) fn report_failures<'a>(
+        &mut self,
+        now: Time,
+        names: impl IntoIterator<Item = &'a str>,
+    ) {
         self.host.report_failures(now, names);
     }
 
@@ -193,7 +197,7 @@ impl Agent {
 
     /// Returns the checks whose need for DNS resolution has changed. See
     /// [`Host::poll_name_demand`].
-    pub fn poll_name_demand(
+    pub(crate) fn poll_name_demand(
         &mut self,
         now: Time,
     ) -> Vec<(watchfire_wire::CheckId, watchfire_host::NameDemand)> {
@@ -204,7 +208,7 @@ impl Agent {
     ///
     /// # Errors
     /// Returns an error if the agent rejects `request`.
-    pub fn submit_override(
+    pub(crate) fn submit_override(
         &mut self,
         now: Time,
         request: DecisionRequest,
@@ -225,7 +229,7 @@ impl Agent {
 
     /// Returns the POP's condition as shown in the header of the agent's table.
     #[must_use]
-    pub fn pop_condition(&self) -> Condition {
+    pub(crate) fn pop_condition(&self) -> Condition {
         let reader = HeapReader::open(&self.table);
         reader.map_or_else(
             |_| Condition::default(),
@@ -234,17 +238,17 @@ impl Agent {
     }
 
     /// Sets the health of the probe threads, and returns whether it has changed.
-    pub fn set_prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
+    pub(crate) fn set_prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
         self.host.set_prober_healthy(now, healthy)
     }
 
     /// Reports the probe thread's scheduling delay. See [`Host::observe_probe_load`].
-    pub fn observe_probe_load(&mut self, now: Time, delay: std::time::Duration) {
+    pub(crate) fn observe_probe_load(&mut self, now: Time, delay: std::time::Duration) {
         self.host.observe_probe_load(now, delay, false);
     }
 
     /// Updates the table's heartbeat. See [`Host::write_heartbeat`].
-    pub fn write_heartbeat(&mut self, now: Time) {
+    pub(crate) fn write_heartbeat(&mut self, now: Time) {
         self.host.write_heartbeat(now.0.saturating_mul(1_000));
     }
 
@@ -261,7 +265,7 @@ impl Agent {
 
     /// Looks up the origin `name` in the agent's table, as a proxy would.
     #[must_use]
-    pub fn table_entry(&self, name: &str, now: Time) -> Option<Entry> {
+    pub(crate) fn table_entry(&self, name: &str, now: Time) -> Option<Entry> {
         let mut reader = HeapReader::open(&self.table).ok()?;
         reader
             .get(name.as_bytes(), now.0.saturating_mul(1_000))
@@ -283,7 +287,7 @@ impl Agent {
     /// Returns the last sequence number in this instance's own replication log, or 0 if it is
     /// empty.
     #[must_use]
-    pub fn last_written_seq(&self) -> u64 {
+    pub(crate) fn last_written_seq(&self) -> u64 {
         let me = self.actor();
         self.node()
             .log_claims()
@@ -293,7 +297,7 @@ impl Agent {
 
     /// Returns the number of members that the agent considers alive, including itself.
     #[must_use]
-    pub fn alive_member_count(&self) -> usize {
+    pub(crate) fn alive_member_count(&self) -> usize {
         self.node()
             .members()
             .filter(|member| member.state == State::Alive)

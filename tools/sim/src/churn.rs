@@ -22,7 +22,6 @@ const UNDETECTED_US: u64 = 3 * SECOND_US;
 
 /// The parameters of a run, whose checks have an interval of 1 s.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Churn {
     /// The number of agents.
     pub nodes: usize,
@@ -42,7 +41,6 @@ pub struct Churn {
 
 /// The measurements of a run.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ChurnResult {
     /// The time from each write to the last table, in milliseconds.
     pub spread_ms: Sample,

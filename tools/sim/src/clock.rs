@@ -4,14 +4,14 @@
 use watchfire_wire::Time;
 
 /// One second in microseconds, which are the unit of virtual time.
-pub const SECOND_US: u64 = 1_000_000;
+pub(crate) const SECOND_US: u64 = 1_000_000;
 
 /// The denominator of a rate in parts per million.
 const MILLION: i128 = 1_000_000;
 
 /// The monotonic clock and the wall clock of one host, as functions of virtual time.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
+pub(crate) struct Clock {
     /// The virtual time of the last rate change. `local_us` is the monotonic time at that moment.
     base_us: u64,
     local_us: u64,
@@ -22,7 +22,7 @@ pub struct Clock {
 impl Clock {
     /// Creates a clock that reads `local_us` at virtual time zero and drifts by `rate_ppm`.
     #[must_use]
-    pub const fn new(local_us: u64, rate_ppm: i32) -> Self {
+    pub(crate) const fn new(local_us: u64, rate_ppm: i32) -> Self {
         Self {
             base_us: 0,
             local_us,
@@ -33,7 +33,7 @@ impl Clock {
 
     /// Returns the reading of the monotonic clock at the virtual time `now_us`.
     #[must_use]
-    pub fn monotonic_time(&self, now_us: u64) -> Time {
+    pub(crate) fn monotonic_time(&self, now_us: u64) -> Time {
         let passed = i128::from(now_us.saturating_sub(self.base_us));
         let run = passed * (MILLION + i128::from(self.rate_ppm)) / MILLION;
         Time(self.local_us + u64::try_from(run).expect("clocks run forward"))
@@ -42,7 +42,7 @@ impl Clock {
     /// Returns the earliest virtual time at which the monotonic clock reads at least
     /// `local`, or `u64::MAX` if `local` is [`Time::NEVER`].
     #[must_use]
-    pub fn virtual_time_us(&self, local: Time) -> u64 {
+    pub(crate) fn virtual_time_us(&self, local: Time) -> u64 {
         if local == Time::NEVER {
             return u64::MAX;
         }
@@ -56,25 +56,25 @@ impl Clock {
     /// Returns the wall-clock time at which the monotonic clock was zero, in Unix milliseconds, as
     /// a process would calculate it at `now_us`.
     #[must_use]
-    pub fn wall_at_zero_ms(&self, now_us: u64) -> u64 {
+    pub(crate) fn wall_at_zero_ms(&self, now_us: u64) -> u64 {
         let wall_ms = WALL_START_MS + (now_us / 1_000) as i64 + self.wall_offset_ms;
         u64::try_from(wall_ms - self.monotonic_time(now_us).as_millis() as i64).unwrap_or(0)
     }
 
     /// Sets the drift of the monotonic clock to `rate_ppm`, starting at `now_us`.
-    pub fn set_rate(&mut self, now_us: u64, rate_ppm: i32) {
+    pub(crate) fn set_rate(&mut self, now_us: u64, rate_ppm: i32) {
         self.local_us = self.monotonic_time(now_us).0;
         self.base_us = now_us;
         self.rate_ppm = rate_ppm;
     }
 
     /// Advances the monotonic clock by `by_us`.
-    pub fn jump_forward(&mut self, by_us: u64) {
+    pub(crate) fn jump_forward(&mut self, by_us: u64) {
         self.local_us += by_us;
     }
 
     /// Sets the error of the wall clock. An agent reads the wall clock when it starts.
-    pub fn set_wall_offset_ms(&mut self, offset_ms: i64) {
+    pub(crate) fn set_wall_offset_ms(&mut self, offset_ms: i64) {
         self.wall_offset_ms = offset_ms;
     }
 }

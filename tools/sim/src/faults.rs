@@ -210,7 +210,7 @@ impl FaultCounts {
     }
 
     /// Adds the counts of `other` to these counts.
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine += theirs;
         }
@@ -218,7 +218,7 @@ impl FaultCounts {
 
     /// Returns the faults in `requested` that have never occurred.
     #[must_use]
-    pub fn never_occurred(&self, requested: FaultSet) -> FaultSet {
+    pub(crate) fn never_occurred(&self, requested: FaultSet) -> FaultSet {
         requested
             .iter()
             .filter(|&fault| self.occurrences(fault) == 0)

@@ -21,7 +21,6 @@ const HEALTHY_PER_FLAKY: usize = 3;
 
 /// The way in which a flaky origin fails.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-#[non_exhaustive]
 pub enum Flaw {
     /// It refuses connections.
     Refuse,
@@ -33,7 +32,6 @@ pub enum Flaw {
 
 /// The parameters of a run, whose checks have an interval of 30 s.
 #[derive(Clone, Copy, Debug, clap::Args)]
-#[non_exhaustive]
 pub struct Flaky {
     /// Number of agents in the POP.
     #[arg(long, default_value_t = 168, value_parser = clap::value_parser!(u16).range(2..=1_024))]

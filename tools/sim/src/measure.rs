@@ -61,7 +61,7 @@ pub struct Measures {
 
 impl Measures {
     /// Adds the measurements of `other` to these measurements.
-    pub fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.detect_first_ms.extend(&other.detect_first_ms);
         self.detect_all_ms.extend(&other.detect_all_ms);
         self.takeover_gap_ms.extend(&other.takeover_gap_ms);
@@ -89,7 +89,7 @@ impl Measures {
 
     /// Returns the fraction of probes in the idle phase that were duplicates.
     #[must_use]
-    pub fn duplicate_ratio(&self) -> f64 {
+    pub(crate) fn duplicate_ratio(&self) -> f64 {
         divide_or_zero(self.quiet_duplicates as f64, self.quiet_probes as f64)
     }
 
@@ -121,7 +121,7 @@ fn divide_or_zero(a: f64, b: f64) -> f64 {
 
 /// Tracks the detection of a crash and the takeover of the crashed agent's checks.
 #[derive(Debug)]
-pub struct CrashWatch {
+pub(crate) struct CrashWatch {
     /// The virtual time of the crash, in microseconds.
     pub at_us: u64,
     /// The index of the host that crashed.
@@ -138,7 +138,7 @@ pub struct CrashWatch {
 
 /// Tracks the propagation of a transition to all tables.
 #[derive(Clone, Debug)]
-pub struct SpreadWatch {
+pub(crate) struct SpreadWatch {
     /// The virtual time at which the transition was written, in microseconds.
     pub at_us: u64,
     /// The verdict after the transition.
@@ -153,7 +153,7 @@ pub struct SpreadWatch {
 
 impl SpreadWatch {
     /// Records that `host` has the verdict. Returns `true` if no host is missing it any more.
-    pub fn mark_seen(&mut self, host: usize) -> bool {
+    pub(crate) fn mark_seen(&mut self, host: usize) -> bool {
         let bit = 1 << (host % 64);
         let word = &mut self.missing[host / 64];
         if *word & bit != 0 {

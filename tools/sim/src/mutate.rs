@@ -16,7 +16,7 @@ use crate::uplink::Uplink;
 
 /// The simulation runs that must detect one deliberately injected bug (a mutation).
 #[derive(Clone, Copy, Debug)]
-pub struct MutationTest {
+pub(crate) struct MutationTest {
     /// The options of each run.
     pub options: Options,
     /// The number of seeds within which the mutation must be detected.
@@ -42,7 +42,7 @@ const SEEDS: u64 = 20;
 /// Returns the simulation runs that must detect the injected bug `mutation`. They use a small POP
 /// and the faults that expose that bug.
 #[must_use]
-pub fn standard_test_for(mutation: Mutation) -> MutationTest {
+pub(crate) fn standard_test_for(mutation: Mutation) -> MutationTest {
     let small = Options {
         nodes: 8,
         checks: 60,
@@ -124,7 +124,7 @@ pub fn standard_test_for(mutation: Mutation) -> MutationTest {
 /// Returns the overload scenario that detects the injected bug `mutation`, or `None` if detecting
 /// it needs no CPU model. The bugs that need one keep an overloaded POP from converging.
 #[must_use]
-pub fn storm_for(mutation: Mutation) -> Option<Storm> {
+pub(crate) fn storm_for(mutation: Mutation) -> Option<Storm> {
     // Each mutation runs in the scenario in which only the disabled rule protects the POP.
     let (scenario, nodes, checks, until_s) = match mutation {
         Mutation::UnboundedDatagrams => (StormScenario::ColdStart, 64, 1_280, 25),

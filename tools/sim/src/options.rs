@@ -74,7 +74,7 @@ impl Options {
 
     /// Returns the number of origin names, which is at least 1.
     #[must_use]
-    pub fn name_count(&self) -> usize {
+    pub(crate) fn name_count(&self) -> usize {
         self.names.unwrap_or(self.checks).max(1)
     }
 
@@ -101,7 +101,7 @@ impl Options {
 
     /// Returns the probe timeout, in microseconds.
     #[must_use]
-    pub fn timeout_us(&self) -> u64 {
+    pub(crate) fn timeout_us(&self) -> u64 {
         self.timeout_us.unwrap_or(self.interval_us / 2)
     }
 

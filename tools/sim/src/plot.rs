@@ -6,7 +6,7 @@ use plotters::prelude::*;
 
 /// The labels and the scale of a chart.
 #[derive(Clone, Copy, Debug)]
-pub struct Chart<'a> {
+pub(crate) struct Chart<'a> {
     /// The title above the chart.
     pub title: &'a str,
     /// The label of the horizontal axis.
@@ -36,7 +36,7 @@ pub struct PlotError {
 
 /// Returns the empirical cumulative distribution of `values` as a series called `name`.
 #[must_use]
-pub fn cumulative_distribution(name: &str, values: &[f64]) -> Series {
+pub(crate) fn cumulative_distribution(name: &str, values: &[f64]) -> Series {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let n = sorted.len() as f64;
@@ -55,7 +55,11 @@ pub fn cumulative_distribution(name: &str, values: &[f64]) -> Series {
 /// # Errors
 ///
 /// Returns an error if the file cannot be written.
-pub fn write_line_chart(path: &Path, chart: Chart<'_>, series: &[Series]) -> Result<(), PlotError> {
+pub(crate) fn write_line_chart(
+    path: &Path,
+    chart: Chart<'_>,
+    series: &[Series],
+) -> Result<(), PlotError> {
     draw_chart(path, chart, series).map_err(|error| PlotError {
         path: path.to_owned(),
         message: error.to_string(),

@@ -43,7 +43,6 @@ const COLD_START_SLOWNESS: f64 = 3.0;
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug, clap::Args)]
-#[non_exhaustive]
 pub struct Shortage {
     /// Number of agents in the POP.
     #[arg(long, default_value_t = 168, value_parser = clap::value_parser!(u16).range(4..=1_024))]
@@ -61,7 +60,6 @@ pub struct Shortage {
 
 /// The measurements of one period. The rates are per agent and second.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Period {
     /// The period's name.
     pub name: &'static str,
@@ -93,7 +91,6 @@ pub struct Period {
 
 /// The result of a run.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct ShortageResult {
     /// The normal period, the shortage, the recovery, and the period after it.
     pub periods: [Period; 4],
@@ -109,7 +106,6 @@ pub struct ShortageResult {
 
 /// The result of a cold start on saturated cores.
 #[derive(Clone, Copy, Debug, Serialize)]
-#[non_exhaustive]
 pub struct ColdStartResult {
     /// The suspicions, counted once by each observer.
     pub suspicions: u64,

@@ -11,7 +11,7 @@ impl Sample {
     }
 
     /// Adds all values of `other` to the sample.
-    pub fn extend(&mut self, other: &Self) {
+    pub(crate) fn extend(&mut self, other: &Self) {
         self.0.extend_from_slice(&other.0);
     }
 
@@ -42,7 +42,7 @@ impl Sample {
 
     /// Returns the median, or `None` if the sample is empty.
     #[must_use]
-    pub fn median(&self) -> Option<f64> {
+    pub(crate) fn median(&self) -> Option<f64> {
         self.percentile(0.5)
     }
 
@@ -54,7 +54,7 @@ impl Sample {
 
     /// Returns the arithmetic mean, or `None` if the sample is empty.
     #[must_use]
-    pub fn mean(&self) -> Option<f64> {
+    pub(crate) fn mean(&self) -> Option<f64> {
         (!self.0.is_empty()).then(|| self.0.iter().sum::<f64>() / self.0.len() as f64)
     }
 }

@@ -195,7 +195,7 @@ const SLOW_US: u64 = 5 * SECOND_US;
 /// The time for which the busy loops run.
 const HOG_US: u64 = 20 * SECOND_US;
 /// The number of busy-looping threads in [`StormScenario::Hogs`].
-pub const HOGS: usize = 100;
+pub(crate) const HOGS: usize = 100;
 /// The inverse of the fraction of origins that fail in the scenarios with slow agents or busy
 /// loops.
 const FAILING_DIVISOR: usize = 200;

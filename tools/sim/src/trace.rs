@@ -49,12 +49,17 @@ impl History {
 
     /// Returns whether trace lines are written. Callers can skip formatting if they are not.
     #[must_use]
-    pub const fn is_enabled(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.sink.is_some()
     }
 
     /// Writes a trace line with the time in milliseconds, the index `node` and `message`.
-    pub fn write_line(&mut self, now_us: u64, node: Option<usize>, message: fmt::Arguments<'_>) {
+    pub(crate) fn write_line(
+        &mut self,
+        now_us: u64,
+        node: Option<usize>,
+        message: fmt::Arguments<'_>,
+    ) {
         let Some(sink) = &mut self.sink else { return };
         let at_ms = now_us as f64 / 1e3;
         let written = match node {
@@ -67,7 +72,7 @@ impl History {
     }
 
     /// Mixes the values `a` and `b`, which describe an event, into the fingerprint.
-    pub fn update_fingerprint(&mut self, a: u64, b: u64) {
+    pub(crate) fn update_fingerprint(&mut self, a: u64, b: u64) {
         let mixed = (self.fingerprint.rotate_left(5) ^ a).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.fingerprint = (mixed.rotate_left(23) ^ b).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     }

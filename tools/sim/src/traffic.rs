@@ -21,7 +21,6 @@ const PERCENTS: [f64; 3] = [0.1, 1.0, 5.0];
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug, clap::Args)]
-#[non_exhaustive]
 pub struct Traffic {
     /// Number of agents in the POP.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1_024))]
@@ -45,7 +44,6 @@ pub struct Traffic {
 
 /// The mean over the origins with the same traffic.
 #[derive(Clone, Copy, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Row {
     /// The requests per second and origin.
     pub rate: f64,
@@ -57,7 +55,6 @@ pub struct Row {
 
 /// The result of a run.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct ProbeCounts {
     /// The figure for each kind of traffic.
     pub rows: Vec<Row>,

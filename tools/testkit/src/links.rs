@@ -30,7 +30,7 @@ impl<N: Copy + Ord> CutLinks<N> {
     }
 
     /// Restores all links.
-    pub fn heal(&mut self) {
+    pub(crate) fn heal(&mut self) {
         self.0.clear();
     }
 

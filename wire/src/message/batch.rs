@@ -10,7 +10,6 @@ use crate::limits::BUFFER_ALIGN;
 
 /// The position of a [`BatchPacket`] in the broadcast tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Route {
     /// The member at the root of the tree.
     pub root: NodeId,
@@ -37,7 +36,6 @@ impl Route {
 
 /// The sequence number that an earlier batch carried for the current instance of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RecentHead {
     /// The author of the log.
     pub node: NodeId,
@@ -55,7 +53,6 @@ impl RecentHead {
 
 /// A member's new digest of checks, which is the only change of its profile since its last incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ChecksUpdate {
     /// The member whose checks have changed.
     pub node: NodeId,
@@ -89,7 +86,6 @@ impl ChecksUpdate {
 
 /// Deltas that the receiver applies if they continue its copies of the logs. It does not reply.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BatchPacket {
     /// The member that sent this packet, which need not be the author of any delta.
     pub from: Actor,

@@ -95,7 +95,7 @@ pub enum Op {
 
 impl Op {
     /// All operations, in ascending order of their numeric values.
-    pub const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Auto,
         Self::Up,
         Self::Down,

@@ -10,7 +10,6 @@ use crate::limits::BUFFER_ALIGN;
 
 /// A message about the traffic to the origins. None is acknowledged or retried.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TrafficPacket {
     /// The sender.
     pub from: Actor,
@@ -20,7 +19,6 @@ pub struct TrafficPacket {
 
 /// The content of a [`TrafficPacket`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Traffic {
     /// The sender's proxy has reported checks that the receiver probes.
     Reports(Vec<CheckReport>),
@@ -33,7 +31,6 @@ pub enum Traffic {
 
 /// A proxy's failure report about one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CheckReport {
     /// The reported check.
     pub check: CheckId,
@@ -60,7 +57,6 @@ pub type CheckPrefix = [u8; 5];
 
 /// The statement that a check keeps passing while proxies report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct KnownBackground {
     /// The check.
     pub prefix: CheckPrefix,
@@ -90,7 +86,6 @@ impl KnownBackground {
 
 /// The sum of the measured probe rates of some members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RateSum {
     /// The probes per hour.
     pub per_hour: u64,

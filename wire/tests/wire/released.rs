@@ -472,11 +472,9 @@ fn sample_traffic() -> [(&'static str, Traffic); 3] {
     .map(Finding::of_connections);
     let reports = findings.map(|finding| CheckReport::new(CHECK, finding));
     let background = KnownBackground::new(CHECK, Finding::of_responses(Severity::Isolated), 20);
-    let [partial, total] = [2, 3].map(|members| {
-        let mut sum = RateSum::default();
-        sum.members = members;
-        sum.per_hour = 1_800 * u64::from(members);
-        sum
+    let [partial, total] = [2, 3].map(|members| RateSum {
+        members,
+        per_hour: 1_800 * u64::from(members),
     });
     [
         ("findings", Traffic::Reports(reports.into())),

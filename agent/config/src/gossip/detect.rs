@@ -71,7 +71,6 @@ impl Selector {
 
 /// A version of the Internet Protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum IpVersion {
     /// IPv4.
     V4,

@@ -18,7 +18,6 @@ use crate::limits::ORIGINS;
 /// An origin name from a proxy's server list or from service discovery that the agent omits,
 /// because another origin already uses or reserves the name.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct ShadowedName {
     /// The agent-generated origins file that defines the omitted name.
     pub file: PathBuf,

@@ -50,7 +50,7 @@ impl FileOrigins {
     }
 
     /// Returns the names of the service discovery target groups in this file, and of their members.
-    pub fn group_names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn group_names(&self) -> impl Iterator<Item = &str> {
         let groups = self.annotations.groups.iter();
         let names = groups.flat_map(|(name, members)| std::iter::once(name).chain(members));
         names.map(String::as_str)
@@ -89,7 +89,7 @@ impl FileOrigin {
     }
 
     /// Returns whether the origin has `addresses = "each"`.
-    pub fn is_per_address(&self) -> bool {
+    pub(crate) fn is_per_address(&self) -> bool {
         self.specs.iter().any(|spec| is_template(spec))
     }
 

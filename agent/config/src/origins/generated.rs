@@ -102,7 +102,6 @@ impl ValidOrigin {
 
 /// The reason why a table of keys is not a valid origin definition.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct InvalidOrigin {
     /// The key that caused the error, if there is one.
     pub key: Option<String>,

@@ -12,7 +12,6 @@ const INDEXED_KEYS_MAX: usize = 512;
 
 /// An index of the active origins files by the keys of their origins.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct FileIndex {
     files: Vec<Option<Arc<StoredOrigins>>>,
     unused: Vec<u32>,

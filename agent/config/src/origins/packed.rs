@@ -20,7 +20,7 @@ const WARNINGS_SHIFT: u8 = 2;
 
 /// A compressed form of a [`FileOrigins`], which needs about a tenth of the memory.
 #[derive(Debug)]
-pub struct PackedOrigins {
+pub(crate) struct PackedOrigins {
     path: PathBuf,
     count: usize,
     /// The compressed records, one per origin. A record refers to values in this struct's other
@@ -35,7 +35,7 @@ pub struct PackedOrigins {
 
 impl PackedOrigins {
     /// Packs `file`. Files that use the same `packer` share the settings of their checks.
-    pub fn new(file: &FileOrigins, packer: &mut CheckPacker) -> Self {
+    pub(crate) fn new(file: &FileOrigins, packer: &mut CheckPacker) -> Self {
         let (mut templates, mut tenants) = (Distinct::default(), Distinct::default());
         let mut combinations = Vec::new();
         let (mut out, mut previous_line) = (Vec::new(), 0);
@@ -77,7 +77,7 @@ impl PackedOrigins {
     }
 
     /// Returns the file that was packed.
-    pub fn unpack(&self) -> FileOrigins {
+    pub(crate) fn unpack(&self) -> FileOrigins {
         let records = self.records.decompress();
         let (mut input, mut line) = (records.as_slice(), 0);
         let read = |_| {

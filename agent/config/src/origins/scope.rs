@@ -158,7 +158,7 @@ impl Scope {
 
     /// Adds the origins that share a key with a selected one, until the scope is closed. `files` has
     /// the old and the new version of each file.
-    pub fn close(&mut self, files: &[[Option<&StoredOrigins>; 2]]) {
+    pub(crate) fn close(&mut self, files: &[[Option<&StoredOrigins>; 2]]) {
         let most = |count: fn(&StoredOrigins) -> usize| -> usize {
             let of_file = |file: &[Option<_>; 2]| file.iter().flatten().copied().map(count).max();
             files.iter().filter_map(of_file).sum()

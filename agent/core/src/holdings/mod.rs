@@ -33,7 +33,7 @@ use crate::limits::{
 
 /// The delays for advertising this node's set of checks and for querying other members' sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HoldingsConfig {
+pub(crate) struct HoldingsConfig {
     /// The delay from a change of this node's set until its new hash is advertised. Further changes
     /// within the delay are batched.
     pub advertise_delay: Duration,
@@ -152,7 +152,7 @@ struct SetQuery {
 impl Holdings {
     /// Creates the tracker for the node `me`, with no configured checks and no other members.
     #[must_use]
-    pub fn new(config: HoldingsConfig, me: NodeId) -> Self {
+    pub(crate) fn new(config: HoldingsConfig, me: NodeId) -> Self {
         Self {
             config,
             me,
@@ -176,14 +176,14 @@ impl Holdings {
 
     /// Returns the counters of set requests and replies since the start.
     #[must_use]
-    pub const fn counters(&self) -> HoldingsCounters {
+    pub(crate) const fn counters(&self) -> HoldingsCounters {
         self.counters
     }
 
     /// Returns the hash of this node's set of checks to advertise at `now`. After a change, returns
     /// the previous hash until the batching delay has passed.
     #[must_use]
-    pub fn advertised_hash(&mut self, now: Time) -> u64 {
+    pub(crate) fn advertised_hash(&mut self, now: Time) -> u64 {
         if self.advertised != 0 && now < self.changing_until {
             return self.advertised;
         }
@@ -197,14 +197,14 @@ impl Holdings {
 
     /// Returns whether every live member has the same set of checks as this node.
     #[must_use]
-    pub const fn are_all_sets_identical(&self) -> bool {
+    pub(crate) const fn are_all_sets_identical(&self) -> bool {
         self.differing_members == 0
     }
 
     /// Returns `false` if `node` is known not to have `check` configured, and `true` otherwise.
     /// `check` must be configured on this node.
     #[must_use]
-    pub fn may_have_check(&self, node: NodeId, check: CheckId) -> bool {
+    pub(crate) fn may_have_check(&self, node: NodeId, check: CheckId) -> bool {
         if node == self.me {
             return true;
         }
@@ -222,7 +222,7 @@ impl Holdings {
     /// Returns whether `node` is known to have `check` configured. `check` must be configured on
     /// this node.
     #[must_use]
-    pub fn is_known_to_have_check(&self, node: NodeId, check: CheckId) -> bool {
+    pub(crate) fn is_known_to_have_check(&self, node: NodeId, check: CheckId) -> bool {
         let hash = self.members.get(&node).copied().unwrap_or(0);
         let known = hash == self.own.hash() || self.known.contains_key(&hash);
         known && self.may_have_check(node, check)
@@ -250,7 +250,7 @@ impl Holdings {
 
     /// Sets whether `more` batches will follow the next change of this node's checks. The new hash
     /// is not advertised while more batches are expected.
-    pub fn set_more_changes_expected(&mut self, now: Time, more: bool) {
+    pub(crate) fn set_more_changes_expected(&mut self, now: Time, more: bool) {
         self.changing_until = if more {
             now + SET_CHANGES_WITHIN
         } else {
@@ -259,7 +259,7 @@ impl Holdings {
     }
 
     /// Adds the checks in `add` to this node's set, and removes those in `remove`.
-    pub fn update_own_checks(&mut self, now: Time, add: &[CheckId], remove: &[CheckId]) {
+    pub(crate) fn update_own_checks(&mut self, now: Time, add: &[CheckId], remove: &[CheckId]) {
         let before = self.own.hash();
         // Remember the previous set only if it was advertised, which skips intermediate states.
         if before != 0 && before == self.advertised && !self.known.contains_key(&before) {
@@ -300,7 +300,7 @@ impl Holdings {
 
     /// Records the set `hash` that the live member `node` advertises, or removes the member if
     /// `hash` is `None`.
-    pub fn set_member_hash(&mut self, now: Time, node: NodeId, hash: Option<u64>) {
+    pub(crate) fn set_member_hash(&mut self, now: Time, node: NodeId, hash: Option<u64>) {
         if node == self.me {
             return;
         }
@@ -326,7 +326,7 @@ impl Holdings {
 
     /// Returns the checks that some member has been found to lack since the last call, so that they
     /// can be ranked again. Returns `None` if all checks must be ranked again.
-    pub fn take_checks_to_rerank(&mut self) -> Option<Vec<CheckId>> {
+    pub(crate) fn take_checks_to_rerank(&mut self) -> Option<Vec<CheckId>> {
         let moved = core::mem::take(&mut self.moved);
         if core::mem::take(&mut self.all_moved) {
             return None;
@@ -343,12 +343,12 @@ impl Holdings {
     }
 
     /// Returns whether all members' sets of checks have become identical since the last call.
-    pub const fn take_became_identical(&mut self) -> bool {
+    pub(crate) const fn take_became_identical(&mut self) -> bool {
         core::mem::replace(&mut self.became_identical, false)
     }
 
     /// Removes and returns the queued messages, each with its destination.
-    pub fn take_outgoing_messages(&mut self) -> Vec<(NodeId, Replica)> {
+    pub(crate) fn take_outgoing_messages(&mut self) -> Vec<(NodeId, Replica)> {
         core::mem::take(&mut self.out)
     }
 
@@ -362,7 +362,7 @@ impl Holdings {
 
     /// Queues the set requests that are due, and forgets the sets that no member advertises any
     /// more.
-    pub fn tick(&mut self, now: Time) {
+    pub(crate) fn tick(&mut self, now: Time) {
         if now < self.changing_until {
             return;
         }
@@ -417,7 +417,7 @@ impl Holdings {
     /// Replies to a request from the member `by` for this node's `set`. The reply lists up to
     /// `max_prefixes` check ID prefixes, starting at `from`, from the buckets whose hashes differ
     /// from `sums`. The requester sends another request for the rest.
-    pub fn on_set_request(
+    pub(crate) fn on_set_request(
         &mut self,
         now: Time,
         by: NodeId,
@@ -471,7 +471,7 @@ impl Holdings {
     /// Handles a reply that describes `set` for the prefixes from `from` to `last` inclusive.
     /// `differ` is a bitmap of the buckets that differ, and `prefixes` lists the set's checks in
     /// those buckets.
-    pub fn on_set_reply(
+    pub(crate) fn on_set_reply(
         &mut self,
         now: Time,
         set: u64,

@@ -46,7 +46,7 @@ impl Node {
     }
 
     /// Removes and returns a check that has entered or left the [avoided ones](Self::avoided_checks).
-    pub fn poll_avoidance_change(&mut self) -> Option<CheckId> {
+    pub(crate) fn poll_avoidance_change(&mut self) -> Option<CheckId> {
         self.ownership.avoided.changed.pop_first()
     }
 

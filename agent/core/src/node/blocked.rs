@@ -29,14 +29,14 @@ impl BlockedMember {
 
     /// Returns the override that removed the member.
     #[must_use]
-    pub const fn decision(&self) -> &Arc<Override> {
+    pub(crate) const fn decision(&self) -> &Arc<Override> {
         &self.decision
     }
 
     /// Returns `true` if the member is evicted until the override expires or is cancelled, and
     /// `false` if it is only blocked briefly by `forget`.
     #[must_use]
-    pub const fn is_eviction(&self) -> bool {
+    pub(crate) const fn is_eviction(&self) -> bool {
         self.until.is_none()
     }
 }

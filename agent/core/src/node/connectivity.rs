@@ -24,7 +24,6 @@ const AGREEMENT_MEMORY: Duration = Duration::from_secs(30);
 
 /// A lasting fault of the gossip between this node and the POP that pings do not reveal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GossipFault {
     /// The kind of fault.
     pub kind: GossipFaultKind,
@@ -40,7 +39,6 @@ pub struct GossipFault {
 
 /// The kind of a [`GossipFault`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum GossipFaultKind {
     /// A member has newer verdicts, and TCP connections to the peer that offers them get no reply.
     TransferStalled,

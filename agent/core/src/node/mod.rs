@@ -422,7 +422,7 @@ impl Node {
 
     /// Returns the send budget, which rate-limits gossip traffic and counts withheld datagrams.
     #[must_use]
-    pub const fn budget(&self) -> &Budget {
+    pub(crate) const fn budget(&self) -> &Budget {
         &self.transport.budget
     }
 

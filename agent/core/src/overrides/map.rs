@@ -42,7 +42,7 @@ struct Latest {
 
 /// The result of merging an override for one target into the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MergeResult {
+pub(crate) enum MergeResult {
     /// The map already has this override or a newer one for the target.
     Known,
     /// The override was stored as the target's latest one. The value is the name of the entry that
@@ -55,7 +55,7 @@ pub enum MergeResult {
 impl Map {
     /// Creates an empty override map.
     #[must_use]
-    pub const fn new(mutations: Mutations) -> Self {
+    pub(crate) const fn new(mutations: Mutations) -> Self {
         Self {
             entries: BTreeMap::new(),
             order: BTreeSet::new(),
@@ -70,7 +70,7 @@ impl Map {
 
     /// Stores `decision` for the target `name`, if it is newer than the stored override. `pop_ms`
     /// is the current POP time, if known, and determines whether the override has already expired.
-    pub fn merge_override(
+    pub(crate) fn merge_override(
         &mut self,
         name: &Arc<str>,
         decision: &Arc<Override>,
@@ -108,7 +108,7 @@ impl Map {
 
     /// Returns whether overrides for all `names` can be stored without deleting an active override.
     #[must_use]
-    pub fn has_room_for<'a>(&self, names: impl Iterator<Item = &'a Arc<str>>) -> bool {
+    pub(crate) fn has_room_for<'a>(&self, names: impl Iterator<Item = &'a Arc<str>>) -> bool {
         let new = names
             .filter(|name| !self.entries.contains_key(*name))
             .count();
@@ -118,7 +118,7 @@ impl Map {
 
     /// Deactivates the overrides that expire at or before the POP time `pop_ms`, and returns them
     /// with their targets.
-    pub fn expire_overrides(&mut self, pop_ms: u64) -> Vec<(Arc<str>, Arc<Override>)> {
+    pub(crate) fn expire_overrides(&mut self, pop_ms: u64) -> Vec<(Arc<str>, Arc<Override>)> {
         let mut ended = Vec::new();
         while let Some((until, name)) = self.expiries.first().cloned() {
             if until > pop_ms {
@@ -148,14 +148,14 @@ impl Map {
 
     /// Returns the active override for the target `name`, if there is one.
     #[must_use]
-    pub fn active_override(&self, name: &str) -> Option<&Arc<Override>> {
+    pub(crate) fn active_override(&self, name: &str) -> Option<&Arc<Override>> {
         let entry = self.entries.get(name)?;
         entry.is_active.then_some(&entry.decision)
     }
 
     /// Returns the latest override for the target `name`, and whether it is still active.
     #[must_use]
-    pub fn latest_override(&self, name: &str) -> Option<(&Arc<Override>, bool)> {
+    pub(crate) fn latest_override(&self, name: &str) -> Option<(&Arc<Override>, bool)> {
         let entry = self.entries.get(name)?;
         Some((&entry.decision, entry.is_active))
     }
@@ -169,31 +169,31 @@ impl Map {
 
     /// Returns a hash of all entries, or 0 if the map is empty.
     #[must_use]
-    pub const fn digest(&self) -> u64 {
+    pub(crate) const fn digest(&self) -> u64 {
         self.digest
     }
 
     /// Returns the hash of each bucket's entries. Two members compare these hashes to find the
     /// buckets in which their maps differ.
     #[must_use]
-    pub const fn bucket_hashes(&self) -> &[u64; OVERRIDE_BUCKETS] {
+    pub(crate) const fn bucket_hashes(&self) -> &[u64; OVERRIDE_BUCKETS] {
         &self.sums
     }
 
     /// Returns the index of the hash bucket to which the target `name` belongs.
     #[must_use]
-    pub fn bucket_index(name: &str) -> usize {
+    pub(crate) fn bucket_index(name: &str) -> usize {
         xxh3_64(name.as_bytes()) as usize % OVERRIDE_BUCKETS
     }
 
     /// Returns the greatest override counter (logical timestamp) that this map has seen.
     #[must_use]
-    pub const fn max_counter(&self) -> u64 {
+    pub(crate) const fn max_counter(&self) -> u64 {
         self.greatest_counter
     }
 
     /// Raises the greatest seen override counter (logical timestamp) to at least `counter`.
-    pub fn observe_counter(&mut self, counter: u64) {
+    pub(crate) fn observe_counter(&mut self, counter: u64) {
         self.greatest_counter = self.greatest_counter.max(counter);
     }
 

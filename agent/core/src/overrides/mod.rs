@@ -24,8 +24,9 @@ use watchfire_wire::message::overrides::{
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
-pub use self::map::{Map, MergeResult};
-pub use self::push::OutgoingMessage;
+pub use self::map::Map;
+pub(crate) use self::map::MergeResult;
+pub(crate) use self::push::OutgoingMessage;
 use self::repair::Repair;
 use crate::budget::Class;
 pub use crate::decision::{
@@ -102,7 +103,7 @@ impl Overrides {
     /// Creates the state of a node that starts at `now`, from the persisted overrides `kept` and
     /// the node's `own` wall clock.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         kept: &PersistedOverrides,
         own: Wall,
         datagram_bytes: usize,
@@ -154,32 +155,32 @@ impl Overrides {
     }
 
     /// Returns the POP clock, for recording wall-clock readings.
-    pub const fn clock_mut(&mut self) -> &mut PopClock {
+    pub(crate) const fn clock_mut(&mut self) -> &mut PopClock {
         &mut self.clock
     }
 
     /// Returns the override counters since the start.
     #[must_use]
-    pub const fn counters(&self) -> &OverrideCounters {
+    pub(crate) const fn counters(&self) -> &OverrideCounters {
         &self.counters
     }
 
     /// Returns whether all active overrides have been published. Overrides with an expiry time are
     /// withheld until POP time is known.
     #[must_use]
-    pub const fn is_fully_published(&self) -> bool {
+    pub(crate) const fn is_fully_published(&self) -> bool {
         self.published_all
     }
 
     /// Returns a hash of all stored overrides, or 0 if there are none.
     #[must_use]
-    pub fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         self.map.digest()
     }
 
     /// Returns a snapshot of the overrides for writing to disk.
     #[must_use]
-    pub fn snapshot_for_disk(&self) -> PersistedOverrides {
+    pub(crate) fn snapshot_for_disk(&self) -> PersistedOverrides {
         let mut by_decision: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
         for (name, decision, _) in self.map.iter() {
             let names = by_decision.entry(decision).or_default();
@@ -197,7 +198,7 @@ impl Overrides {
 
     /// Returns the members whose overrides have changed or expired since the last call. Each entry
     /// has the member's key, its latest override and whether that override is active.
-    pub fn take_member_changes(&mut self) -> Vec<(Arc<str>, Arc<Override>, bool)> {
+    pub(crate) fn take_member_changes(&mut self) -> Vec<(Arc<str>, Arc<Override>, bool)> {
         let changed = core::mem::take(&mut self.members);
         let with = |name: Arc<str>| {
             let (decision, is_active) = self.map.latest_override(&name)?;
@@ -209,7 +210,11 @@ impl Overrides {
     /// Builds the message that notifies the member with map key `key` of the override `decision`
     /// about it.
     #[must_use]
-    pub fn build_member_notice(&self, key: &Arc<str>, decision: &Arc<Override>) -> Option<Body> {
+    pub(crate) fn build_member_notice(
+        &self,
+        key: &Arc<str>,
+        decision: &Arc<Override>,
+    ) -> Option<Body> {
         let names = core::slice::from_ref(key);
         let bodies =
             push::pack_into_messages([(decision, names)].into_iter(), HOPS, self.datagram_bytes);
@@ -217,7 +222,7 @@ impl Overrides {
     }
 
     /// Sets the other live members. `peers` must be sorted by node ID.
-    pub fn set_peers(&mut self, peers: Vec<Peer>) {
+    pub(crate) fn set_peers(&mut self, peers: Vec<Peer>) {
         self.peers = peers;
         let peers = &self.peers;
         let lives = |node| peers.binary_search_by_key(&node, |peer| peer.actor.node);
@@ -230,7 +235,7 @@ impl Overrides {
     /// # Errors
     /// Returns an error if the request is invalid or the map is full. Nothing is changed in that
     /// case.
-    pub fn apply_request(
+    pub(crate) fn apply_request(
         &mut self,
         now: Time,
         me: Actor,
@@ -340,7 +345,7 @@ impl Overrides {
 
     /// Handles an override message from the live member `from`. The caller must have verified that
     /// it came from that member's address.
-    pub fn handle_message(
+    pub(crate) fn handle_message(
         &mut self,
         now: Time,
         from: Peer,
@@ -378,7 +383,7 @@ impl Overrides {
 
     /// Handles the state digest of the live member `from`; `equal` is whether it matches this
     /// node's. Starts a comparison of overrides if the digests have differed for long enough.
-    pub fn on_peer_digest(&mut self, now: Time, from: Peer, equal: bool) {
+    pub(crate) fn on_peer_digest(&mut self, now: Time, from: Peer, equal: bool) {
         if self.repair.on_peer_digest(now, equal) {
             self.counters.compared += 1;
             let digest = self.map.digest();
@@ -406,7 +411,7 @@ impl Overrides {
 
     /// Expires, publishes, persists and pushes the overrides that are due. `others` is the number
     /// of other live members, or `None` while this node is still joining.
-    pub fn tick(
+    pub(crate) fn tick(
         &mut self,
         now: Time,
         me: Actor,
@@ -431,13 +436,13 @@ impl Overrides {
     }
 
     /// Removes and returns the messages that are queued for other members.
-    pub fn take_outgoing_messages(&mut self) -> Vec<OutgoingMessage> {
+    pub(crate) fn take_outgoing_messages(&mut self) -> Vec<OutgoingMessage> {
         core::mem::take(&mut self.out)
     }
 
     /// Applies `wire_decision`, an override that evicts this node, without forwarding it to other
     /// members.
-    pub fn on_own_eviction_received(
+    pub(crate) fn on_own_eviction_received(
         &mut self,
         now: Time,
         wire_decision: &WireOverride,
@@ -581,7 +586,7 @@ impl Overrides {
 
     /// Returns the live member with ID `node`, if there is one.
     #[must_use]
-    pub fn find_live_peer(&self, node: NodeId) -> Option<Peer> {
+    pub(crate) fn find_live_peer(&self, node: NodeId) -> Option<Peer> {
         let at = self
             .peers
             .binary_search_by_key(&node, |peer| peer.actor.node);

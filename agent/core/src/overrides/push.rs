@@ -20,7 +20,7 @@ use crate::rng::Rng;
 
 /// An override message to send in a datagram, if the send budget allows it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct OutgoingMessage {
+pub(crate) struct OutgoingMessage {
     /// The traffic class, which sets the datagram's priority when the send budget is low.
     pub class: Class,
     /// The destination address.

@@ -102,7 +102,7 @@ impl OwnershipConfig {
 
     /// Returns this configuration with the seeded bugs in `mutations` enabled.
     #[must_use]
-    pub fn with_mutations(mut self, mutations: Mutations) -> Self {
+    pub(crate) fn with_mutations(mut self, mutations: Mutations) -> Self {
         self.brake.enabled &= !mutations.is_enabled(Mutation::NoBrake);
         self.mutations = mutations;
         self

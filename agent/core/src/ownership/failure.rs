@@ -4,7 +4,6 @@ use watchfire_wire::{Reason, Time};
 
 /// The way in which a probe got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Symptom {
     /// The origin accepted the connection, so packets travel in both directions. A congested path,
     /// or one that drops large packets, can still be the cause.

@@ -35,7 +35,7 @@ pub use self::context::{Ctx, Load};
 pub use self::failure::{Failures, Symptom};
 pub use self::machine::{Clearance, Ownership};
 pub(crate) use self::path::family_of;
-pub use self::path::{PATH_PROBE_FLAG, PathState, is_path_probe, is_repeated_path_probe};
+pub use self::path::{PathState, is_path_probe, is_repeated_path_probe};
 pub use self::placement::members::Candidacy;
 pub use self::placement::{hrw, ranks};
 pub use self::timeouts::timeout_period;

@@ -192,14 +192,14 @@ impl<'a> PullRequest<'a> {
 }
 
 /// The smallest possible [`Actor`] in sort order.
-pub const MIN_ACTOR: Actor = Actor {
+pub(crate) const MIN_ACTOR: Actor = Actor {
     node: NodeId(0),
     epoch: 0,
     boot: 0,
 };
 
 /// The greatest possible [`Actor`] in sort order.
-pub const MAX_ACTOR: Actor = Actor {
+pub(crate) const MAX_ACTOR: Actor = Actor {
     node: NodeId(u64::MAX),
     epoch: u64::MAX,
     boot: u64::MAX,
@@ -215,7 +215,7 @@ pub(super) const fn actor_range(first: Actor, last: Actor) -> Cover {
 /// Returns the smallest actor that sorts after `actor`, or `None` if `actor` is the greatest
 /// possible one.
 #[must_use]
-pub fn next_actor(actor: Actor) -> Option<Actor> {
+pub(crate) fn next_actor(actor: Actor) -> Option<Actor> {
     let mut next = actor;
     if let Some(boot) = actor.boot.checked_add(1) {
         next.boot = boot;

@@ -31,27 +31,27 @@ impl Floors {
     /// Returns the lowest epoch whose logs are accepted from `node`, or `None` if `node` has no
     /// floor.
     #[must_use]
-    pub fn min_epoch(&self, node: NodeId) -> Option<u64> {
+    pub(crate) fn min_epoch(&self, node: NodeId) -> Option<u64> {
         self.by_node.get(&node).copied()
     }
 
     /// Returns whether the epoch of `actor` is below the minimum for its node, so that its log is
     /// rejected permanently.
     #[must_use]
-    pub fn is_below_floor(&self, actor: Actor) -> bool {
+    pub(crate) fn is_below_floor(&self, actor: Actor) -> bool {
         self.min_epoch(actor.node)
             .is_some_and(|floor| actor.epoch < floor)
     }
 
     /// Returns whether the logs of `node` are rejected because an operator removed it from the POP.
     #[must_use]
-    pub fn is_blocked(&self, node: NodeId) -> bool {
+    pub(crate) fn is_blocked(&self, node: NodeId) -> bool {
         self.barred.contains(&node)
     }
 
     /// Returns up to `at_most` floors of the nodes within `cover`, sorted by node ID.
     #[must_use]
-    pub fn floors_in_range(&self, cover: Cover, at_most: usize) -> Vec<Floor> {
+    pub(crate) fn floors_in_range(&self, cover: Cover, at_most: usize) -> Vec<Floor> {
         if cover.first > cover.last {
             return Vec::new();
         }

@@ -36,11 +36,12 @@ mod tables;
 
 pub use self::cells::AuthoredSlot;
 pub use self::config::{ReplicaConfig, ReplicaCounters};
-pub use self::delta::{MAX_ACTOR, MIN_ACTOR, PullReply, next_actor};
+pub use self::delta::PullReply;
+pub(crate) use self::delta::{MAX_ACTOR, next_actor};
 pub use self::floors::Floors;
 pub use self::merge::Applied;
 pub(crate) use self::notify::broadcast_tree_children;
-pub use self::output::{Peer, ReplicaOutput};
+pub(crate) use self::output::{Peer, ReplicaOutput};
 pub use self::replicator::Replicator;
 pub use self::reply::Frame;
 pub(crate) use self::slowdown::Slowdown;

@@ -10,7 +10,7 @@ use crate::io::{ConnId, Implausible};
 
 /// A live member of the POP and its gossip address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// The member's current agent instance.
     pub actor: Actor,
     /// The member's gossip address.
@@ -19,7 +19,7 @@ pub struct Peer {
 
 /// An action that replication requests from the node. The node must perform the actions in order.
 #[derive(Clone, Debug, PartialEq)]
-pub enum ReplicaOutput {
+pub(crate) enum ReplicaOutput {
     /// Sends a message in a datagram. The protocol tolerates its loss.
     Send {
         /// The traffic class, which sets the datagram's priority when the send budget is low.

@@ -48,7 +48,7 @@ pub struct Replicator {
 impl Replicator {
     /// Creates a replicator for the actor `me`, with an empty store and no peers.
     #[must_use]
-    pub fn new(config: ReplicaConfig, me: Actor, mutations: Mutations, rng: Rng) -> Self {
+    pub(crate) fn new(config: ReplicaConfig, me: Actor, mutations: Mutations, rng: Rng) -> Self {
         Self {
             store: Store::new(me, mutations).with_min_foreign_quota(config.min_foreign_quota),
             config,
@@ -67,57 +67,57 @@ impl Replicator {
 
     /// Sets the greatest term and the greatest epoch that are accepted from peers. Greater values
     /// are rejected as implausible.
-    pub fn set_max_term_and_epoch(&mut self, now: Time, term_max: u64, epoch_max: u64) {
+    pub(crate) fn set_max_term_and_epoch(&mut self, now: Time, term_max: u64, epoch_max: u64) {
         self.store.set_term_max(term_max);
         self.fetcher.set_epoch_max(now, epoch_max);
     }
 
     /// Sets the current POP time (the median of the members' clocks) in milliseconds, which numbers
     /// the pull rounds.
-    pub const fn set_pop_time(&mut self, pop_ms: u64) {
+    pub(crate) const fn set_pop_time(&mut self, pop_ms: u64) {
         self.rounds.pop_ms = pop_ms;
     }
 
     /// Returns whether replication from `actor` has been suspended for implausible data, even if
     /// the suspension has ended.
     #[must_use]
-    pub fn was_suspended(&self, actor: Actor) -> bool {
+    pub(crate) fn was_suspended(&self, actor: Actor) -> bool {
         self.fetcher.suspensions.was_suspended(actor)
     }
 
     /// Sets the remaining send budget, which limits the datagrams that replication sends.
-    pub const fn set_send_budget(&mut self, spare: Allowance) {
+    pub(crate) const fn set_send_budget(&mut self, spare: Allowance) {
         self.spare = spare;
     }
 
     /// Returns this node's copy of the replicated state.
     #[must_use]
-    pub const fn store(&self) -> &Store {
+    pub(crate) const fn store(&self) -> &Store {
         &self.store
     }
 
     /// Returns the store for local writes. After writing, call
     /// [`on_local_write`](Self::on_local_write) to notify the peers.
-    pub const fn store_mut(&mut self) -> &mut Store {
+    pub(crate) const fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
 
     /// Returns the replication counters since the start.
     #[must_use]
-    pub const fn counters(&self) -> ReplicaCounters {
+    pub(crate) const fn counters(&self) -> ReplicaCounters {
         self.counters
     }
 
     /// Returns whether this node has compared all of its logs with a peer at least once since it
     /// started.
     #[must_use]
-    pub const fn is_synced(&self) -> bool {
+    pub(crate) const fn is_synced(&self) -> bool {
         self.fetcher.comparison.is_synced()
     }
 
     /// Returns whether no pull, notification, comparison or reply to a pull is pending.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.fetcher.is_idle()
             && self.broadcast.next_timeout() == Time::NEVER
             && self.server.next_reply_time() == Time::NEVER
@@ -151,7 +151,7 @@ impl Replicator {
 
     /// Sets the other live members. `peers` must be sorted by node ID and must not include this
     /// node.
-    pub fn set_peers(&mut self, peers: Vec<Peer>) {
+    pub(crate) fn set_peers(&mut self, peers: Vec<Peer>) {
         debug_assert!(peers.is_sorted_by_key(|peer| peer.actor.node));
         self.peers = peers;
     }
@@ -179,18 +179,18 @@ impl Replicator {
 
     /// Deletes all logs of `node`, and neither requests nor accepts them until the node is
     /// unblocked.
-    pub fn block_node(&mut self, node: NodeId) {
+    pub(crate) fn block_node(&mut self, node: NodeId) {
         self.store.block_node(node);
         self.fetcher.forget_node(node);
     }
 
     /// Accepts the logs of a previously blocked `node` again.
-    pub fn unblock_node(&mut self, node: NodeId) {
+    pub(crate) fn unblock_node(&mut self, node: NodeId) {
         self.store.floors_mut().unblock_node(node);
     }
 
     /// Queues the new slots of this node's own log for the peers.
-    pub fn on_local_write(&mut self, now: Time) {
+    pub(crate) fn on_local_write(&mut self, now: Time) {
         let Claim { actor, seq, .. } = self.store.claim_for_actor(self.store.local_actor());
         let old = core::mem::replace(&mut self.own_head, Head { actor, seq });
         let above = if old.actor == actor { old.seq } else { 0 };
@@ -209,30 +209,30 @@ impl Replicator {
     /// Returns the time at which [`serve_queued_pulls`](Self::serve_queued_pulls) is due. This is
     /// the arrival time of the oldest queued pull, or [`Time::NEVER`] if there is none.
     #[must_use]
-    pub fn next_reply_time(&self) -> Time {
+    pub(crate) fn next_reply_time(&self) -> Time {
         self.server.next_reply_time()
     }
 
     /// Removes and returns the next frame to send over TCP. Connections are served in round-robin
     /// order.
-    pub fn next_frame(&mut self) -> Option<Frame> {
+    pub(crate) fn next_frame(&mut self) -> Option<Frame> {
         self.server.streams.next_frame()
     }
 
     /// Returns whether reply frames are queued for the TCP connection `conn`.
     #[must_use]
-    pub fn is_serving_stream(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_serving_stream(&self, conn: ConnId) -> bool {
         self.server.streams.is_serving(conn)
     }
 
     /// Returns whether reply frames are queued for any TCP connection.
     #[must_use]
-    pub fn has_frames(&self) -> bool {
+    pub(crate) fn has_frames(&self) -> bool {
         self.server.streams.has_frames()
     }
 
     /// Runs the timers that are due at `now`, and appends the resulting actions to `out`.
-    pub fn tick(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
+    pub(crate) fn tick(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, fetcher, _) = self.split_borrow(now, out);
         fetcher.tick(&mut ctx);
         ctx.send_due_updates();
@@ -240,14 +240,14 @@ impl Replicator {
 
     /// Appends the update notifications that are due to `out`. Call it after local writes;
     /// [`tick`](Self::tick) also sends them.
-    pub fn send_due_notifications(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
+    pub(crate) fn send_due_notifications(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, ..) = self.split_borrow(now, out);
         ctx.send_due_updates();
     }
 
     /// Handles the store `digest` of a live `peer`. If it keeps differing from this node's digest,
     /// the two nodes compare their version vectors.
-    pub fn on_peer_digest(&mut self, now: Time, peer: Peer, digest: u64) {
+    pub(crate) fn on_peer_digest(&mut self, now: Time, peer: Peer, digest: u64) {
         if digest == self.store.digest() {
             // Batches are not acknowledged, so only this shows that a peer has this node's slots.
             let own = self.store.claim_for_actor(self.store.local_actor());
@@ -259,14 +259,14 @@ impl Replicator {
     }
 
     /// Starts a comparison of version vectors with `peer`, unless one is already running.
-    pub fn start_sync(&mut self, now: Time, peer: Peer, out: &mut Vec<ReplicaOutput>) {
+    pub(crate) fn start_sync(&mut self, now: Time, peer: Peer, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, fetcher, _) = self.split_borrow(now, out);
         fetcher.start_initial_comparison(&mut ctx, peer);
     }
 
     /// Replies to up to [`limits::ANSWERS_PER_TURN`] queued pulls; the rest wait for the next call.
     /// Drops a pull if it has expired or the send budget is exhausted.
-    pub fn serve_queued_pulls(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
+    pub(crate) fn serve_queued_pulls(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, fetcher, server) = self.split_borrow(now, out);
         for _ in 0..limits::ANSWERS_PER_TURN {
             let Some(queued) = server.pop_queued_pull() else {
@@ -280,7 +280,7 @@ impl Replicator {
     }
 
     /// Handles a replication message that arrived in a datagram from the live member `from`.
-    pub fn handle_datagram(
+    pub(crate) fn handle_datagram(
         &mut self,
         now: Time,
         from: Peer,
@@ -341,7 +341,7 @@ impl Replicator {
 
     /// Handles a replication message that arrived on the TCP connection `conn` from the live member
     /// `from`.
-    pub fn handle_bulk_message(
+    pub(crate) fn handle_bulk_message(
         &mut self,
         now: Time,
         conn: ConnId,
@@ -386,13 +386,18 @@ impl Replicator {
     }
 
     /// Closes the TCP connection `conn` and counts it as rejected.
-    pub fn reject_bulk_stream(&mut self, conn: ConnId, out: &mut Vec<ReplicaOutput>) {
+    pub(crate) fn reject_bulk_stream(&mut self, conn: ConnId, out: &mut Vec<ReplicaOutput>) {
         reject_stream(&mut self.counters, conn, out);
     }
 
     /// Handles the closing of the TCP connection `conn`: drops its queued frames and fails the pull
     /// that used it.
-    pub fn on_bulk_stream_closed(&mut self, now: Time, conn: ConnId, out: &mut Vec<ReplicaOutput>) {
+    pub(crate) fn on_bulk_stream_closed(
+        &mut self,
+        now: Time,
+        conn: ConnId,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
         let (mut ctx, fetcher, server) = self.split_borrow(now, out);
         server.streams.remove(conn);
         fetcher.on_connection_closed(&mut ctx, conn);

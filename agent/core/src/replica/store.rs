@@ -112,7 +112,7 @@ impl Store {
 
     /// Returns the number of checks for which `actor` has the winning slot.
     #[must_use]
-    pub fn winning_slot_count(&self, actor: Actor) -> u32 {
+    pub(crate) fn winning_slot_count(&self, actor: Actor) -> u32 {
         let log = self.arena.logs().index_of(actor);
         log.map_or(0, |log| self.arena.log_at(log).wins)
     }
@@ -132,7 +132,7 @@ impl Store {
     /// live, measured slot of a live member takes precedence despite its lower term. That member's
     /// next write supersedes the winning slot, after which the two agree again.
     #[must_use]
-    pub fn effective_slot(
+    pub(crate) fn effective_slot(
         &self,
         check: CheckId,
         is_live: impl Fn(Actor) -> bool,
@@ -234,7 +234,7 @@ impl Store {
     /// Returns the highest sequence number of this node's own log that a peer has pulled or holds. The
     /// slots up to that number are propagating through the POP.
     #[must_use]
-    pub const fn own_seq_sent(&self) -> u64 {
+    pub(crate) const fn own_seq_sent(&self) -> u64 {
         self.own_seq_sent
     }
 
@@ -250,7 +250,7 @@ impl Store {
     /// outcomes against that verdict, and the `successor` that continues probing. Returns the log's
     /// new head, or `None` if this node has no slot for `check` or the slot already has at least
     /// that mark.
-    pub fn release_check(
+    pub(crate) fn release_check(
         &mut self,
         check: CheckId,
         contrary: u8,
@@ -281,7 +281,12 @@ impl Store {
     /// Records that this node declines to probe `check`, so that other members do not wait for it.
     /// Creates a slot with term 0 if this node has none. The term is never raised, so the slot
     /// cannot win unless this node's earlier slot did.
-    pub fn decline_check(&mut self, check: CheckId, priority: u64, value: Value) -> Option<Head> {
+    pub(crate) fn decline_check(
+        &mut self,
+        check: CheckId,
+        priority: u64,
+        value: Value,
+    ) -> Option<Head> {
         if self.find_slot(self.me, check).is_some() {
             return self.release_check(check, value.contrary, true, None);
         }
@@ -302,7 +307,7 @@ impl Store {
     /// selects an action. Collection stops at the first [`Collect::Keep`], so that the trim point
     /// alone shows peers which slots were removed. [`Collect::Renew`] gets past a winning slot by
     /// rewriting it at the end of the log.
-    pub fn garbage_collect_released(
+    pub(crate) fn garbage_collect_released(
         &mut self,
         mut select_action: impl FnMut(Slot, bool) -> Collect,
     ) -> Option<Head> {
@@ -343,7 +348,7 @@ impl Store {
     /// Raises the minimum accepted epoch of `node` to `epoch` and deletes the node's logs with
     /// lower epochs, which peers then cannot reintroduce. Never deletes this store's current log.
     /// Returns the number of deleted logs.
-    pub fn raise_floor(&mut self, node: NodeId, epoch: u64) -> usize {
+    pub(crate) fn raise_floor(&mut self, node: NodeId, epoch: u64) -> usize {
         let epoch = self.floors.raise_floor(node, epoch);
         let me = self.me;
         self.remove_logs_matching(node, |actor| actor.epoch < epoch && actor != me)
@@ -369,7 +374,7 @@ impl Store {
 
     /// Switches local writes to the log of the new actor `me`, and rewrites this node's live slots
     /// there. The previous log remains, like that of any former agent instance.
-    pub fn switch_local_actor(&mut self, me: Actor) {
+    pub(crate) fn switch_local_actor(&mut self, me: Actor) {
         let mine: Vec<Slot> = self.slots_by_actor(self.me).collect();
         self.me = me;
         self.own_seq_sent = 0;
@@ -393,7 +398,7 @@ impl Store {
 
     /// Sets whether `check` is configured on this node. Slots of unconfigured checks count against
     /// their author's quota.
-    pub fn set_check_configured(&mut self, check: CheckId, configured: bool) {
+    pub(crate) fn set_check_configured(&mut self, check: CheckId, configured: bool) {
         if self.arena.set_configured(check, configured) {
             self.quota.update_configured_count(configured);
         }
@@ -402,7 +407,7 @@ impl Store {
     /// Returns the number of slots that all actors of `node` have for checks that are not
     /// configured on this node.
     #[must_use]
-    pub fn foreign_slot_count(&self, node: NodeId) -> usize {
+    pub(crate) fn foreign_slot_count(&self, node: NodeId) -> usize {
         count_foreign_slots(&self.arena, node)
     }
 
@@ -488,7 +493,7 @@ impl Store {
     /// the range of actors that they describe completely. If no logs remain after them, the range
     /// ends at the greatest possible actor.
     #[must_use]
-    pub fn claims_starting_at(&self, first: Actor, at_most: usize) -> (Vec<Claim>, Cover) {
+    pub(crate) fn claims_starting_at(&self, first: Actor, at_most: usize) -> (Vec<Claim>, Cover) {
         let mut logs = self.arena.logs().iter_range(first..);
         let claims = logs.by_ref().take(at_most).map(|log| Claim {
             actor: log.actor,
@@ -506,14 +511,14 @@ impl Store {
     /// Returns the version vector entry (claim) to send in a pull for the log of `actor`. Its
     /// sequence number is 0 if the log is not stored.
     #[must_use]
-    pub fn claim_for_actor(&self, actor: Actor) -> Claim {
+    pub(crate) fn claim_for_actor(&self, actor: Actor) -> Claim {
         let (seq, digest) = self.log_seq_and_digest(actor).unwrap_or((0, 0));
         Claim { actor, seq, digest }
     }
 
     /// Sets the local weight of `node`. Has no effect unless the seeded bug `ViewPriority` is
     /// enabled.
-    pub fn set_view_weight(&mut self, node: NodeId, weight: u64) {
+    pub(crate) fn set_view_weight(&mut self, node: NodeId, weight: u64) {
         self.arena.set_view_weight(node, weight);
     }
 

@@ -10,7 +10,6 @@ use crate::limits::{REPORT_HOLDOFF_DOUBLINGS, REPORT_MEMORY, REPORTED_CHECKS};
 
 /// A run of accepted failure reports about one check. A pause of [`REPORT_MEMORY`] ends the series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReportSeries<T> {
     /// The time at which the first report of the series was accepted.
     pub first_at: Time,

@@ -66,7 +66,6 @@ crate::counters::counters! {
 
 /// The most recent early probe of a check that a proxy's failure report triggered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Trigger {
     /// The member whose proxy sent the report.
     pub reporter: NodeId,
@@ -128,7 +127,7 @@ impl FailureReports {
 
     /// Returns the counts of failure reports by outcome since the agent started.
     #[must_use]
-    pub const fn counters(&self) -> &ReportCounters {
+    pub(crate) const fn counters(&self) -> &ReportCounters {
         &self.counters
     }
 

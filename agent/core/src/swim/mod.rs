@@ -81,7 +81,7 @@ impl Membership {
     /// `profile` must be the one at which other members reach this node. The first
     /// [`tick`](Self::tick) is due immediately.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         config: SwimConfig,
         me: Actor,
         profile: Profile,
@@ -128,7 +128,7 @@ impl Membership {
     /// Processes a membership message that `sender` sent from the address `from`. This method also
     /// applies the packet's `rumors` if the message type allows it, so do not pass them to
     /// [`handle_rumors`](Self::handle_rumors) as well.
-    pub fn handle_message(
+    pub(crate) fn handle_message(
         &mut self,
         now: Time,
         from: SocketAddr,
@@ -144,7 +144,7 @@ impl Membership {
     }
 
     /// Applies `rumors` that were piggybacked on a packet without a membership message.
-    pub fn handle_rumors(
+    pub(crate) fn handle_rumors(
         &mut self,
         now: Time,
         from: SocketAddr,
@@ -161,7 +161,7 @@ impl Membership {
 
     /// Handles all timers that are due at `now`. Call this method at
     /// [`next_timeout`](Self::next_timeout); an early or late call is harmless.
-    pub fn tick(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(crate) fn tick(&mut self, now: Time, out: &mut Vec<Output>) {
         self.detect_late_wakeup(now);
         for timer in Timer::ALL {
             if self.has_stopped() {
@@ -241,7 +241,7 @@ impl Membership {
 
     /// Returns the record of the member `node`, or `None` if the member is unknown.
     #[must_use]
-    pub fn member(&self, node: NodeId) -> Option<&Member> {
+    pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
         self.router.members.get(node)
     }
 
@@ -274,7 +274,7 @@ impl Membership {
 
     /// Returns `true` if this node has joined the POP, or is running alone because it has no seeds.
     #[must_use]
-    pub const fn is_admitted(&self) -> bool {
+    pub(crate) const fn is_admitted(&self) -> bool {
         self.router.is_admitted()
     }
 
@@ -292,7 +292,7 @@ impl Membership {
 
     /// Returns this node's incarnation, which increases with each refutation and profile change.
     #[must_use]
-    pub const fn incarnation(&self) -> u32 {
+    pub(crate) const fn incarnation(&self) -> u32 {
         self.router.local.incarnation()
     }
 
@@ -305,7 +305,7 @@ impl Membership {
     /// Returns a digest of all living members, including this node. Two nodes have the same digest
     /// if they know the same members at the same incarnations.
     #[must_use]
-    pub fn view_digest(&self) -> u64 {
+    pub(crate) fn view_digest(&self) -> u64 {
         self.router.members.view_digests().digest()
     }
 
@@ -318,7 +318,7 @@ impl Membership {
 
     /// Returns the membership counters, which accumulate from startup.
     #[must_use]
-    pub const fn counters(&self) -> &SwimCounters {
+    pub(crate) const fn counters(&self) -> &SwimCounters {
         &self.router.shared.counters
     }
 
@@ -326,7 +326,7 @@ impl Membership {
     /// cause. Returns zero if a failure of the other members is at least as likely. A silence that
     /// has just ended still counts for [`ISOLATION_LINGER`](limits::ISOLATION_LINGER).
     #[must_use]
-    pub fn silence_duration(&self, now: Time) -> Duration {
+    pub(crate) fn silence_duration(&self, now: Time) -> Duration {
         self.router
             .detector
             .isolation
@@ -336,7 +336,7 @@ impl Membership {
     /// Returns the end time and the length of the last long period in which no member's packet
     /// arrived. See [`silence_duration`](Self::silence_duration).
     #[must_use]
-    pub fn last_isolation(&self, now: Time) -> Option<(Time, Duration)> {
+    pub(crate) fn last_isolation(&self, now: Time) -> Option<(Time, Duration)> {
         (self.router.detector.isolation).last_silence(now, self.living_count())
     }
 
@@ -357,7 +357,7 @@ impl Membership {
     /// Returns `true` if a seed replied or a living member sent a packet within `time` before
     /// `now`.
     #[must_use]
-    pub fn had_peer_contact_within(&self, now: Time, time: Duration) -> bool {
+    pub(crate) fn had_peer_contact_within(&self, now: Time, time: Duration) -> bool {
         let heard =
             (self.living_count() > 0).then_some(self.router.detector.isolation.last_received());
         let last = self.router.identity.joining.last_seed_reply().max(heard);
@@ -379,7 +379,7 @@ impl Membership {
     /// Returns rumors of up to `budget_bytes` in total to piggyback on an outgoing packet. Each
     /// returned rumor counts as transmitted once.
     #[must_use]
-    pub fn take_piggyback_rumors(&mut self, budget_bytes: usize) -> Vec<Rumor> {
+    pub(crate) fn take_piggyback_rumors(&mut self, budget_bytes: usize) -> Vec<Rumor> {
         let mut rumors = Vec::new();
         let (config, living) = (
             &self.router.shared.config,
@@ -391,7 +391,7 @@ impl Membership {
     }
 
     /// Sets the part of the send budget that the following calls may spend.
-    pub const fn set_send_allowance(&mut self, allowance: Allowance) {
+    pub(crate) const fn set_send_allowance(&mut self, allowance: Allowance) {
         self.router.shared.allowance = allowance;
     }
 
@@ -402,18 +402,18 @@ impl Membership {
 
     /// Sets how overloaded this node is, where zero means not overloaded. An overloaded node starts
     /// no roll calls, and its suspicions last longer.
-    pub const fn set_overload_level(&mut self, overload_level: u32) {
+    pub(crate) const fn set_overload_level(&mut self, overload_level: u32) {
         self.router.shared.overload_level = overload_level;
     }
 
     /// Sets the highest plausible epoch. Rumors with a higher epoch are rejected.
-    pub fn set_epoch_max(&mut self, epoch_max: u64) {
+    pub(crate) fn set_epoch_max(&mut self, epoch_max: u64) {
         self.router.epoch_max = epoch_max.min(limits::EPOCH_MAX);
     }
 
     /// Removes `node`, including its epoch floor, and ignores all further rumors about it. If the
     /// member was living, this method emits [`Output::Left`].
-    pub fn ban_node(&mut self, node: NodeId, out: &mut Vec<Output>) {
+    pub(crate) fn ban_node(&mut self, node: NodeId, out: &mut Vec<Output>) {
         self.router.banned_nodes.insert(node);
         let member = self.router.members.remove_completely(node);
         if let Some(member) = member.filter(|member| member.state.is_living()) {
@@ -422,7 +422,7 @@ impl Membership {
     }
 
     /// Lifts the ban on `node`, so that it can join again.
-    pub fn unban_node(&mut self, node: NodeId) {
+    pub(crate) fn unban_node(&mut self, node: NodeId) {
         self.router.banned_nodes.remove(&node);
     }
 
@@ -433,23 +433,23 @@ impl Membership {
 
     /// Sets the wall clock that this node reports in acks. `at_zero_ms` is the Unix time in
     /// milliseconds at monotonic time zero.
-    pub const fn set_wall_clock(&mut self, at_zero_ms: u64, synchronised: bool) {
+    pub(crate) const fn set_wall_clock(&mut self, at_zero_ms: u64, synchronised: bool) {
         self.router.local.wall_clock = (at_zero_ms, synchronised);
     }
 
     /// Sets the current POP time in milliseconds since the Unix epoch, or `None` if it is unknown.
     /// Members derive their common ping schedule from POP time.
-    pub fn set_pop_time(&mut self, now: Time, pop_ms: Option<u64>) {
+    pub(crate) fn set_pop_time(&mut self, now: Time, pop_ms: Option<u64>) {
         self.router.detector.rounds.set_pop_time(now, pop_ms);
     }
 
     /// Sets the digest of the replicated state that this node includes in pings and acks.
-    pub const fn set_replica_digest(&mut self, digest: u64) {
+    pub(crate) const fn set_replica_digest(&mut self, digest: u64) {
         self.router.local.digest = digest;
     }
 
     /// Publishes `profile` under a new incarnation. Does nothing if the profile is unchanged.
-    pub fn set_profile(&mut self, now: Time, profile: Profile, out: &mut Vec<Output>) {
+    pub(crate) fn set_profile(&mut self, now: Time, profile: Profile, out: &mut Vec<Output>) {
         if *self.profile() != profile {
             self.detect_late_wakeup(now);
             self.router.publish_profile(profile, out);
@@ -459,7 +459,7 @@ impl Membership {
 
     /// Switches this node to `epoch`, which makes it a new agent instance for the other members.
     /// Does nothing unless `epoch` is higher than the current one.
-    pub fn adopt_epoch(&mut self, now: Time, epoch: u64, out: &mut Vec<Output>) {
+    pub(crate) fn adopt_epoch(&mut self, now: Time, epoch: u64, out: &mut Vec<Output>) {
         if epoch > self.actor().epoch {
             self.detect_late_wakeup(now);
             self.router.adopt_epoch(now, epoch);
@@ -469,7 +469,7 @@ impl Membership {
 
     /// Starts announcing this node's departure. The announcement ends with [`Output::Departed`],
     /// after which the node sends nothing.
-    pub fn leave(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(crate) fn leave(&mut self, now: Time, out: &mut Vec<Output>) {
         self.detect_late_wakeup(now);
         let presence = &mut self.router.identity.presence;
         if *presence == Presence::Active {

@@ -24,7 +24,6 @@ use super::system::{Hosts, ResolvConf};
 
 /// Selects which host names are resolved with this server's hosts file and DNS search list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LocalNames {
     /// The hosts file and the search list apply only to host names that the operator configured;
     /// see [`HostName::is_trusted`].
@@ -38,7 +37,6 @@ pub enum LocalNames {
 
 /// The settings of a [`Cache`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CacheConfig {
     /// The limits on how long answers are cached.
     pub times: ResolveConfig,

@@ -37,7 +37,6 @@ const WAITING_PROBES: usize = 4_096;
 /// How urgently this member needs a host name resolved. The variants are in ascending order of
 /// urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum NameDemand {
     /// This member does not need the host name, and sends no queries for it.
     Idle,

@@ -8,7 +8,7 @@ use watchfire_wire::Time;
 use watchfire_wire::timing::Deadlines;
 
 /// The default limit on concurrent DNS queries. At the limit, further queries wait for answers.
-pub const IN_FLIGHT: usize = 64;
+pub(crate) const IN_FLIGHT: usize = 64;
 
 /// Limits each tenant's concurrency when there are several tenants. A tenant may start a query only
 /// while it has fewer queries in flight than this factor times the number of free concurrency

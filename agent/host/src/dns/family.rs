@@ -6,7 +6,6 @@ use super::resolve::Resolution;
 
 /// A proxy's choice between the IPv4 and the IPv6 addresses of a name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum AddressFamily {
     /// All addresses.
     #[default]

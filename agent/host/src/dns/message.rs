@@ -10,7 +10,7 @@ use super::records::{AnswerData, DnsAnswer, DnsQuestion, RecordKind};
 
 /// The UDP payload size that EDNS queries advertise, in bytes. It avoids IP fragmentation. A
 /// server truncates a larger response, and the query is repeated over TCP.
-pub const UDP_PAYLOAD_BYTES: u16 = 1_232;
+pub(crate) const UDP_PAYLOAD_BYTES: u16 = 1_232;
 
 /// The maximum length of a CNAME chain that is followed. A longer chain is an error.
 pub const CNAME_HOPS: usize = 16;
@@ -20,7 +20,6 @@ const NEGATIVE_TTL: Duration = Duration::from_secs(30);
 
 /// A decoded DNS response whose ID and question match the query that was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DnsResponse {
     /// A final answer. The flag is `true` if the response contained an EDNS OPT record.
     Complete(DnsAnswer, bool),

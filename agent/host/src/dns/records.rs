@@ -6,7 +6,6 @@ use std::time::Duration;
 
 /// A DNS record type that the resolver queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub enum RecordKind {
     /// An IPv4 address record.
     A,
@@ -27,7 +26,6 @@ pub struct DnsQuestion {
 
 /// The data of one record in a DNS answer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum AnswerData {
     /// An A or AAAA record.
     Address(IpAddr),
@@ -44,7 +42,6 @@ pub enum AnswerData {
 
 /// The result of a DNS query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DnsAnswer {
     /// The records and their TTL. The list is empty if the name has none of this type.
     Records(Vec<AnswerData>, Duration),

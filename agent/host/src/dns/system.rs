@@ -13,7 +13,6 @@ const NAME_BYTES: usize = 253;
 
 /// The settings of resolv.conf that affect the result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ResolvConf {
     /// The name servers in order, each with its zone ID if the address is link-local.
     pub nameservers: Vec<(IpAddr, Option<String>)>,

@@ -4,7 +4,6 @@ use watchfire_wire::{Cause, CheckId};
 
 /// A change in this server's own view of the origins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LocalChange {
     /// The check fails from this server for the given reason, although the POP considers it Up.
     Down(CheckId, Cause),
@@ -26,7 +25,6 @@ pub enum LocalChange {
 
 /// The evidence for an early avoidance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AvoidanceCause {
     /// A probe is still running after its usual time.
     Overdue,
@@ -53,7 +51,6 @@ impl AvoidanceCause {
 
 /// A period in which this server's table has flagged a check as avoided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AvoidanceRecord {
     /// The avoided check.
     pub check: CheckId,

@@ -15,7 +15,6 @@ use crate::view::trigger_quota::TriggerQuota;
 
 /// The kind of failure that a proxy reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum FailureKind {
     /// The origin sent an error response, or the kind is unknown. A client can provoke this.
     Response,

@@ -99,7 +99,10 @@ pub enum CombinedVerdict {
 /// result depends on nothing else, so servers with the same replicated state reach the same
 /// verdict.
 #[must_use]
-pub fn combine_verdicts(combine: Combine, verdicts: &[Option<Published>]) -> CombinedVerdict {
+pub(crate) fn combine_verdicts(
+    combine: Combine,
+    verdicts: &[Option<Published>],
+) -> CombinedVerdict {
     let needed = combine.required_passes(verdicts.len());
     let (mut up, mut down, mut unmeasurable) = (Vec::new(), Vec::new(), Vec::new());
     for (index, what) in verdicts.iter().enumerate() {

@@ -10,7 +10,6 @@ use crate::limits::{OVERLOAD_AFTER, OVERLOAD_ENDS_AFTER, OVERLOAD_PERCENT, STRET
 
 /// The start or the end of a sustained overload of the probe threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum OverloadChange {
     /// Overload has lengthened the probe intervals for [`OVERLOAD_AFTER`]. Contains the factor by
     /// which they are currently lengthened.

@@ -36,7 +36,6 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The activity of this server's own view since the agent started.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct LocalCounters {
     /// The probes of origins that the local proxy reported or that are Down only here.
     pub check_probes: u64,

@@ -11,7 +11,6 @@ use crate::limits::TRIGGER_QUOTA_BURST;
 
 /// The limits on the extra probes that failure reports may trigger for one tenant.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct TriggerQuota {
     /// The part of the tenant's POP-wide probe rate quota that regular probes leave unused, in
     /// probes per second. `None` means no limit.

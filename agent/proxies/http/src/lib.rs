@@ -47,7 +47,6 @@ pub struct Settings {
 
 /// The settings of [`run_with`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The settings that [`run`] also has.
     pub settings: Settings,
@@ -84,7 +83,7 @@ pub fn run(settings: Settings) -> io::Result<()> {
 /// # Errors
 ///
 /// Fails like [`run`], or if the TLS files are invalid.
-pub fn run_with(options: Options) -> io::Result<()> {
+pub(crate) fn run_with(options: Options) -> io::Result<()> {
     run_on(None, options)
 }
 

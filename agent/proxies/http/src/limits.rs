@@ -11,17 +11,17 @@ pub const SERVE_KEEP_ALIVE_CONNECTIONS: usize = 512;
 pub const SERVE_NEW_CONNECTIONS: usize = 8_192;
 
 /// Number of file descriptors that `watchfire serve` reserves for the table, the log and the runtime.
-pub const SERVE_RESERVED_FILES: usize = 64;
+pub(crate) const SERVE_RESERVED_FILES: usize = 64;
 
 /// Length of the listen backlog of `watchfire serve`. The kernel caps it at `net.core.somaxconn`.
-pub const SERVE_BACKLOG: u32 = 16_384;
+pub(crate) const SERVE_BACKLOG: u32 = 16_384;
 
 /// Timeout for the first request on a connection to `watchfire serve`.
 pub const SERVE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for the first request on a connection to `watchfire serve` while other connections wait
 /// in the listen backlog.
-pub const SERVE_OVERLOAD_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const SERVE_OVERLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum time between two requests on a keep-alive connection to `watchfire serve`.
 pub const SERVE_IDLE_TIMEOUT: Duration = Duration::from_secs(100);
@@ -35,21 +35,21 @@ pub const SERVE_HEAD_BYTES: usize = 16_384;
 pub const SERVE_SERVERS: usize = 65_536;
 
 /// Maximum number of unmatched servers that one log line of `watchfire serve` lists.
-pub const SERVE_UNMATCHED_LOGGED: usize = 20;
+pub(crate) const SERVE_UNMATCHED_LOGGED: usize = 20;
 
 /// Maximum number of unmatched servers that the status of `watchfire serve` lists.
-pub const SERVE_UNMATCHED_LISTED: usize = 1_000;
+pub(crate) const SERVE_UNMATCHED_LISTED: usize = 1_000;
 
 /// Interval at which `watchfire serve` retries a missing table, expires servers and logs changes.
-pub const SERVE_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const SERVE_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay before `watchfire serve` retries after it failed to accept a connection.
-pub const SERVE_ACCEPT_RETRY: Duration = Duration::from_millis(100);
+pub(crate) const SERVE_ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Maximum time for which a socket-activated `watchfire serve` continues after a stop signal, to
 /// close each keep-alive connection with a response.
-pub const SERVE_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const SERVE_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum time for which it then waits for the requests of the connections that it has accepted.
 /// New connections wait in the listen backlog meanwhile.
-pub const SERVE_LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
+pub(crate) const SERVE_LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);

@@ -142,9 +142,10 @@ fn start_farm(options: &BenchOriginsOptions) -> Result<Farm, Failure> {
                     help: remove --count; `watchfire bench probe` runs many checks of one origin"
             .into());
     }
-    let mut endpoint = FarmEndpoint::default();
-    endpoint.address = options.listen;
-    endpoint.tls = options.kind.has_tls().then(FarmTls::generate).transpose()?;
+    let endpoint = FarmEndpoint {
+        address: options.listen,
+        tls: options.kind.has_tls().then(FarmTls::generate).transpose()?,
+    };
     let ca = match (&options.write_ca, &endpoint.tls) {
         (Some(path), Some(tls)) => Some((OutputFile::open(path)?, tls.ca_pem().to_owned())),
         (Some(_), None) => {

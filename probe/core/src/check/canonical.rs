@@ -22,7 +22,7 @@ impl CheckSpec {
     /// Returns the [encoding of the draft](CheckDraft::canonical), with a prefix for each setting
     /// that a draft lacks.
     #[must_use]
-    pub fn canonical(&self) -> Vec<u8> {
+    pub(crate) fn canonical(&self) -> Vec<u8> {
         let mut bytes = CheckDraft::canonical(self);
         let Options {
             reuses_http2,
@@ -55,7 +55,7 @@ impl CheckDraft {
     /// Returns the versioned, unambiguous encoding of the check. Every string has a length prefix
     /// and every variant a tag, so different checks never have the same encoding.
     #[must_use]
-    pub fn canonical(&self) -> Vec<u8> {
+    pub(crate) fn canonical(&self) -> Vec<u8> {
         let mut out = CanonicalWriter(Vec::with_capacity(160));
         if self.egress.is_some() || self.proxy.is_some() {
             // These fields come first, under their own version byte, so that the rest stays

@@ -138,7 +138,7 @@ impl CheckSpec {
 
     /// Returns the limit for establishing a connection, if it is shorter than the timeout.
     #[must_use]
-    pub const fn connect_timeout(&self) -> Option<Duration> {
+    pub(crate) const fn connect_timeout(&self) -> Option<Duration> {
         self.0.options.connect_timeout
     }
 

@@ -11,7 +11,6 @@ const MARGIN_MIN_US: u32 = OVERDUE_MARGIN_MIN.as_micros() as u32;
 
 /// The state of a scheduled probe of a check with [early avoidance](crate::CheckSpec::with_avoidance).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Timeliness {
     /// The probe passed in the usual time. Only the first of a series is signalled.
     Timely,
@@ -25,7 +24,6 @@ pub enum Timeliness {
 
 /// A scheduled probe that deviates from the usual latency of its check, or that returns to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Signal {
     /// The probed check.
     pub check: CheckId,

@@ -350,7 +350,7 @@ impl Kind {
 
     /// Returns the index of the kind's plain or TLS name in [`KIND_KEYS`].
     #[must_use]
-    pub const fn index(&self, tls: bool) -> usize {
+    pub(crate) const fn index(&self, tls: bool) -> usize {
         let index = self.registry_index();
         let in_tls = tls && KINDS[index].names.len() > 1;
         first_key_index(index) + in_tls as usize
@@ -358,7 +358,7 @@ impl Kind {
 
     /// Returns `true` if the kind's protocol has port numbers.
     #[must_use]
-    pub const fn uses_ports(&self) -> bool {
+    pub(crate) const fn uses_ports(&self) -> bool {
         !matches!(KINDS[self.registry_index()].port, Some(0))
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 const BUILT_IN: &str = include_str!("../../costs.toml");
 
 /// An amount of CPU time, in nanoseconds.
-pub type Nanos = u64;
+pub(crate) type Nanos = u64;
 
 /// The contents of a cost file.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -116,7 +116,7 @@ impl Default for Costs {
 
 /// Converts `us` from microseconds to whole nanoseconds.
 #[must_use]
-pub fn micros_to_nanos(us: f64) -> Nanos {
+pub(crate) fn micros_to_nanos(us: f64) -> Nanos {
     (us * 1e3).round() as Nanos
 }
 

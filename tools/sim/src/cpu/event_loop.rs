@@ -22,7 +22,7 @@ pub enum TurnOrder {
 
 /// The inputs that are pending for a gossip thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ready {
+pub(crate) struct Ready {
     /// The number of datagrams in the socket.
     pub datagrams: usize,
     /// The number of pending frames and close events of bulk streams.
@@ -60,7 +60,7 @@ impl Ready {
 
 /// A work item of the gossip thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub(crate) enum Work {
     /// Starts a new iteration by polling all input sources.
     Poll,
     /// Reads and handles one datagram.
@@ -79,7 +79,7 @@ pub enum Work {
 
 /// The progress of the current iteration of the gossip thread's event loop.
 #[derive(Clone, Copy, Debug)]
-pub struct GossipTurn {
+pub(crate) struct GossipTurn {
     order: TurnOrder,
     /// The index of the current stage. An index past the last stage means that the iteration is
     /// over.
@@ -110,7 +110,7 @@ const SOCKETS_FIRST: [Work; 6] = [
 impl GossipTurn {
     /// Creates the state of an event loop that has not run yet.
     #[must_use]
-    pub fn new(order: TurnOrder) -> Self {
+    pub(crate) fn new(order: TurnOrder) -> Self {
         Self {
             order,
             at: LIVENESS_FIRST.len(),
@@ -123,7 +123,7 @@ impl GossipTurn {
 
     /// Returns the next work item for the pending inputs in `ready`, or `None` if the thread should
     /// sleep.
-    pub fn next_work(&mut self, ready: Ready) -> Option<Work> {
+    pub(crate) fn next_work(&mut self, ready: Ready) -> Option<Work> {
         let stages = match self.order {
             TurnOrder::LivenessFirst => LIVENESS_FIRST,
             TurnOrder::SocketsFirst => SOCKETS_FIRST,

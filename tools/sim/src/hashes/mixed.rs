@@ -205,8 +205,10 @@ impl Run {
             108..114 => self.with_host(host, |agent, now| _ = agent.test_connection(now, &name)),
             114..116 => self.with_host(host, |agent, now| agent.set_local_verdicts(now, !is_on)),
             116..120 => {
-                let mut quota = TriggerQuota::default();
-                quota.spare_per_s = Some(if is_on { 100.0 } else { 0.5 });
+                let quota = TriggerQuota {
+                    spare_per_s: Some(if is_on { 100.0 } else { 0.5 }),
+                    ..TriggerQuota::default()
+                };
                 let quotas = BTreeMap::from([(Tenant::from_name("0"), quota)]);
                 self.with_host(host, |agent, _| agent.set_trigger_quotas(quotas));
             }

@@ -56,11 +56,13 @@ impl CheckedServer {
 
     /// Performs `show servers state`.
     pub(super) fn read(&self) -> Reading {
-        let mut reading = Reading::default();
-        reading.is_up = self.is_up();
-        reading.is_check_enabled = self.is_enabled;
-        reading.is_probing = self.result.is_some();
-        reading.last_result = self.last_result;
+        let mut reading = Reading {
+            is_up: self.is_up(),
+            is_check_enabled: self.is_enabled,
+            is_probing: self.result.is_some(),
+            last_result: self.last_result,
+            ..Reading::default()
+        };
         if let Checker::Counter { health, .. } = self.counter {
             reading.credit = health.into();
         }

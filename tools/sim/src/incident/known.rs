@@ -8,7 +8,6 @@ use crate::world::reach::Reach;
 
 /// An incident with a fixed story, on four servers unless it specifies another number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-#[non_exhaustive]
 pub enum KnownIncident {
     /// With the manual's long interval, a pool's only origin restarts in 1.5 s.
     Restart,

@@ -54,7 +54,6 @@ pub struct Incident {
 
 /// A figure with Watchfire, and with HAProxy alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-#[non_exhaustive]
 pub struct Pair {
     /// The figure of the proxies that Watchfire drives.
     pub watchfire: f64,
@@ -77,7 +76,6 @@ impl Pair {
 
 /// The sums over all servers and pools of one or more incidents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-#[non_exhaustive]
 pub struct Totals {
     /// The failed requests, in seconds of one pool's traffic on one server.
     pub failed_s: Pair,
@@ -120,7 +118,6 @@ pub struct Violation {
 
 /// The result of an incident.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Outcome {
     /// The sums over all servers and pools.
     pub totals: Totals,

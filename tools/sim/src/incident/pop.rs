@@ -82,8 +82,10 @@ pub(super) fn perform_step(world: &mut World, site: &Site, timeline: &Timeline, 
     match step {
         Step::Action(Action::Boot { host }) => {
             actions::execute_action(world, Action::Boot { host });
-            let mut quota = TriggerQuota::default();
-            quota.spare_per_s = Some(SPARE_PROBES_PER_S);
+            let quota = TriggerQuota {
+                spare_per_s: Some(SPARE_PROBES_PER_S),
+                ..TriggerQuota::default()
+            };
             let quotas = BTreeMap::from([(Tenant::from_name(LIMITED_TENANT), quota)]);
             inputs::with_agent(world, host, |agent, _| agent.set_trigger_quotas(quotas));
         }

@@ -6,7 +6,7 @@ use watchfire_wire::message::swim::ArchivedSwim;
 use watchfire_wire::message::{self, ArchivedBody, PacketType};
 
 /// The names of the message kinds that the traffic statistics distinguish.
-pub const MESSAGE_KINDS: [&str; 17] = [
+pub(crate) const MESSAGE_KINDS: [&str; 17] = [
     "ping", "ack", "ping-req", "relayed", "nack", "join", "push", "view", "roster", "pull", "part",
     "offer", "notify", "opinion", "set", "override", "other",
 ];

@@ -4,7 +4,7 @@
 mod kinds;
 mod meter;
 
-pub use kinds::MESSAGE_KINDS;
+pub(crate) use kinds::MESSAGE_KINDS;
 pub(crate) use kinds::MessageClassifier;
 pub(crate) use meter::{PeakMeter, TokenBucket};
 
@@ -17,7 +17,7 @@ use crate::limits;
 use crate::options::Options;
 
 /// The length of a statistics window, in seconds.
-pub const WINDOW_S: u64 = 10;
+pub(crate) const WINDOW_S: u64 = 10;
 
 /// The load statistics of one run.
 #[derive(Debug)]

@@ -4,7 +4,6 @@ use std::fmt;
 
 /// The results that a proxy has counted for one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Checker {
     /// HAProxy's counter. The server is up from `rise` on.
     Counter {
@@ -28,7 +27,6 @@ pub enum Checker {
 
 /// The keyword that sets the time until HAProxy's next probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Interval {
     /// `inter`, which is also the period at which a disabled check wakes.
     Inter,

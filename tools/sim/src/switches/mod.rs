@@ -36,7 +36,6 @@ impl Source {
 
 /// A promise of the arbiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Property {
     /// A switch never brings a server back sooner than the proxy's own thresholds would.
     Thresholds,
@@ -67,7 +66,6 @@ pub enum Property {
 
 /// A deliberate fault of the modelled integration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Bug {
     /// The arbiter is not told about a maintenance.
     HiddenMaintenance,
@@ -127,7 +125,6 @@ impl Bug {
 
 /// A sequence of events that breaks a property.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Violation {
     /// The broken property.
     pub property: Property,

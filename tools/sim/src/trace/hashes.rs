@@ -13,7 +13,6 @@ use super::History;
 
 /// The hashes of one run. Each includes the time and the agent of every item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Hashes {
     /// The content of a table after each input that has changed it.
     pub entries: u64,

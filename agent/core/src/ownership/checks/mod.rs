@@ -65,7 +65,7 @@ impl Checks {
 
     /// Returns the index of the check `id`, or `None` if it is not configured.
     #[must_use]
-    pub fn index_of(&self, id: CheckId) -> Option<CheckIx> {
+    pub(crate) fn index_of(&self, id: CheckId) -> Option<CheckIx> {
         self.by_id.get(id, |ix| self[ix].id)
     }
 
@@ -92,30 +92,30 @@ impl Checks {
 
     /// Returns the metadata of the check `id`, or `None` if it is not configured.
     #[must_use]
-    pub fn meta(&self, id: CheckId) -> Option<CheckMeta> {
+    pub(crate) fn meta(&self, id: CheckId) -> Option<CheckMeta> {
         Some(self[self.index_of(id)?].to_meta())
     }
 
     /// Returns the verdict that was last published to the table for the check `id`.
     #[must_use]
-    pub fn published_verdict(&self, id: CheckId) -> Option<Published> {
+    pub(crate) fn published_verdict(&self, id: CheckId) -> Option<Published> {
         self[self.index_of(id)?].published
     }
 
     /// Returns whether the check `id` is configured and this node is able to probe it.
     #[must_use]
-    pub fn can_probe(&self, id: CheckId) -> bool {
+    pub(crate) fn can_probe(&self, id: CheckId) -> bool {
         self.index_of(id).is_some_and(|ix| self[ix].meta.able)
     }
 
     /// Returns whether this node currently probes the check `id`.
     #[must_use]
-    pub fn is_probed(&self, id: CheckId) -> bool {
+    pub(crate) fn is_probed(&self, id: CheckId) -> bool {
         self.index_of(id).is_some_and(|ix| self[ix].is_probed())
     }
 
     /// Returns the IDs of the checks that this node probes, in index order.
-    pub fn probed_ids(&self) -> impl Iterator<Item = CheckId> + '_ {
+    pub(crate) fn probed_ids(&self) -> impl Iterator<Item = CheckId> + '_ {
         self.probed_checks().map(|check| check.id)
     }
 

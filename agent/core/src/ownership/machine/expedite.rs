@@ -12,14 +12,14 @@ impl Ownership {
     /// Returns whether this node probes `check` at its regular interval and knows of no failure.
     /// For other checks, `fast_interval`, `down_interval` and the brake control the probe rate.
     #[must_use]
-    pub fn is_passing(&self, check: CheckId) -> bool {
+    pub(crate) fn is_passing(&self, check: CheckId) -> bool {
         let is_held =
             |check: &Check| self.brake().engaged_families()[family_of(check.meta.network)];
         (self.find_check(check)).is_some_and(|check| check.is_passing() && !is_held(check))
     }
 
     /// Requests an immediate probe of `check` in response to a proxy's failure report.
-    pub fn expedite_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId) {
+    pub(crate) fn expedite_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId) {
         let Some(ix) = self.checks.index_of(check) else {
             return;
         };
@@ -33,7 +33,7 @@ impl Ownership {
     /// Returns whether this node awaits the result of a probe of `check` that a failure report
     /// triggered.
     #[must_use]
-    pub fn is_expedited(&self, now: Time, check: CheckId) -> bool {
+    pub(crate) fn is_expedited(&self, now: Time, check: CheckId) -> bool {
         let probing = self.find_check(check).and_then(Check::probing);
         probing.is_some_and(|probing| probing.next.expedited_until >= Some(now))
     }

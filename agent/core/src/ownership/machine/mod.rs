@@ -110,18 +110,18 @@ impl Ownership {
 
     /// Returns the number of checks that this node probes.
     #[must_use]
-    pub const fn probed_count(&self) -> usize {
+    pub(crate) const fn probed_count(&self) -> usize {
         self.assignments.probed_count()
     }
 
     /// Returns the IDs of all known members, including this node.
-    pub fn member_ids(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub(crate) fn member_ids(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.roster.members.ids()
     }
 
     /// Returns whether another member could take over this node's checks.
     #[must_use]
-    pub fn has_successor(&self) -> bool {
+    pub(crate) fn has_successor(&self) -> bool {
         self.roster.members.has_successor(self.roster.me)
     }
 
@@ -133,7 +133,7 @@ impl Ownership {
 
     /// Returns how likely this node is to have to probe `check`, or `None` if it is not configured.
     #[must_use]
-    pub fn proximity(
+    pub(crate) fn proximity(
         &self,
         now: Time,
         check: CheckId,
@@ -146,31 +146,31 @@ impl Ownership {
 
     /// Returns the record of which checks each member has configured.
     #[must_use]
-    pub const fn holdings(&self) -> &Holdings {
+    pub(crate) const fn holdings(&self) -> &Holdings {
         &self.roster.holdings
     }
 
     /// Returns the tracker of each member's configured checks, for passing messages to it. After a
     /// change, call [`apply_holdings_changes`](Self::apply_holdings_changes).
-    pub const fn holdings_mut(&mut self) -> &mut Holdings {
+    pub(crate) const fn holdings_mut(&mut self) -> &mut Holdings {
         &mut self.roster.holdings
     }
 
     /// Returns whether this node has concluded that its own path to the origins is broken.
     #[must_use]
-    pub const fn is_blind(&self) -> bool {
+    pub(crate) const fn is_blind(&self) -> bool {
         self.is_blind
     }
 
     /// Returns whether this node should advertise that it can probe. The result is `false` if the
     /// node is blind, or if its probe threads are unhealthy and that problem is not POP-wide.
     #[must_use]
-    pub fn is_fit_to_probe(&self, now: Time, prober_healthy: bool) -> bool {
+    pub(crate) fn is_fit_to_probe(&self, now: Time, prober_healthy: bool) -> bool {
         (prober_healthy || self.roster.members.is_pop_wide_problem(now)) && !self.is_blind()
     }
 
     /// Records by how much overload lengthens probe intervals, and when it last delayed a probe.
-    pub fn set_probe_load(&mut self, stretch: Stretch, delayed_at: Option<Time>) {
+    pub(crate) fn set_probe_load(&mut self, stretch: Stretch, delayed_at: Option<Time>) {
         self.checks.load = ProbeLoad {
             stretch,
             delayed_at,
@@ -179,20 +179,20 @@ impl Ownership {
 
     /// Returns the brake, which holds back new Down verdicts during a mass failure.
     #[must_use]
-    pub const fn brake(&self) -> &Brake {
+    pub(crate) const fn brake(&self) -> &Brake {
         &self.brake
     }
 
     /// Returns the number of failing checks that the brake keeps from turning Down.
     #[must_use]
-    pub fn held_check_count(&self) -> usize {
+    pub(crate) fn held_check_count(&self) -> usize {
         self.failing_checks(|family| self.brake.engaged_families()[family])
             .count()
     }
 
     /// Returns whether at least a few probes have run after `since`, and most got a response.
     #[must_use]
-    pub fn can_reach_origins(&self, now: Time, since: Time) -> bool {
+    pub(crate) fn can_reach_origins(&self, now: Time, since: Time) -> bool {
         self.checks.can_reach_origins(now, since)
     }
 
@@ -238,7 +238,7 @@ impl Ownership {
     }
 
     /// Stops all probing and releases every check. This is the last step before the node leaves.
-    pub fn release_all(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn release_all(&mut self, ctx: &mut Ctx<'_>) {
         self.ready = false;
         for ix in self.checks.indices() {
             self.reconciler(ctx).stop_probing(ix, Release::ToNext);
@@ -247,7 +247,7 @@ impl Ownership {
     }
 
     /// Handles all timers that have expired by `ctx.now`.
-    pub fn tick(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn tick(&mut self, ctx: &mut Ctx<'_>) {
         self.roster.record_overload(ctx);
         self.apply_member_changes(ctx);
         for actor in self.roster.members.take_silence_changes(ctx.now) {
@@ -358,7 +358,7 @@ impl Ownership {
     }
 
     /// Handles a result from a probe thread.
-    pub fn on_probe_report(&mut self, ctx: &mut Ctx<'_>, report: &Report) {
+    pub(crate) fn on_probe_report(&mut self, ctx: &mut Ctx<'_>, report: &Report) {
         if let ReportKind::Opinion { request_id, answer } = report.kind {
             self.on_one_off_result(ctx, request_id, answer);
         } else {
@@ -418,13 +418,18 @@ impl Ownership {
     }
 
     /// Re-evaluates the checks for which this node has learned more about which members have them.
-    pub fn apply_holdings_changes(&mut self, ctx: &mut Ctx<'_>) {
+    pub(crate) fn apply_holdings_changes(&mut self, ctx: &mut Ctx<'_>) {
         let moved = self.roster.take_checks_to_rerank(&self.checks);
         self.reconcile_or_defer(ctx, moved);
     }
 
     /// Handles a request from the live member `from` for a vote in a second opinion.
-    pub fn on_vote_request(&mut self, ctx: &mut Ctx<'_>, from: Actor, mut question: ProbeRequest) {
+    pub(crate) fn on_vote_request(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        from: Actor,
+        mut question: ProbeRequest,
+    ) {
         self.scale_opinion_limits(ctx.now);
         let members = &self.roster.members;
         if self.responder.has_too_many_requesters() {
@@ -483,7 +488,7 @@ impl Ownership {
     }
 
     /// Handles a vote that the peer `from` returned for one of this node's requests.
-    pub fn on_vote_received(&mut self, ctx: &mut Ctx<'_>, from: NodeId, opinion: Opinion) {
+    pub(crate) fn on_vote_received(&mut self, ctx: &mut Ctx<'_>, from: NodeId, opinion: Opinion) {
         if self.opinions.prompt.accept(from, opinion) {
             return;
         }
@@ -498,17 +503,17 @@ impl Ownership {
 
     /// Returns whether vote requests or replies are waiting to be sent.
     #[must_use]
-    pub fn has_vote_messages(&self) -> bool {
+    pub(crate) fn has_vote_messages(&self) -> bool {
         self.opinions.rounds.has_requests() || self.responder.has_replies()
     }
 
     /// Removes and returns the queued vote requests, grouped by peer.
-    pub fn take_vote_requests(&mut self) -> BTreeMap<NodeId, Vec<ProbeRequest>> {
+    pub(crate) fn take_vote_requests(&mut self) -> BTreeMap<NodeId, Vec<ProbeRequest>> {
         self.opinions.rounds.take_requests()
     }
 
     /// Removes and returns the queued votes, grouped by requester.
-    pub fn take_vote_replies(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
+    pub(crate) fn take_vote_replies(&mut self) -> BTreeMap<Actor, Vec<Opinion>> {
         self.responder.take_replies()
     }
 

@@ -19,7 +19,6 @@ use crate::ownership::timeouts::timeout_excess;
 
 /// Whether the path allows a failure without a response to become a Down verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Clearance {
     /// Probes since the failure have found no fault in the path.
     Granted,
@@ -31,12 +30,17 @@ pub enum Clearance {
 
 impl Ownership {
     /// Records the IPv4 and IPv6 failure counts that another member has sent.
-    pub fn on_failure_counts(&mut self, ctx: &mut Ctx<'_>, from: NodeId, share: [FailureShare; 2]) {
+    pub(crate) fn on_failure_counts(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        from: NodeId,
+        share: [FailureShare; 2],
+    ) {
         (self.summaries).on_counts(ctx.now, (from, share), &mut self.paths, &ctx.config.brake);
     }
 
     /// Removes and returns this node's failure counts, if they are due to be sent to peers.
-    pub const fn take_failure_counts(&mut self) -> Option<[FailureShare; 2]> {
+    pub(crate) const fn take_failure_counts(&mut self) -> Option<[FailureShare; 2]> {
         self.summaries.outgoing.take()
     }
 

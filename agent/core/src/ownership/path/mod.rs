@@ -29,7 +29,7 @@ use crate::probe_purpose::ProbePurpose;
 /// The bit that marks the request ID of a probe that tests the path. Such a probe should open one
 /// connection. Its result is [`Vote::Pass`] for any response, even an error, and [`Vote::Fail`] for
 /// none.
-pub const PATH_PROBE_FLAG: u64 = ProbePurpose::PathTest { is_repeat: false }.request_id(0);
+pub(crate) const PATH_PROBE_FLAG: u64 = ProbePurpose::PathTest { is_repeat: false }.request_id(0);
 
 /// The reason why failures without a response cannot become a Down yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,19 +62,16 @@ pub const fn is_path_probe(request_id: u64) -> bool {
 
 /// The state of a node's path to the origins of one address family.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PathState {
     /// No test has run, or too few origins exist to distinguish their failure from the path's.
     #[default]
     Unknown,
     /// Origins have responded.
-    #[non_exhaustive]
     Working {
         /// The start of the last test.
         since: Time,
     },
     /// Origins that had just responded did not respond again.
-    #[non_exhaustive]
     Lossy {
         /// The number of repeated probes that were lost.
         lost: u8,
@@ -82,7 +79,6 @@ pub enum PathState {
         is_heavy: bool,
     },
     /// Practically no origin responds, or no reference address does.
-    #[non_exhaustive]
     Dead {
         /// Whether the origins are silent, and not only the reference addresses.
         is_dark: bool,
@@ -94,7 +90,7 @@ pub enum PathState {
 impl PathState {
     /// Returns whether the path is dead.
     #[must_use]
-    pub const fn is_dead(self) -> bool {
+    pub(crate) const fn is_dead(self) -> bool {
         matches!(self, Self::Dead { .. })
     }
 

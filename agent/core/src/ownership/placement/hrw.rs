@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Returns the score of `node` for `check`, or 0 if `capacity` is 0. The highest score ranks first.
 #[must_use]
-pub fn score(node: NodeId, capacity: u16, check: CheckId) -> u64 {
+pub(crate) fn score(node: NodeId, capacity: u16, check: CheckId) -> u64 {
     scaled_weight(capacity) / neg_log2(xxh3_64_with_seed(&check.0, node.0))
 }
 

@@ -63,7 +63,7 @@ impl Ranks {
     }
 
     /// Removes the check at `ix`.
-    pub fn remove(&mut self, ix: CheckIx) {
+    pub(crate) fn remove(&mut self, ix: CheckIx) {
         self.checks[ix as usize] = UNUSED;
     }
 
@@ -126,31 +126,31 @@ impl Ranks {
 
     /// Returns the number of eligible nodes.
     #[must_use]
-    pub fn eligible_count(&self) -> usize {
+    pub(crate) fn eligible_count(&self) -> usize {
         self.node_indices.len()
     }
 
     /// Returns whether the node `id` takes part in the ranking.
     #[must_use]
-    pub fn is_eligible(&self, id: NodeId) -> bool {
+    pub(crate) fn is_eligible(&self, id: NodeId) -> bool {
         self.capacity(id) > 0
     }
 
     /// Returns the score of the node `id` for `check`, or 0 if the node is not eligible.
     #[must_use]
-    pub fn score(&self, id: NodeId, check: CheckId) -> u64 {
+    pub(crate) fn score(&self, id: NodeId, check: CheckId) -> u64 {
         hrw::score(id, self.capacity(id), check)
     }
 
     /// Returns whether `first` ranks above `second` for `check`.
     #[must_use]
-    pub fn outranks(&self, first: NodeId, second: NodeId, check: CheckId) -> bool {
+    pub(crate) fn outranks(&self, first: NodeId, second: NodeId, check: CheckId) -> bool {
         (self.score(first, check), first) > (self.score(second, check), second)
     }
 
     /// Returns whether the node `id` is among the cached top ranks of the check at `ix`.
     #[must_use]
-    pub fn is_in_top_ranks(&self, ix: CheckIx, id: NodeId) -> bool {
+    pub(crate) fn is_in_top_ranks(&self, ix: CheckIx, id: NodeId) -> bool {
         let top = &self.checks[ix as usize];
         let node_index = self.node_index_of(id);
         node_index.is_some_and(|node_index| top.nodes[..usize::from(top.len)].contains(&node_index))
@@ -179,7 +179,11 @@ impl Ranks {
 
     /// Returns the highest-ranked eligible node that satisfies `holds`, without sorting the nodes.
     #[must_use]
-    pub fn highest_ranked(&self, ix: CheckIx, holds: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    pub(crate) fn highest_ranked(
+        &self,
+        ix: CheckIx,
+        holds: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
         let top = &self.checks[ix as usize];
         let mut cached = top.nodes[..usize::from(top.len)].iter();
         let first = cached.find_map(|&at| {
@@ -199,7 +203,7 @@ impl Ranks {
 
     /// Counts the eligible nodes that rank above `id` and satisfy `holds`, up to `most`.
     #[must_use]
-    pub fn count_ranked_above(
+    pub(crate) fn count_ranked_above(
         &self,
         ix: CheckIx,
         id: NodeId,
@@ -231,7 +235,7 @@ impl Ranks {
 
     /// Returns all eligible nodes in rank order. This scores every node, so call it rarely.
     #[must_use]
-    pub fn ranked_nodes(&self, ix: CheckIx) -> Vec<NodeId> {
+    pub(crate) fn ranked_nodes(&self, ix: CheckIx) -> Vec<NodeId> {
         let check = self.ids[ix as usize];
         let mut order: Vec<(u64, NodeId)> = self
             .nodes

@@ -12,7 +12,6 @@ use crate::swim::limits::{DUPLICATE_NAME_MEMORY, DUPLICATE_NAMES};
 
 /// A name that two running agents use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DuplicateName {
     /// The ID of the name.
     pub node: NodeId,

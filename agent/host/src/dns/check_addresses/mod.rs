@@ -57,7 +57,7 @@ impl CheckAddresses {
     /// Creates an instance that uses the addresses persisted by a previous run until DNS answers
     /// arrive.
     #[must_use]
-    pub fn with_persisted_addresses(persisted: PersistedAddresses) -> Self {
+    pub(crate) fn with_persisted_addresses(persisted: PersistedAddresses) -> Self {
         let resolution = |(name, addresses)| (name, Resolution::from_persisted(Some(addresses)));
         Self::with_persisted_resolutions(persisted.into_iter().map(resolution).collect())
     }
@@ -437,7 +437,7 @@ impl CheckAddresses {
     }
 
     /// Returns each host name that has at least one address, together with its addresses.
-    pub fn resolved_addresses(&self) -> impl Iterator<Item = (&HostName, &[SocketAddr])> {
+    pub(crate) fn resolved_addresses(&self) -> impl Iterator<Item = (&HostName, &[SocketAddr])> {
         let known = self.known.iter().filter(|(_, it)| !it.addresses.is_empty());
         known.map(|(name, known)| (name, &*known.addresses))
     }
@@ -449,7 +449,7 @@ impl CheckAddresses {
 
     /// Returns whether the last DNS query for `name` failed.
     #[must_use]
-    pub fn is_failing(&self, name: &HostName) -> bool {
+    pub(crate) fn is_failing(&self, name: &HostName) -> bool {
         self.failing.contains(name)
     }
 }
@@ -459,7 +459,7 @@ impl CheckAddresses {
 /// # Errors
 ///
 /// Returns a [`Refusal`] if the host name is unresolved or has no permitted address.
-pub fn active_addresses(
+pub(crate) fn active_addresses(
     spec: &CheckSpec,
     known: Option<&Resolution>,
     policy: ProbePolicy<'_>,
@@ -530,7 +530,6 @@ pub type ProbePolicy<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
 
 /// The resolved addresses of a check's host name that the agent is permitted to probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AddressSelection {
     /// The addresses that are probed regularly: one, or up to [`PROBED_ADDRESSES`].
     pub active: Vec<SocketAddr>,

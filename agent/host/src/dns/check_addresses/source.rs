@@ -13,7 +13,6 @@ use crate::origins::change::{OriginChange, Origins, Refusal};
 
 /// The knowledge about the addresses that the local proxy uses for a template.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AddressSource {
     /// The announced addresses by descending priority, or `None` if DNS supplies the addresses.
     pub announced: Option<Arc<[SocketAddr]>>,

@@ -5,7 +5,6 @@ mod resolution;
 
 pub(crate) use self::resolution::keep_lowest_addresses;
 pub use self::resolution::{
-    ADDRESSES, NameChange, NameTenants, PersistedAddresses, QueryCounters, RETRY_DELAY_MAX,
-    Resolution, ResolveConfig,
+    ADDRESSES, NameChange, NameTenants, QueryCounters, Resolution, ResolveConfig,
 };
-pub use super::fair_queue::IN_FLIGHT;
+pub(crate) use self::resolution::{PersistedAddresses, RETRY_DELAY_MAX};

@@ -12,7 +12,7 @@ use watchfire_wire::Time;
 pub type NameTenants = BTreeMap<HostName, Arc<str>>;
 
 /// The addresses of each host name, as persisted by a previous run of this agent.
-pub type PersistedAddresses = BTreeMap<HostName, Arc<[SocketAddr]>>;
+pub(crate) type PersistedAddresses = BTreeMap<HostName, Arc<[SocketAddr]>>;
 
 /// The maximum number of addresses that are used for one host name. Backup addresses have a
 /// separate limit of the same size. The numerically lowest addresses are kept, and the rest are
@@ -20,7 +20,7 @@ pub type PersistedAddresses = BTreeMap<HostName, Arc<[SocketAddr]>>;
 pub const ADDRESSES: usize = 128;
 
 /// The longest delay before a failing or missing name is queried again.
-pub const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// The limits on how long DNS answers are cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

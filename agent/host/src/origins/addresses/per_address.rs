@@ -31,13 +31,12 @@ pub const SUFFIX_BYTES: usize = "/[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:6553
 
 /// The [encoding](AddressMode::encode) of `addresses = "each"`. The per-address checks of `all` and
 /// `any` use the values 2 and 3, so a template never has the ID of a check that is probed.
-pub const TEMPLATE: Addresses = Addresses::This(4);
+pub(crate) const TEMPLATE: Addresses = Addresses::This(4);
 
 const ANNOUNCED_TEMPLATE: Addresses = Addresses::This(6);
 
 /// The value of the key `addresses`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AddressMode {
     /// One address is probed, and the others are tried before a Down.
     #[default]
@@ -104,7 +103,7 @@ pub fn have_same_expansion(one: &CheckSpec, other: &CheckSpec) -> bool {
 
 impl Origins {
     /// Returns the checks that can be probed, which are all but the templates.
-    pub fn probeable_checks(&self) -> impl Iterator<Item = (&CheckId, &Arc<CheckSpec>)> {
+    pub(crate) fn probeable_checks(&self) -> impl Iterator<Item = (&CheckId, &Arc<CheckSpec>)> {
         self.checks.iter().filter(|(_, spec)| !is_template(spec))
     }
 

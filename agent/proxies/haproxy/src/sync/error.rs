@@ -9,7 +9,6 @@ use super::limits::{QUOTED_CHARS, RESPONSE_BYTES, SOCKET_TIMEOUT};
 
 /// An error from synchronizing HAProxy's servers with the table, or from comparing the two.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A request to HAProxy failed.
     #[error("failed to use HAProxy's runtime socket {}: {cause}", path.display())]
@@ -38,7 +37,6 @@ pub enum Error {
 
 /// The reason why a request to HAProxy failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SocketError {
     /// The socket does not exist, or no process accepts connections on it.
     #[error("nothing listens there; start HAProxy, or specify the path of its `stats socket`")]

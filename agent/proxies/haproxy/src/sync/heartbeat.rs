@@ -10,7 +10,6 @@ use super::limits::HEARTBEAT_BYTES;
 
 /// The state of a sync process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Heartbeat {
     /// The path of HAProxy's runtime socket, which identifies the process.
     pub socket: String,

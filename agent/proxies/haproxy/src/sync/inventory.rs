@@ -32,7 +32,6 @@ const ADMIN_UNRESOLVED: u16 = 0x20;
 
 /// The name and addresses of one HAProxy server, as `show servers state` lists them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ListedServer {
     /// The name of the server's backend.
     pub backend: String,

@@ -40,7 +40,6 @@ impl ModelledServer {
 
 /// The state of a server and its check, as `show servers state` reports it.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Reading {
     pub is_up: bool,
     pub is_check_enabled: bool,
@@ -53,7 +52,6 @@ pub struct Reading {
 
 /// The backends that one step of the sync process reads and plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Scope {
     All,
     /// Those for which a decision waits.
@@ -89,7 +87,7 @@ impl ModelledSync {
     }
 
     /// Returns the changes that apply hand-written origins to `servers`, each with the server's index.
-    pub fn plan(
+    pub(crate) fn plan(
         &mut self,
         servers: &[ModelledServer],
         find: impl Fn(&watchfire_table::Server<'_>) -> Option<ServerMatch>,

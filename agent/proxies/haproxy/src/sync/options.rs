@@ -13,7 +13,6 @@ use super::servers::Server;
 /// The settings of [`run`](super::run), [`compare`](super::compare) and
 /// [`shadow`](super::shadow()).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The path of HAProxy's runtime socket.
     pub socket: PathBuf,
@@ -40,7 +39,6 @@ pub struct Options {
 
 /// The amount of usable servers below which one backend enters panic mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PanicThreshold {
     /// A number of servers. Zero disables panic mode.
     Count(u32),

@@ -23,7 +23,6 @@ use super::{load, watchdog};
 
 /// The result of comparing HAProxy's health check results with Watchfire's verdicts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Report {
     /// The number of HAProxy servers, excluding empty `server-template` slots.
     pub servers: usize,
@@ -41,7 +40,6 @@ pub struct Report {
 
 /// A server to which only overrides would apply, or no verdict at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct LeftServer {
     /// The server, as `backend/server`.
     pub server: String,
@@ -54,7 +52,6 @@ pub struct LeftServer {
 
 /// A server that HAProxy considers usable and Watchfire does not, or vice versa.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Disagreement {
     /// The server, as `backend/server`.
     pub server: String,
@@ -93,7 +90,7 @@ fn compare_supervised(
 ///
 /// # Errors
 /// Returns the first error of `print`.
-pub fn shadow<E>(
+pub(crate) fn shadow<E>(
     options: &Options,
     stop: &Receiver<()>,
     print: impl FnMut(&Report) -> Result<(), E>,

@@ -130,8 +130,10 @@ fn add_main_file(pairs: &mut Pairs, instance: &Instance, file: &Path) {
 /// Returns the proxy's paths of the files and the certificates that `files` refer to.
 fn list_used_paths(proxy: Program, files: &[&Path], mounts: Mounts) -> Vec<PathBuf> {
     let files = Vec::from_iter(files.iter().map(PathBuf::from));
-    let mut options = Options::default();
-    options.mounts = mounts;
+    let options = Options {
+        mounts,
+        ..Options::default()
+    };
     // The caller's own conversion reports an error.
     let Ok(converted) = Input::read(&files).and_then(|input| input.convert_with(proxy, &options))
     else {

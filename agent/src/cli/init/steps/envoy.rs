@@ -189,9 +189,11 @@ fn raise_overprovisioning(import: &Import) -> Option<Step> {
 
 /// Returns the lines for the first cluster that has an origin.
 pub(super) fn first_cluster_lines(import: &Import) -> String {
-    let mut example = EnvoyCluster::default();
-    example.name = "NAME".to_owned();
-    example.panic_percent = 50;
+    let example = EnvoyCluster {
+        name: "NAME".to_owned(),
+        panic_percent: 50,
+        ..EnvoyCluster::default()
+    };
     let (cluster, is_announced) = list_clusters(import).next().unwrap_or((&example, false));
     cluster_lines(cluster, is_announced)
 }

@@ -113,11 +113,13 @@ fn unreachable_agent_is_shown_as_disconnected() {
 
 #[test]
 fn a_trials_result_is_visible_on_an_80_by_24_terminal() {
-    let mut trial = watchfire_api::TrialSummary::default();
-    trial.compared = 21;
-    trial.failures = 20;
-    trial.proxy_first = 6;
-    trial.since_ms = crate::clock::wall_ms();
+    let mut trial = watchfire_api::TrialSummary {
+        compared: 21,
+        failures: 20,
+        proxy_first: 6,
+        since_ms: crate::clock::wall_ms(),
+        ..watchfire_api::TrialSummary::default()
+    };
     trial.disagreements.resize_with(3, Default::default);
     let mut status = watchfire_api::Status::default();
     status.local.trials.push(trial);

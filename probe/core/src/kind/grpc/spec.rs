@@ -24,7 +24,7 @@ pub struct Spec {
 impl Spec {
     /// Creates a check of the overall health of the server at `target`.
     #[must_use]
-    pub fn whole_server(target: &SocketAddr) -> Self {
+    pub(crate) fn whole_server(target: &SocketAddr) -> Self {
         Self {
             service: String::new(),
             host: host_header_for(target),

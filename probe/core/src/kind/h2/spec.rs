@@ -12,7 +12,7 @@ pub struct Spec {
 impl Spec {
     /// Creates an HTTP/2 check with the request and expectations of `http`, without keep-alive.
     #[must_use]
-    pub fn new(http: http::Spec) -> Self {
+    pub(crate) fn new(http: http::Spec) -> Self {
         Self {
             http: http::Spec {
                 reuse: false,

@@ -50,7 +50,7 @@ pub enum Method {
 
 impl Method {
     /// All methods. The index of a method is its value in the canonical encoding of a check.
-    pub const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Get,
         Self::Head,
         Self::Options,
@@ -62,7 +62,7 @@ impl Method {
 
     /// Returns the method's name as it appears in a request.
     #[must_use]
-    pub const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Get => "GET",
             Self::Head => "HEAD",

@@ -51,7 +51,7 @@ pub enum StatusSetError {
 impl StatusSet {
     /// Returns the set of the status codes 200 to 299.
     #[must_use]
-    pub fn success() -> Self {
+    pub(crate) fn success() -> Self {
         Self {
             ranges: SUCCESS.into(),
         }
@@ -74,7 +74,7 @@ impl StatusSet {
 
     /// Returns the inclusive ranges of the set, in ascending order.
     #[must_use]
-    pub fn ranges(&self) -> &[(u16, u16)] {
+    pub(crate) fn ranges(&self) -> &[(u16, u16)] {
         &self.ranges
     }
 }

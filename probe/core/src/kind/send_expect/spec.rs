@@ -19,7 +19,7 @@ pub(super) enum Script {
 impl Spec {
     /// Returns how many times the steps wait for the origin. Consecutive expectations count once.
     #[must_use]
-    pub fn round_trips(&self) -> u32 {
+    pub(crate) fn round_trips(&self) -> u32 {
         match &self.script {
             Script::Steps(steps) => {
                 let is_send = |step: &Step| matches!(step, Step::Send(_));
