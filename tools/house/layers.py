@@ -2,7 +2,7 @@
 """Holds crates and modules to their layers: each may use what lies below it, and nothing else.
 
 Cargo refuses circles only. It has nothing against a core that needs a tool, or an agent that
-needs the farm of origins.
+needs the simulator.
 """
 
 import subprocess
@@ -14,21 +14,15 @@ from cycles import crates, uses_of
 # From the bottom up. Those of one line do not know each other.
 CRATES = [
     "wire",
-    "core probe-core table",
+    "core probe-core table origin sweep",
     "host probe table-c table-caller",
     "api config haproxy serve",
     "convert",
+    "daemon",
     "watchfire",
-    "origin floor sweep testkit",
+    "floor testkit",
     "sim lab fuzz benches",
 ]
-
-# `demo` and `bench` use the farm and the sweep, and only the feature of that name has them.
-OPTIONAL = {("watchfire", "origin"), ("watchfire", "sweep")}
-
-# Layers that a module must not use although they lie below it. The command line reaches a
-# running agent only through the `watchfire-api` crate.
-FORBIDDEN = {("cli", "admin"), ("cli", "gossip"), ("cli", "history"), ("cli", "metrics")}
 
 MODULES = {
     "agent/host/src/": ["limits", "effect", "cpu_budget origins", "view", "dns publish", "probing", "host"],
@@ -42,18 +36,17 @@ MODULES = {
         "ownership",
         "node",
     ],
-    "agent/src/": [
-        "bridges clock file_list gossip_port limits outages threads unix_socket version",
+    "agent/daemon/src/": [
+        "bridges clock file_list limits outages threads unix_socket version",
         "gossip_source member_exchange phrases state",
         "links overview",
         "credentials explanation http_client labels sync_monitor",
-        "demo diagnosis dns history",
+        "diagnosis dns history",
         "gossip",
         "member_history reports sources",
         "admin",
         "metrics",
-        "daemon",
-        "cli",
+        "runtime",
     ],
 }
 
@@ -64,8 +57,6 @@ def upward(layers, uses):
     for user, used in sorted(set(uses)):
         if unplaced := [name for name in (user, used) if name not in place]:
             yield f"{unplaced[0]} has no layer: give it one in tools/house/layers.py"
-        elif (user, used) in FORBIDDEN:
-            yield f"{user} must not use {used}"
         elif place[user] <= place[used]:
             yield f"{user} uses {used}, which does not lie below it"
 
@@ -75,10 +66,9 @@ def of_manifests(manifests):
     uses = []
     for manifest in manifests:
         user = manifest["package"]["name"].removeprefix("watchfire-")
-        for name, how in manifest.get("dependencies", {}).items():
-            pair = (user, name.removeprefix("watchfire-"))
-            if name.startswith("watchfire") and not (pair in OPTIONAL and how.get("optional")):
-                uses.append(pair)
+        for name in manifest.get("dependencies", {}):
+            if name.startswith("watchfire"):
+                uses.append((user, name.removeprefix("watchfire-")))
         features = list(manifest.get("features", {}).get("default", []))
         for kind in ("dependencies", "dev-dependencies"):
             for name, how in manifest.get(kind, {}).items():

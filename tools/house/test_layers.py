@@ -20,9 +20,8 @@ class Layers(unittest.TestCase):
         self.assertTrue(crate("watchfire-core", "watchfire-host"))
         self.assertFalse(crate("watchfire-host", "watchfire-core"))
 
-    def test_the_agent_has_the_farm_by_choice_only(self):
-        self.assertTrue(crate("watchfire", "watchfire-origin"))
-        self.assertFalse(crate("watchfire", "watchfire-origin", optional=True))
+    def test_the_program_needs_no_tool(self):
+        self.assertTrue(crate("watchfire", "watchfire-testkit"))
 
     def test_nobody_turns_seeded_bugs_on(self):
         self.assertTrue(crate("watchfire-sim", "watchfire-core", features=["mutations"]))

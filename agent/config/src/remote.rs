@@ -188,12 +188,6 @@ impl NameTemplate {
 }
 
 impl Remote {
-    /// Returns whether the service discovery `label` is listed in `origins.remote.ignore_labels`,
-    /// so that it must not set an origin key.
-    pub(crate) fn ignores(&self, label: &str) -> bool {
-        self.ignore_labels.iter().any(|ignored| ignored == label)
-    }
-
     /// Returns the value of `origins.remote.ignore_labels`.
     pub fn ignored_labels(&self) -> &[String] {
         &self.ignore_labels

@@ -29,7 +29,6 @@ mod write;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use watchfire_config::{ConfigError, Source};
 
@@ -44,17 +43,6 @@ pub use self::layout::{AdminSocket, EnvoyCluster, Layout, NginxBlock, NginxLayou
 pub use self::options::{Checks, Dependency, Options};
 pub use self::proxy_server::ProxyServer;
 pub use self::write::file;
-
-/// Reads and converts the configuration of `program` from the file or pipe at `path`, or from
-/// standard input if `path` is `-`.
-///
-/// # Errors
-///
-/// The input is unreadable or larger than [`watchfire_config::limits::FILE_BYTES`], or
-/// [`convert`] fails.
-pub(crate) fn convert_path(program: Program, path: &Path) -> Result<Converted, ConfigError> {
-    Input::read(&[path.to_owned()])?.convert(program)
-}
 
 /// Converts the configuration of `program` in `source`. All paths in the result are absolute.
 ///

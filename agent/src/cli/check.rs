@@ -9,6 +9,9 @@ use clap::{Args, ValueEnum};
 use http::uri::Authority;
 use serde_json::json;
 use watchfire_config::{AgentConfig, ConfigErrors, USER_AGENT, user_agent};
+use watchfire_daemon::credentials::service_user::read_as_agent;
+use watchfire_daemon::sources::all_sources;
+use watchfire_daemon::sources::files::{OriginsFileReader, ReadMode};
 use watchfire_host::dns::check_addresses::select_addresses;
 use watchfire_host::per_address::{entry_name, expand_templates, split_entry_name};
 use watchfire_host::{Combine, OriginChecks, Origins, Refusal};
@@ -24,9 +27,6 @@ use super::output::{Failure, Format, print_json};
 use super::target::{KindKeys, Target, parse_check_kind, path_key};
 use super::text::count_with_noun;
 use super::{everywhere, transcript};
-use crate::credentials::service_user::read_as_agent;
-use crate::sources::all_sources;
-use crate::sources::files::{OriginsFileReader, ReadMode};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -257,7 +257,7 @@ fn probe_address_entries(
         .name
         .as_ref()
         .ok_or("the origin has no host name")?;
-    let known = crate::dns::resolve_once(&config.resolver, host)?;
+    let known = watchfire_daemon::dns::resolve_once(&config.resolver, host)?;
     let mut permitted = Vec::new();
     for spec in &specs {
         match select_addresses(spec, &known, &config.refusal_checker()) {
@@ -381,7 +381,7 @@ fn probe_configured_check(
     let mut refused = set.refused.get(&id).cloned();
     let mut alternates = Vec::new();
     if let Some(host) = &spec.name {
-        let known = crate::dns::resolve_once(&config.resolver, host)?;
+        let known = watchfire_daemon::dns::resolve_once(&config.resolver, host)?;
         match select_addresses(spec, &known, &config.refusal_checker()) {
             Ok(selection) => {
                 *spec = spec.rebuild(spec.with_addresses(&selection.active))?;

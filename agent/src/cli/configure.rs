@@ -8,14 +8,14 @@ use watchfire_api::{AdminCall, Diff};
 use watchfire_config::{ConfigErrors, Cost, OriginDefaults, Source};
 use watchfire_core::gate::Sealing;
 use watchfire_core::swim::SwimConfig;
+use watchfire_daemon::credentials::gossip_key;
+use watchfire_daemon::runtime::check_config;
 use watchfire_host::per_address::ENTRIES;
 
 use super::client::{ClientOptions, DEFAULT_CONFIG_PATH};
 use super::output::{Failure, Format, print_json};
 use super::text::{count_with_noun, format_columns};
 use super::{convert, upgrade};
-use crate::credentials::gossip_key;
-use crate::daemon::check_config;
 
 /// The example agent configuration that `watchfire config example` prints. A test validates it.
 pub(super) const EXAMPLE: &str = include_str!("../../examples/agent.toml");

@@ -9,11 +9,11 @@ use serde_json::json;
 use watchfire_config::OriginDefaults;
 use watchfire_convert::remark::{Remark, Severity};
 use watchfire_convert::{ConvertedOrigin, Input, Program, Uncovered};
+use watchfire_daemon::sources::follow::snapshot;
+use watchfire_daemon::sources::remote::list::TargetList;
 
 use super::output::{Failure, Format, print_json};
 use super::target_list;
-use crate::sources::follow::snapshot;
-use crate::sources::remote::list::TargetList;
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \

@@ -7,6 +7,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use watchfire_api::{EventsAnswer, FlappingAnswer, Record, ServerHistory, fetch_route};
+use watchfire_daemon::clock;
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
@@ -14,7 +15,6 @@ use super::similar_names::warn_if_unmatched;
 use super::span_events::{EventKind, SpanEvent, format_length, list_events};
 use super::text::{count_with_noun, format_columns, stdout_closes_within};
 use super::time::{PeriodOptions, parse_end_time_ms, parse_time_ms};
-use crate::clock;
 
 /// The interval at which `watchfire events --follow` polls the agent.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);

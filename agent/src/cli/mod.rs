@@ -67,7 +67,7 @@ const DEMO_HINT: &str = "";
 #[derive(Parser)]
 #[command(
     name = "watchfire",
-    version = crate::version::VERSION,
+    version = watchfire_daemon::version::VERSION,
     before_help = DEMO_HINT,
     after_help = format!("Monitor a URL, without any files:\n  \
                           watchfire run https://example.com/\n\n\

@@ -9,13 +9,13 @@ use glob::Pattern;
 use serde_json::json;
 use watchfire_api::{AdminCall, OverrideRequest, OverrideResponse, OverrideStatus, OverridesQuery};
 use watchfire_core::limits::NAMES_PER_DECISION;
+use watchfire_daemon::clock;
+use watchfire_daemon::explanation::op_display_name;
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
 use super::text::{count_with_noun, format_age, format_columns};
 use super::{added_origins, report};
-use crate::clock;
-use crate::explanation::op_display_name;
 
 #[derive(Subcommand)]
 pub(super) enum OriginCommand {

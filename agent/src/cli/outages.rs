@@ -2,15 +2,15 @@
 
 use clap::Args;
 use watchfire_api::{Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery, SpanKind};
+use watchfire_daemon::clock;
+use watchfire_daemon::limits::OUTAGES_PER_RESPONSE;
+use watchfire_daemon::outages::LISTED_PER_GROUP;
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
 use super::similar_names::warn_if_unmatched;
 use super::text::{count_with_noun, format_columns};
 use super::time::PeriodOptions;
-use crate::clock;
-use crate::limits::OUTAGES_PER_RESPONSE;
-use crate::outages::LISTED_PER_GROUP;
 
 /// The number of rows of a summary without `--all`.
 const SUMMARY_ROWS: usize = 10;

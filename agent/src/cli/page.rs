@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use watchfire_config::AgentConfig;
+use watchfire_daemon::credentials::admin_token::load_read_only_key;
 
 use super::client::DEFAULT_CONFIG_PATH;
 use super::output::{Failure, Format, print_json};
-use crate::credentials::admin_token::load_read_only_key;
 
 #[derive(Args)]
 #[command(

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::json;
 use watchfire_config::{AgentConfig, REPORTS_SOCKET, TABLE};
+use watchfire_daemon::clock;
+use watchfire_daemon::limits::REPORT_SEND_TIMEOUT;
 use watchfire_table::{Lookup, Reader};
 
 use super::output::{Failure, Format, print_json};
 use super::text::count_with_noun;
-use crate::clock;
-use crate::limits::REPORT_SEND_TIMEOUT;
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  watchfire origin report shop-1\n\n\

@@ -7,12 +7,12 @@ use clap::Args;
 use watchfire_api::{AdminCall, ConfirmationResponse, Reload};
 use watchfire_config::AgentConfig;
 use watchfire_convert::Program;
+use watchfire_daemon::sources::follow::conversion::proxy_of;
+use watchfire_daemon::sources::follow::load_marker_path;
+use watchfire_daemon::state::write_atomically;
 
 use super::client::{ClientOptions, DEFAULT_CONFIG_PATH};
 use super::output::{Failure, print_json};
-use crate::sources::follow::conversion::proxy_of;
-use crate::sources::follow::load_marker_path;
-use crate::state::write_atomically;
 
 #[derive(Args)]
 #[command(after_help = "Exit status:\n  \

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use nix::sys::signal::Signal;
+use watchfire_daemon::runtime::{self, JOURNAL_SOCKET, LogFormat, RunOptions};
 
 use self::urls::UrlOptions;
 use super::client::DEFAULT_CONFIG_PATH;
 use super::output::{Failure, Format};
-use crate::daemon::{self, JOURNAL_SOCKET, LogFormat, RunOptions};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -82,5 +82,5 @@ pub(super) fn run_agent(options: &Options) -> Result<(), Failure> {
         .config
         .as_deref()
         .unwrap_or(Path::new(DEFAULT_CONFIG_PATH));
-    daemon::run(file, &run_options).map_err(|error| Failure::Error(error.to_string()))
+    runtime::run(file, &run_options).map_err(|error| Failure::Error(error.to_string()))
 }

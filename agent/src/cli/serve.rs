@@ -8,11 +8,11 @@ use std::time::Duration;
 use clap::Args;
 use listenfd::ListenFd;
 use nix::sys::socket::{Shutdown, shutdown};
+use watchfire_daemon::runtime::{JOURNAL_SOCKET, LogFormat, Supervisor, start_logging};
 use watchfire_serve::Settings;
 
 use super::output::Failure;
 use super::routing::RoutingOptions;
-use crate::daemon::{JOURNAL_SOCKET, LogFormat, Supervisor, start_logging};
 
 /// Answer a proxy's HTTP health requests from the table.
 ///

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use nix::sys::signal::{SigSet, Signal};
+use watchfire_daemon::runtime::{self, JOURNAL_SOCKET, LogFormat, Supervisor};
 use watchfire_haproxy::sync::{self, PanicThreshold, Report};
 
 use super::output::{Failure, Format, print_json};
 use super::routing::RoutingOptions;
 use super::text::{count_with_noun, format_columns};
 use super::transcript::escape_for_terminal;
-use crate::daemon::{self, JOURNAL_SOCKET, LogFormat, Supervisor};
 
 /// Apply the table's verdicts to a running proxy.
 #[derive(Args)]
@@ -160,7 +160,7 @@ pub(super) fn run_sync_command(options: &Options) -> Result<(), Failure> {
     } else {
         LogFormat::Text
     };
-    let _log = daemon::start_logging(format, JOURNAL_SOCKET.as_ref());
+    let _log = runtime::start_logging(format, JOURNAL_SOCKET.as_ref());
     let supervisor = Supervisor::from_environment();
     let feed_watchdog = || supervisor.iter().for_each(Supervisor::feed_watchdog);
     if options.dry_run {

@@ -9,13 +9,13 @@ use glob::Pattern;
 use serde_json::json;
 use watchfire_config::pattern::matches_name;
 use watchfire_config::{AgentConfig, TABLE};
+use watchfire_daemon::clock;
 use watchfire_table::{Condition, Entry, Freshness, Lookup, PopState, Reader, Stat};
 
 use super::client::default_temporary_agent_dir;
 use super::client::runtime_dir::TABLE_FILE;
 use super::output::{Failure, Format, print_json};
 use super::text::{count_with_noun, format_age, format_columns, stdout_closes_within};
-use crate::clock;
 
 /// The error for a table that was replaced during every attempt to read it.
 const KEEPS_CHANGING: &str = "failed to read the table because the agent kept replacing it\n  \

@@ -187,7 +187,7 @@ impl Target {
         };
         let agent = AgentConfig::load(Path::new(DEFAULT_CONFIG_PATH));
         let config = agent.map_or_else(|_| ResolverConfig::default(), |agent| agent.resolver);
-        let known = crate::dns::resolve_once(&config, &name.with_trust(true));
+        let known = watchfire_daemon::dns::resolve_once(&config, &name.with_trust(true));
         let known = known.map_err(|cause| error(&cause))?;
         if known.addresses.is_empty() {
             return Err(error(&known.failing.as_deref().unwrap_or("no such host")));

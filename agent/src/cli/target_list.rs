@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use watchfire_config::{NameTemplate, OriginDefaults};
+use watchfire_daemon::sources::remote::list::{ListedOrigins, Rules, TargetList};
 
 use super::text::count_with_noun;
 use super::transcript::escape_controls;
-use crate::sources::remote::list::{ListedOrigins, Rules, TargetList};
 
 /// The options that stand for the keys of `[origins.remote]`.
 #[derive(Args)]

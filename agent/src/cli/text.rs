@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-pub(super) use crate::phrases::MANUAL_DIR;
-pub(super) use crate::phrases::{
+pub(super) use watchfire_daemon::phrases::MANUAL_DIR;
+pub(super) use watchfire_daemon::phrases::{
     count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
     runbook_reference,
 };

@@ -3,9 +3,9 @@
 use std::time::UNIX_EPOCH;
 
 use clap::Args;
+use watchfire_daemon::clock;
 
 use super::output::Failure;
-use crate::clock;
 
 const DAY_MS: i64 = 86_400_000;
 

@@ -94,7 +94,11 @@ pub(super) fn print_transcript(tape: &Transcript, kind: &Kind) {
         for (depth, it) in handshake.chain.iter().enumerate() {
             let ends = it.not_after_s.map_or_else(
                 || "expiry time unknown".to_owned(),
-                |end_s| crate::explanation::format_certificate_expiry(end_s.saturating_mul(1_000)),
+                |end_s| {
+                    watchfire_daemon::explanation::format_certificate_expiry(
+                        end_s.saturating_mul(1_000),
+                    )
+                },
             );
             outln!(
                 "  certificate {depth}: {}",

@@ -7,11 +7,10 @@ use watchfire_api::AdminCall;
 use watchfire_config::followed::{Followed, Proxy};
 use watchfire_config::{AgentConfig, Redacted};
 use watchfire_convert::Checks;
-
-use crate::sources::briefing::Briefing;
-use crate::sources::files::Read;
-use crate::sources::follow::conversion::convert;
-use crate::sources::remote::target::name_url;
+use watchfire_daemon::sources::briefing::Briefing;
+use watchfire_daemon::sources::files::Read;
+use watchfire_daemon::sources::follow::conversion::convert;
+use watchfire_daemon::sources::remote::target::name_url;
 
 /// The release from which a POP upgrades.
 const LAST_RELEASE: &str = "0.7.0";

@@ -6,6 +6,11 @@ use clap::Args;
 use watchfire_api::{
     AdminCall, CheckWhy, Fact, HistorySpan, Record, SpanKind, WhyDetails, WhyQuery,
 };
+use watchfire_daemon::clock;
+use watchfire_daemon::explanation::{
+    describe_timeout_advice, explain_verdict, op_display_name, owner_or_none,
+};
+use watchfire_daemon::overview::describe_dispute;
 
 use super::client::ClientOptions;
 use super::history::{format_timestamp, format_transition};
@@ -14,11 +19,6 @@ use super::probe_history;
 use super::span_events::{describe_span, format_length};
 use super::text::runbook_reference;
 use super::time::parse_time_ms;
-use crate::clock;
-use crate::explanation::{
-    describe_timeout_advice, explain_verdict, op_display_name, owner_or_none,
-};
-use crate::overview::describe_dispute;
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \

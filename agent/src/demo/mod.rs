@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use watchfire_config::user_agent;
+use watchfire_daemon::clock;
 use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
 use watchfire_table::{Reader, TableVerdict};
 
@@ -30,7 +31,6 @@ use self::progress::TimeBar;
 pub(crate) use self::report::DemoReport;
 use self::report::UNCOVERED_AFTER;
 use self::tables::{FarmState, WatchedFlip, Watcher};
-use crate::clock;
 
 /// The probe interval of the demo's checks. The report's analysis also depends on this value, and
 /// on `RISE` and `FALL`.

@@ -49,7 +49,7 @@ impl DemoPop {
     ) -> io::Result<Self> {
         let ports = find_gossip_addresses(nodes, origin_port)?;
         let key_file = dir.join("pop.key");
-        crate::credentials::gossip_key::create_key_file(&key_file, 1)?;
+        watchfire_daemon::credentials::gossip_key::create_key_file(&key_file, 1)?;
         let origins_file = dir.join("origins.toml");
         fs::write(&origins_file, origins)?;
         let mut agents = Vec::new();

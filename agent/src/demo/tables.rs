@@ -6,9 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use watchfire_daemon::clock;
 use watchfire_table::{Changes, Reader, Server, TableVerdict, Tracker};
-
-use crate::clock;
 
 /// The interval at which every table is polled while a change is pending.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

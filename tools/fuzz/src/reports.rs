@@ -1,6 +1,6 @@
 //! Fuzzes the parser of the datagrams on the agent's reports socket.
 
-#[path = "../../../agent/src/reports/datagram.rs"]
+#[path = "../../../agent/daemon/src/reports/datagram.rs"]
 mod datagram;
 
 use datagram::{Datagram, parse};

@@ -48,13 +48,6 @@ impl FileOrigins {
     pub const fn pools(&self) -> Option<&BTreeSet<String>> {
         self.annotations.pools.as_ref()
     }
-
-    /// Returns the names of the service discovery target groups in this file, and of their members.
-    pub(crate) fn group_names(&self) -> impl Iterator<Item = &str> {
-        let groups = self.annotations.groups.iter();
-        let names = groups.flat_map(|(name, members)| std::iter::once(name).chain(members));
-        names.map(String::as_str)
-    }
 }
 
 /// One parsed origin or reference address of an origins file.

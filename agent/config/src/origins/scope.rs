@@ -156,19 +156,6 @@ impl Scope {
         self.add_list(&file.keys);
     }
 
-    /// Adds the origins that share a key with a selected one, until the scope is closed. `files` has
-    /// the old and the new version of each file.
-    pub(crate) fn close(&mut self, files: &[[Option<&StoredOrigins>; 2]]) {
-        let most = |count: fn(&StoredOrigins) -> usize| -> usize {
-            let of_file = |file: &[Option<_>; 2]| file.iter().flatten().copied().map(count).max();
-            files.iter().filter_map(of_file).sum()
-        };
-        let size = (most(|it| it.size.entries), most(|it| it.size.hosts));
-        self.close_over(size, |_| {
-            files.iter().flatten().flatten().copied().collect()
-        });
-    }
-
     /// Closes the scope. `files_in` returns at least the files that are in a given scope. All files
     /// together have at most `entries` origins and `hosts` host names.
     pub(super) fn close_over<'a>(

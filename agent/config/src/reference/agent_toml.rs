@@ -10,7 +10,7 @@ use super::{assert_page, create_example_files, expected_fields};
 use crate::AgentConfig;
 
 /// The agent's module that determines which changed settings require a restart.
-#[path = "../../../src/sources/restart.rs"]
+#[path = "../../../daemon/src/sources/restart.rs"]
 mod restart;
 
 /// Each section in page order, with the file and the name of the struct that parses it.

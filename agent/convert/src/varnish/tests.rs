@@ -258,7 +258,7 @@ fn includes_are_followed_and_keep_their_own_line_numbers() {
         "\n\nbackend a { .host = \"192.0.2.1\"; include \"probe\"; }\n",
     );
     write("probe", ".probe = { .url = \"/x\"; }\n");
-    let convert = || crate::convert_path(crate::Program::Varnish, &dir.join("main.vcl"));
+    let convert = || crate::Input::read(&[dir.join("main.vcl")])?.convert(crate::Program::Varnish);
     let converted = convert().unwrap();
     assert_eq!(converted.origins[0].keys.get("path"), Some(&"/x".into()));
     assert!(converted.location(0).unwrap().ends_with("sites/a.vcl:3"));

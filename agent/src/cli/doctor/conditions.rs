@@ -1,10 +1,10 @@
 //! The findings of `watchfire doctor` about duplicate names, rejected gossip and the state directory.
 
 use watchfire_api::LocalStatus;
+use watchfire_daemon::overview::{describe_duplicate_name, describe_slow_write};
+use watchfire_daemon::phrases::format_age;
 
 use super::finding::Finding;
-use crate::overview::{describe_duplicate_name, describe_slow_write};
-use crate::phrases::format_age;
 
 /// Returns a finding for each duplicate name in `local`, and one for a slow state directory.
 pub(super) fn diagnose_conditions(local: &LocalStatus) -> Vec<Finding> {

@@ -5,12 +5,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use watchfire_api::{MemberStatus, Status};
+use watchfire_daemon::clock;
+use watchfire_daemon::gossip_source::{SourceAddress, prepare_connection};
+use watchfire_daemon::overview::describe_gossip_faults;
 
 use super::finding::Finding;
 use crate::cli::text::{count_with_noun, runbook_reference};
-use crate::clock;
-use crate::gossip_source::{SourceAddress, prepare_connection};
-use crate::overview::describe_gossip_faults;
 
 /// The timeout of a test connection, which allows for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -6,16 +6,18 @@ use std::path::Path;
 use nix::unistd::geteuid;
 use watchfire_api::{AdminError, HostDiagnosis, HostFaultStatus, Status};
 use watchfire_config::AgentConfig;
+use watchfire_daemon::bridges::{self, Bridges};
+use watchfire_daemon::diagnosis::process::check_process;
+use watchfire_daemon::diagnosis::system::{
+    check_gossip_mtu, check_table_free_space, read_kernel_version,
+};
+use watchfire_daemon::diagnosis::{config_error_finding, identify_file};
+use watchfire_daemon::runtime::{check_config, check_config_with};
 use watchfire_host::Origins;
 
 use super::finding::{Finding, Severity};
 use super::{join, owners};
-use crate::bridges::{self, Bridges};
 use crate::cli::text::count_with_noun;
-use crate::daemon::{check_config, check_config_with};
-use crate::diagnosis::process::check_process;
-use crate::diagnosis::system::{check_gossip_mtu, check_table_free_space, read_kernel_version};
-use crate::diagnosis::{config_error_finding, identify_file};
 
 /// The oldest recommended kernel, which is also the oldest that the io_uring backend runs on.
 const RECOMMENDED_KERNEL: (u32, u32) = (6, 1);
@@ -35,7 +37,7 @@ pub(super) fn diagnose_host(
     let diagnosis = running.and(socket).map(watchfire_api::fetch_host_diagnosis);
     findings.push(describe_tested_process(diagnosis.as_ref()));
     let diagnosis = diagnosis.and_then(Result::ok);
-    let agent = config.and_then(|file| crate::daemon::load_agent_config(file).ok());
+    let agent = config.and_then(|file| watchfire_daemon::runtime::load_agent_config(file).ok());
     match config {
         Some(file) => findings.extend(check_config_file(file, agent.as_ref(), diagnosis.as_ref())),
         None => findings.push(Finding::advice(
@@ -222,7 +224,7 @@ fn check_ports_free(agent: &AgentConfig) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diagnosis::system::parse_kernel_version;
+    use watchfire_daemon::diagnosis::system::parse_kernel_version;
 
     #[test]
     fn kernels_are_compared_by_number() {

@@ -3,10 +3,10 @@
 use std::net::{SocketAddr, UdpSocket};
 
 use watchfire_config::{AgentConfig, GossipConfig};
+use watchfire_daemon::dns::resolve_join_name;
 
 use super::finding::Finding;
 use crate::cli::text::count_with_noun;
-use crate::dns::resolve_join_name;
 
 /// Resolves the names in `gossip.join`, and verifies that this host has a route to each address.
 pub(super) fn diagnose_join_addresses(agent: &AgentConfig) -> Vec<Finding> {

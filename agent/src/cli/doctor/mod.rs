@@ -12,10 +12,10 @@ use std::fs::File;
 use std::path::Path;
 
 use clap::Args;
+use watchfire_daemon::diagnosis::finding::{self, Finding, Severity};
 
 use super::client::{AgentAddress, DEFAULT_CONFIG_PATH, default_temporary_agent_dir};
 use super::output::{Failure, Format, print_json};
-use crate::diagnosis::finding::{self, Finding, Severity};
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \

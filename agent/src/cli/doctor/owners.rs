@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use nix::unistd::User;
 use watchfire_config::{AgentConfig, OriginSet};
+use watchfire_daemon::dns::resolve_once;
 use watchfire_probe::CheckSpec;
 use watchfire_probe_core::HostName;
 use watchfire_probe_core::policy::{Denial, Network};
@@ -16,7 +17,6 @@ use watchfire_table::{Reader, monotonic_ns};
 use watchfire_wire::Unmeasured;
 
 use super::finding::Finding;
-use crate::dns::resolve_once;
 
 /// The maximum number of origins whose host names are resolved. The others are not examined.
 const RESOLVED_ORIGINS: usize = 16;

@@ -3,12 +3,14 @@
 use std::path::Path;
 
 use watchfire_api::{AdminCall, MemberStatus, Status, SyncStatus};
+use watchfire_daemon::overview::{
+    UPGRADE_MEMBER, describe_local_view, describe_unsupported_members,
+};
 
 use super::finding::Finding;
 use crate::cli::output::Failure;
 use crate::cli::text::{count_with_noun, runbook_reference};
 use crate::cli::transcript::escape_for_terminal;
-use crate::overview::{UPGRADE_MEMBER, describe_local_view, describe_unsupported_members};
 
 /// The largest offset of a member's clock from the POP's median that is not reported, in
 /// milliseconds.

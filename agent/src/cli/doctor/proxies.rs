@@ -1,12 +1,12 @@
 //! The findings of `watchfire doctor` about the integrations that read the agent's table.
 
 use watchfire_api::{Coverage, FollowedProxy, IntegrationStatus, Status};
+use watchfire_daemon::links::ProxyKind;
+use watchfire_daemon::overview::{LISTED, absent_proxies, coverage, describe_dispute};
 
 use super::finding::Finding;
 use crate::cli::text::{MANUAL_DIR, count_with_noun, runbook_reference};
 use crate::cli::transcript::escape_for_terminal;
-use crate::links::ProxyKind;
-use crate::overview::{LISTED, absent_proxies, coverage, describe_dispute};
 
 /// The maximum number of disputes that are listed for one integration.
 const DISPUTES_LISTED: usize = 10;

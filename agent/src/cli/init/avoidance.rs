@@ -6,11 +6,11 @@ use serde::Serialize;
 use watchfire_api::UncoveredServer;
 use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_convert::{Converted, ConvertedOrigin};
+use watchfire_daemon::sources::follow::pools::PoolIndex;
 
 use super::Import;
 use super::coverage::print_names;
 use crate::cli::transcript::escape_for_terminal;
-use crate::sources::follow::pools::PoolIndex;
 
 #[derive(Serialize)]
 pub(super) struct Pool {

@@ -9,20 +9,22 @@ use watchfire_api::UncoveredServer;
 use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_config::{AgentConfig, OriginSet, Source};
 use watchfire_convert::{Converted, Program};
+use watchfire_daemon::bridges::{self, Bridges};
+use watchfire_daemon::overview::coverage::{format_count, group_by_cause};
+use watchfire_daemon::runtime::check_config;
+use watchfire_daemon::sources::follow::conversion::proxy_of;
+use watchfire_daemon::sources::follow::coverage::{
+    Agent, Forecast, Inventory, placeholder_address,
+};
+use watchfire_daemon::sources::loader::Sources;
+use watchfire_daemon::sources::remote::list::ListedOrigin;
 use watchfire_host::Origins;
 use watchfire_host::dns::Hosts;
 use watchfire_probe::CheckSpec;
 use watchfire_table::{HeapReader, Server};
 
-use crate::bridges::{self, Bridges};
 use crate::cli::text::count_with_noun;
 use crate::cli::transcript::escape_for_terminal;
-use crate::daemon::check_config;
-use crate::overview::coverage::{format_count, group_by_cause};
-use crate::sources::follow::conversion::proxy_of;
-use crate::sources::follow::coverage::{Agent, Forecast, Inventory, placeholder_address};
-use crate::sources::loader::Sources;
-use crate::sources::remote::list::ListedOrigin;
 
 /// The maximum number of names that the text lists for one cause. `--json` lists all of them.
 pub(super) const NAMES_SHOWN: usize = 20;

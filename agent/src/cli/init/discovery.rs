@@ -9,6 +9,8 @@ use toml::Value;
 use watchfire_config::generated::GeneratedFile;
 use watchfire_config::{AgentConfig, HttpUrl, Source};
 use watchfire_convert::Input;
+use watchfire_daemon::credentials::service_user;
+use watchfire_daemon::sources::remote::list::{ListedOrigins, Rules, TargetList};
 
 use super::coverage::{Coverage, check_written_config};
 use super::files::{self, Access, Outcome};
@@ -19,8 +21,6 @@ use super::{
 };
 use crate::cli::output::Failure;
 use crate::cli::target_list::{describe_notices, format_paths, refer_to_options, render_snapshot};
-use crate::credentials::service_user;
-use crate::sources::remote::list::{ListedOrigins, Rules, TargetList};
 
 /// The section that keeps the table's group, to which the proxy's user belongs, from the admin API.
 const ADMIN_SECTION: &str =

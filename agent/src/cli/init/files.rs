@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::geteuid;
 use serde::Serialize;
 use watchfire_config::{Redacted, STATE_DIR};
-
-use crate::credentials::gossip_key;
+use watchfire_daemon::credentials::gossip_key;
 
 /// A file or directory that `watchfire init` handled, and whether it was created or already
 /// existed.

@@ -10,11 +10,11 @@ use watchfire_config::generated::GeneratedFile;
 use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
 use watchfire_convert::{Checks, Converted};
+use watchfire_daemon::credentials::service_user::{self, HIDDEN_DIRS};
+use watchfire_daemon::sources::follow::conversion::{Conversion, convert, proxy_of};
+use watchfire_daemon::sources::follow::{self, origins};
 
 use super::{Import, Options, PACKAGED_DIR, Report, snapshot_path};
-use crate::credentials::service_user::{self, HIDDEN_DIRS};
-use crate::sources::follow::conversion::{Conversion, convert, proxy_of};
-use crate::sources::follow::{self, origins};
 
 /// A configuration that the agent can follow.
 pub(super) struct Plan {

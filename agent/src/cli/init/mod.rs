@@ -22,6 +22,9 @@ use serde::Serialize;
 use watchfire_config::{AgentConfig, ConfigErrors};
 use watchfire_convert::remark::{Remark, Severity};
 use watchfire_convert::{Converted, Input, OwnCheck, Program};
+use watchfire_daemon::credentials::service_user::{self, PACKAGED_DIR};
+use watchfire_daemon::sources::follow::snapshot;
+use watchfire_daemon::sources::remote::list::TargetList;
 
 use self::coverage::Coverage;
 use self::files::{Access, Entry, Outcome};
@@ -32,9 +35,6 @@ use super::output::{Failure, Format, print_json};
 use super::target_list;
 use super::text::count_with_noun;
 use super::transcript::escape_for_terminal;
-use crate::credentials::service_user::{self, PACKAGED_DIR};
-use crate::sources::follow::snapshot;
-use crate::sources::remote::list::TargetList;
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \

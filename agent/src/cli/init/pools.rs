@@ -4,11 +4,11 @@ use std::path::Path;
 
 use serde::Serialize;
 use watchfire_config::{ConfigErrors, OriginDefaults, Redacted, Source};
+use watchfire_daemon::sources::remote::list::ListedOrigins;
 
 use super::coverage::NAMES_SHOWN;
 use crate::cli::text::count_with_noun;
 use crate::cli::transcript::{escape_controls, escape_for_terminal};
-use crate::sources::remote::list::ListedOrigins;
 
 /// The maximum number of servers that the text lists for one pool. `--json` lists all of them.
 const SERVERS_SHOWN: usize = 3;

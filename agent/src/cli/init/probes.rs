@@ -6,10 +6,10 @@ use serde::Serialize;
 use toml::Value;
 use watchfire_config::Redacted;
 use watchfire_convert::Program;
+use watchfire_daemon::sources::follow::origins::parse_origins;
 
 use super::Import;
 use crate::cli::transcript::escape_for_terminal;
-use crate::sources::follow::origins::parse_origins;
 
 #[derive(Serialize)]
 pub(super) struct Probe {

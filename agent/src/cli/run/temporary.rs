@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use watchfire_config::ConfigErrors;
+use watchfire_daemon::runtime::{self, RunOptions};
 use watchfire_table::{Reader, TableVerdict};
 
 use super::urls::{UrlOptions, UrlOrigin};
@@ -16,7 +17,6 @@ use crate::cli::output::{Failure, Format, print_json};
 use crate::cli::table::{entry_to_json, format_entry_cells};
 use crate::cli::text::count_with_noun;
 use crate::cli::text::shell_quote;
-use crate::daemon::{self, RunOptions};
 
 /// The interval at which the temporary agent's table is polled for verdict changes.
 const TABLE_POLL: Duration = Duration::from_millis(100);
@@ -28,7 +28,7 @@ pub(super) fn run_temporary_agent(
 ) -> Result<(), Failure> {
     let origins = urls.parse_origins()?;
     // A signal must not end the process before it has removed the directory.
-    daemon::block_signals()?;
+    runtime::block_signals()?;
     let directory = RuntimeDir::create()?;
     let path = directory.path();
     urls.write_config_files(&origins, path)?;
@@ -45,7 +45,7 @@ pub(super) fn run_temporary_agent(
             print_verdict_changes(&table, &stopped, format)
         });
         let _running = running;
-        daemon::run(&config, options)
+        runtime::run(&config, options)
     });
     result.map_err(|error| Failure::Error(error.to_string()))
 }
@@ -53,7 +53,7 @@ pub(super) fn run_temporary_agent(
 /// Validates the generated configuration. The error omits file paths, because the user did not
 /// write these files.
 fn validate_generated_config(config: &Path) -> Result<(), Failure> {
-    let errors = match daemon::check_config(config) {
+    let errors = match runtime::check_config(config) {
         Err(ConfigErrors(errors)) => errors,
         Ok(reading) => {
             let held = reading.read.into_iter().flat_map(|read| read.held);

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use toml::{Table, Value, toml};
+use watchfire_daemon::credentials::gossip_key;
+use watchfire_daemon::limits::URLS_MAX;
 use watchfire_probe_core::HostName;
 use watchfire_probe_core::stream::tls::FILE_KEYS;
 use watchfire_wire::limits::ORIGIN_NAME_BYTES;
@@ -14,9 +16,7 @@ use watchfire_wire::limits::ORIGIN_NAME_BYTES;
 use crate::cli::client::runtime_dir::{CONFIG_FILE, SOCKET_FILE, TABLE_FILE};
 use crate::cli::output::Failure;
 use crate::cli::target::{Target, path_key};
-use crate::credentials::gossip_key;
 use crate::gossip_port::find_free_address;
-use crate::limits::URLS_MAX;
 
 /// The URL arguments of `watchfire run`, and the options that configure their checks.
 #[derive(Args)]

@@ -1,10 +1,10 @@
 //! The lines of `watchfire status` about overrides, sources, configurations and gossip keys.
 
 use watchfire_api::Status;
+use watchfire_daemon::explanation::format_certificate_expiry;
 
 use crate::cli::history::format_timestamp;
 use crate::cli::text::{count_with_noun, format_age};
-use crate::explanation::format_certificate_expiry;
 
 pub(super) fn describe(status: &Status) -> Vec<String> {
     let mut lines = Vec::new();

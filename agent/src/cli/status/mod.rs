@@ -4,13 +4,13 @@ mod details;
 
 use clap::Args;
 use watchfire_api::{AdminCall, Problem, Screen, ScreenQuery, Status};
+use watchfire_daemon::overview::{LISTED, summarize};
 use watchfire_table::TableVerdict;
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
 use super::text::{MANUAL_DIR, count_with_noun, format_columns};
 use super::transcript::escape_for_terminal;
-use crate::overview::{LISTED, summarize};
 
 /// The size of the screen that the output fits without `--all`, excluding the shell's prompt.
 const ROWS: usize = 23;

@@ -94,7 +94,7 @@ fn header_lines(model: &Model) -> Vec<Line<'static>> {
         ConnectionState::Lost(since_ms, _) => Span::styled(
             format!(
                 "DISCONNECTED since {}; retrying",
-                format_past_time(*since_ms, crate::clock::wall_ms())
+                format_past_time(*since_ms, watchfire_daemon::clock::wall_ms())
             ),
             alarm_style(),
         ),
@@ -502,7 +502,7 @@ fn format_time_of_day(ms: u64) -> String {
 /// Formats the Unix time `ms` in UTC. The date is included unless it is that of `now_ms`, and its
 /// year only if that differs too.
 fn format_past_time(ms: u64, now_ms: u64) -> String {
-    let [then, now] = [ms, now_ms].map(crate::clock::format_rfc3339_seconds);
+    let [then, now] = [ms, now_ms].map(watchfire_daemon::clock::format_rfc3339_seconds);
     let shared_prefix = ["YYYY-MM-DDT", "YYYY-"]
         .map(str::len)
         .into_iter()

@@ -165,7 +165,7 @@ fn schema(name: &str, schema: &Value, page: &mut Markdown) {
 #[test]
 fn reference_is_current() {
     let document = fetch_document();
-    let source = "the doc comments in agent/api/ and agent/src/admin/handlers.rs";
+    let source = "the doc comments in agent/api/ and agent/daemon/src/admin/handlers.rs";
     let mut page = Markdown::new(source, INTRODUCTION);
     page.block("## Routes");
     for (path, methods) in members(&document["paths"]) {

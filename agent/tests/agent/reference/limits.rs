@@ -23,7 +23,7 @@ description calls it a default, a value cannot be configured. Each name is a con
 
 /// Each module name that [`areas`] uses, with its source file.
 const FILES: [(&str, &str); 15] = [
-    ("agent", "agent/src/limits.rs"),
+    ("agent", "agent/daemon/src/limits.rs"),
     ("api", "agent/api/src/limits.rs"),
     ("config", "agent/config/src/limits.rs"),
     ("haproxy", "agent/proxies/haproxy/src/limits.rs"),

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use watchfire_convert::{Converted, Input, Options, Program};
+use watchfire_daemon::credentials::service_user::HIDDEN_DIRS;
 
 use super::gap::{Gap, format_paths};
 use super::instance::Instance;
 use super::invocation::read_file;
 use super::process::is_same_file;
-use crate::credentials::service_user::HIDDEN_DIRS;
 
 /// The remedy if `init` cannot tell which files the proxy uses.
 const DESCRIBE: &str = "check the files, and add both --proxy-program and --proxy-unit";

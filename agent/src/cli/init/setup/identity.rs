@@ -6,9 +6,9 @@
 use std::ffi::CString;
 
 use nix::unistd::{Uid, User, getgrouplist};
+use watchfire_daemon::links::users::look_up_user;
 
 use super::process::Process;
-use crate::links::users::look_up_user;
 
 /// The bit of `CAP_NET_BIND_SERVICE`, without which nginx's test cannot bind a port below 1,024.
 const BIND_CAPABILITY: u64 = 1 << 10;

@@ -25,6 +25,8 @@ use nix::unistd::{Uid, User, geteuid};
 use serde::Serialize;
 use watchfire_config::followed::Mounts;
 use watchfire_convert::{Converted, Program};
+use watchfire_daemon::links::users::look_up_user;
+use watchfire_daemon::sources::follow::conversion::proxy_of;
 
 use self::gap::Gap;
 pub(super) use self::gap::explain_gaps;
@@ -35,8 +37,6 @@ use self::process::Process;
 pub(super) use self::process::is_same_file;
 use self::unit::Unit;
 use crate::cli::transcript::escape_for_terminal;
-use crate::links::users::look_up_user;
-use crate::sources::follow::conversion::proxy_of;
 
 /// The options that describe a proxy that is not running, or correct what its process shows.
 #[derive(Args, Default)]

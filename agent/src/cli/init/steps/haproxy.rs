@@ -4,12 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use watchfire_convert::AdminSocket;
+use watchfire_daemon::credentials::service_user::HIDDEN_DIRS;
 
 use super::change::{Change, Load};
 use super::{
     Host, MARK, Phase, Setup, Step, add_drop_in, explain_manual_step, format_command, quote_path,
 };
-use crate::credentials::service_user::HIDDEN_DIRS;
 
 /// The socket that the packaged units use.
 pub(super) const DEFAULT_SOCKET: &str = "/run/haproxy/admin.sock";

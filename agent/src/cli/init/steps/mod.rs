@@ -19,12 +19,12 @@ use std::path::Path;
 use nix::unistd::Group;
 use serde::Serialize;
 use watchfire_convert::Program;
+use watchfire_daemon::runtime::access;
 
 use super::setup::{Identity, Setup, explain_gaps};
 use super::{Import, Options, PACKAGED_DIR};
 use crate::cli::text::{MANUAL_DIR, shell_quote};
 use crate::cli::transcript::{escape_controls, is_unsafe_for_terminal};
-use crate::daemon::access;
 
 /// The comment at the end of each line that a step adds, by which the line can be removed again.
 const MARK: &str = "# Watchfire";
@@ -185,7 +185,7 @@ fn plan_for_proxy(import: &Import, options: &Options, host: &dyn Host) -> Vec<St
         .iter()
         .map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
     // The commands cannot edit a pipe.
-    let files = if crate::sources::follow::are_files(from) {
+    let files = if watchfire_daemon::sources::follow::are_files(from) {
         absolute.collect()
     } else {
         Vec::new()

@@ -22,7 +22,7 @@ fn problems_are_visible_on_an_80_by_24_terminal() {
         braked: Some(Braked { for_s: 75, held: 9 }),
         ..Default::default()
     };
-    next.pop.local.overview = Some(crate::overview::summarize(
+    next.pop.local.overview = Some(watchfire_daemon::overview::summarize(
         &status,
         &Default::default(),
         &[],
@@ -117,7 +117,7 @@ fn a_trials_result_is_visible_on_an_80_by_24_terminal() {
         compared: 21,
         failures: 20,
         proxy_first: 6,
-        since_ms: crate::clock::wall_ms(),
+        since_ms: watchfire_daemon::clock::wall_ms(),
         ..watchfire_api::TrialSummary::default()
     };
     trial.disagreements.resize_with(3, Default::default);
@@ -126,7 +126,7 @@ fn a_trials_result_is_visible_on_an_80_by_24_terminal() {
     status.local.scheduled_probes_per_hour = Some(3_600);
     status.integrations.resize_with(2, Default::default);
     let mut model = model_with_three_origins();
-    model.overview = crate::overview::summarize(&status, &Default::default(), &[], 5);
+    model.overview = watchfire_daemon::overview::summarize(&status, &Default::default(), &[], 5);
     let text = render_to_string(&model, 80, 24);
     for part in [
         "21 servers compared",

@@ -14,7 +14,7 @@ use super::{Limit, Value as _};
 
 // These files have private constants, so the test compiles the files themselves.
 #[allow(dead_code, unreachable_pub, reason = "a file of another crate")]
-#[path = "../../../../../agent/src/limits.rs"]
+#[path = "../../../../../agent/daemon/src/limits.rs"]
 mod agent;
 #[allow(dead_code, unreachable_pub, reason = "a file of another crate")]
 #[path = "../../../../../probe/core/src/limits.rs"]

@@ -1,9 +1,7 @@
 //! The settings of a gRPC health check, and the encoding of its request message.
 
-use core::net::SocketAddr;
 use core::time::Duration;
 
-use crate::kind::http::host_header_for;
 use crate::limits::GRPC_SERVICE_BYTES;
 
 /// The settings of a gRPC health check.
@@ -24,10 +22,11 @@ pub struct Spec {
 impl Spec {
     /// Creates a check of the overall health of the server at `target`.
     #[must_use]
-    pub(crate) fn whole_server(target: &SocketAddr) -> Self {
+    #[cfg(test)]
+    pub(crate) fn whole_server(target: &core::net::SocketAddr) -> Self {
         Self {
             service: String::new(),
-            host: host_header_for(target),
+            host: crate::kind::http::host_header_for(target),
             headers: Vec::new(),
             degraded_after: None,
             close_fin: false,

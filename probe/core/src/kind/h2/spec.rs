@@ -12,6 +12,7 @@ pub struct Spec {
 impl Spec {
     /// Creates an HTTP/2 check with the request and expectations of `http`, without keep-alive.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn new(http: http::Spec) -> Self {
         Self {
             http: http::Spec {
