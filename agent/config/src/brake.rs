@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     fn parse_section_text(text: &str) -> Result<BrakeConfig, String> {
-        let source = Source::from_text(Path::new("a.toml"), text.to_owned()).unwrap();
+        let source = Source::from_text(Path::new("a.toml"), text.to_owned());
         let raw: RawBrake = source.parse().map_err(|error| error.to_string())?;
         parse_brake_config(&source, &raw).map_err(|error| error.to_string())
     }

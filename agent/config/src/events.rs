@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     fn read(dir: &Path, text: &str) -> Result<EventsConfig, String> {
-        let source = Source::from_text(&dir.join("a.toml"), text.to_owned()).unwrap();
+        let source = Source::from_text(&dir.join("a.toml"), text.to_owned());
         let raw: RawEvents = source.parse().map_err(|error| error.to_string())?;
         parse_events_config(&source, dir, &raw).map_err(|error| error.to_string())
     }

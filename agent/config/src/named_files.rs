@@ -73,7 +73,10 @@ fn read_referenced_text(key: &'static str, path: &Path, by: &Path) -> Result<Str
             "use a secret file that has the same owner as the origins file",
         ));
     }
-    String::from_utf8(bytes).map_err(|_| error("the file is not valid UTF-8".to_owned(), holds))
+    match crate::decode_text(&bytes) {
+        (text, false) => Ok(text.into_owned()),
+        (_, true) => Err(error("the file is not valid UTF-8".to_owned(), holds)),
+    }
 }
 
 /// Reads a headers file that `agent.toml` refers to, with one `Name: value` header per line.

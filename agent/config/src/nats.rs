@@ -334,7 +334,7 @@ mod tests {
 
     fn parse_section_text(dir: &Path, servers: &str, more: &str) -> Result<NatsConfig, String> {
         let text = format!("subject = \"a\"\nservers = {servers}\n{more}\n");
-        let source = Source::from_text(&dir.join("a.toml"), text).unwrap();
+        let source = Source::from_text(&dir.join("a.toml"), text);
         parse(&source, dir, &source.parse().unwrap(), 1).map_err(|error| error.to_string())
     }
 

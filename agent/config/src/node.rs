@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn placeholder_host_names_are_rejected() {
-        let source = Source::from_text("agent.toml".as_ref(), String::new()).unwrap();
+        let source = Source::from_text("agent.toml".as_ref(), String::new());
         let accepts = |name: &str, joins| check_host_name(&source, name, joins).is_ok();
         for name in ["cache-1", "Cache-1.pop1.example.net", &"a".repeat(64)] {
             assert!(accepts(name, true), "{name}");

@@ -400,7 +400,7 @@ mod tests {
             proxy: Vec<RawProxySource>,
         }
         let text = format!("[[proxy]]\nkind = \"haproxy\"\nsocket = \"{socket}\"\n{rest}\n");
-        let source = Source::from_text(Path::new("/etc/w/agent.toml"), text).unwrap();
+        let source = Source::from_text(Path::new("/etc/w/agent.toml"), text);
         let file: File = source.parse().map_err(|error| error.to_string())?;
         parse_proxy_sources(&source, Path::new("/etc/w"), &file.proxy)
             .map_err(|error| error.to_string())

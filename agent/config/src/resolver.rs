@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     fn parse_section_text(text: &str) -> Result<ResolverConfig, String> {
-        let source = Source::from_text(Path::new("agent.toml"), format!("{text}\n")).unwrap();
+        let source = Source::from_text(Path::new("agent.toml"), format!("{text}\n"));
         let raw: RawResolver = source.parse().map_err(|error| error.to_string())?;
         parse_resolver_config(&source, Path::new("/"), &raw).map_err(|error| error.to_string())
     }

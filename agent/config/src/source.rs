@@ -45,7 +45,7 @@ impl ConfigError {
     }
 
     /// Returns this error with the line number `line`.
-    pub(crate) const fn at_line(mut self, line: usize) -> Self {
+    pub const fn at_line(mut self, line: usize) -> Self {
         self.line = Some(line);
         self
     }
@@ -125,7 +125,7 @@ impl Source {
     ///
     /// Returns the errors of [`Self::read_text`].
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        Self::from_text(path, Self::read_text(path)?)
+        Ok(Self::from_text(path, Self::read_text(path)?))
     }
 
     /// Returns the content of the file at `path`. Only a regular file is read, because a FIFO could
@@ -163,14 +163,13 @@ impl Source {
                  the symlink",
             ));
         }
-        String::from_utf8(bytes).map_err(|e| {
-            let line = line_number_at(e.as_bytes(), e.utf8_error().valid_up_to());
-            error(
-                "the file is not valid UTF-8".into(),
-                "save the file as UTF-8",
-            )
-            .at_line(line)
-        })
+        let (text, is_malformed) = crate::decode_text(&bytes);
+        if is_malformed && let Some(offset) = text.find(char::REPLACEMENT_CHARACTER) {
+            let what = "the file is not valid UTF-8".into();
+            let line = line_number_at(text.as_bytes(), offset);
+            return Err(error(what, "save the file as UTF-8").at_line(line));
+        }
+        Ok(text.into_owned())
     }
 
     /// Returns whether the file lacks its final newline, as it would if it were truncated.
@@ -180,23 +179,20 @@ impl Source {
     }
 
     /// Creates a source from `text`, which was already read from `path`, and adds a missing final newline.
-    ///
-    /// # Errors
-    ///
-    /// This function accepts every text.
-    pub fn from_text(path: &Path, mut text: String) -> Result<Self, ConfigError> {
+    #[must_use]
+    pub fn from_text(path: &Path, mut text: String) -> Self {
         let is_unterminated = !text.is_empty() && !text.ends_with('\n');
         if is_unterminated {
             text.push('\n');
         }
-        Ok(Self {
+        Self {
             is_unterminated,
             path: path.to_owned(),
             text,
             line_ends: OnceCell::new(),
             named: RefCell::default(),
             tenant_uid: OnceCell::new(),
-        })
+        }
     }
 
     /// Determines the file's owner only if `known` is empty, and stores the result there.
@@ -460,14 +456,13 @@ mod tests {
         known: u8,
     }
 
-    fn source_from_text(text: &str) -> Result<Source, ConfigError> {
+    fn source_from_text(text: &str) -> Source {
         Source::from_text(Path::new("a.toml"), text.to_owned())
     }
 
     #[test]
     fn an_unknown_key_is_named_with_its_line() {
         let error = source_from_text("known = 1\n\nunknwon = 2\n")
-            .unwrap()
             .parse::<Shape>()
             .unwrap_err();
         assert_eq!(error.line, Some(3));
@@ -476,13 +471,7 @@ mod tests {
 
     #[test]
     fn types_are_named_in_plain_words() {
-        let what = |text: &str| {
-            source_from_text(text)
-                .unwrap()
-                .parse::<Shape>()
-                .unwrap_err()
-                .what
-        };
+        let what = |text: &str| source_from_text(text).parse::<Shape>().unwrap_err().what;
         let error = what("known = \"x\"\n");
         assert!(error.contains("an integer from 0 to 255"), "{error}");
         let error = what("known = 300\n");
@@ -492,16 +481,13 @@ mod tests {
     #[test]
     fn a_type_error_does_not_quote_the_credentials_of_a_url() {
         let text = "known = \"nats://user:secret@a,nats://token@b\"\n";
-        let error = source_from_text(text)
-            .unwrap()
-            .parse::<Shape>()
-            .unwrap_err();
+        let error = source_from_text(text).parse::<Shape>().unwrap_err();
         assert!(error.what.contains("\"nats://b\""), "{error}");
     }
 
     #[test]
     fn a_missing_final_newline_is_added() {
-        let source = source_from_text("known = 1").unwrap();
+        let source = source_from_text("known = 1");
         assert_eq!(
             (source.text(), source.is_unterminated()),
             ("known = 1\n", true)

@@ -121,7 +121,7 @@ mod tests {
     /// Returns the check IDs of an origin with `keys`, or its error.
     fn parse(keys: &str) -> Result<OriginChecks, String> {
         let text = format!("[[origin]]\nname = 'a'\n{keys}\n");
-        let source = Source::from_text(Path::new("o.toml"), text).unwrap();
+        let source = Source::from_text(Path::new("o.toml"), text);
         let file = crate::parse(&source, &OriginDefaults::default());
         Ok(file.map_err(|it| it[0].to_string())?.origins[0]
             .checks()

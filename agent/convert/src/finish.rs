@@ -224,7 +224,7 @@ fn comment_out(origin: &mut ConvertedOrigin, what: &str, help: &str) -> Remark {
 /// the whole file.
 fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<(), ConfigError> {
     let parse = |text: String| {
-        let source = Source::from_text(&path.with_file_name("origins.toml"), text)?;
+        let source = Source::from_text(&path.with_file_name("origins.toml"), text);
         let parsed = watchfire_config::parse(&source, &OriginDefaults::default());
         let errors = parsed.err().unwrap_or_default();
         errors.into_iter().next().map_or(Ok(()), Err)

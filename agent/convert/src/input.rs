@@ -3,9 +3,9 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use watchfire_config::ConfigError;
 use watchfire_config::followed::Mounts;
 use watchfire_config::limits::FILE_BYTES;
+use watchfire_config::{ConfigError, decode_text};
 
 use crate::converted::Converted;
 use crate::options::Dependency;
@@ -258,73 +258,11 @@ fn read(path: &Path, budget_bytes: u64) -> Result<String, ConfigError> {
             "split the configuration, and convert each part",
         ));
     }
-    Ok(decode(&bytes))
+    Ok(decode_text(&bytes).0.into_owned())
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark. Invalid bytes become U+FFFD.
-fn decode(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.as_chunks().0.iter().map(|&pair| unit(pair));
-        String::from_utf16_lossy(&units.collect::<Vec<_>>())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    }
-}
-
-/// Returns whether a CR without an LF ends a line of `text`. It does only if most lines end that
-/// way, so that a stray CR does not shift line numbers or end a comment.
-pub(super) fn has_cr_line_ends(text: &str) -> bool {
-    let line_feeds = text.matches('\n').count();
-    let runs = text.split('\n').map(|line| line.trim_end_matches('\r'));
-    let lone_returns: usize = runs.map(|line| line.matches('\r').count()).sum();
-    lone_returns > 0 && lone_returns >= line_feeds
-}
-
-/// Returns `text` with LF line ends and a final line end.
-///
-/// A byte order mark is removed from the start of any line, because concatenated files contain
-/// several.
-pub(super) fn normalize(text: &str) -> String {
-    let ends: &[char] = match has_cr_line_ends(text) {
-        true => &['\r'],
-        false => &[],
-    };
-    let mut normalized = String::with_capacity(text.len() + 1);
-    for run in text.split_terminator('\n') {
-        for line in run.trim_end_matches('\r').split(ends) {
-            normalized.push_str(line.trim_start_matches('\u{feff}'));
-            normalized.push('\n');
-        }
-    }
-    normalized
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_line_end_and_encoding_gives_the_same_text() {
-        for bytes in [
-            &b"a\n\nb\n"[..],
-            b"a\n\nb",
-            b"a\r\n\r\nb\r\n",
-            b"a\r\r\n\r\r\nb\r\r\n",
-            b"a\r\rb\r",
-            b"a\r\rb\n",
-            b"\xef\xbb\xbfa\n\n\xef\xbb\xbfb\n",
-            b"\xff\xfea\0\r\0\n\0\r\0\n\0b\0",
-            b"\xfe\xff\0a\0\n\0\n\0b",
-        ] {
-            assert_eq!(normalize(&decode(bytes)), "a\n\nb\n", "{bytes:?}");
-        }
-    }
-
-    #[test]
-    fn a_stray_carriage_return_does_not_end_a_comment() {
-        assert_eq!(normalize("# a\rb\nc\nd\n"), "# a\rb\nc\nd\n");
-    }
+/// Returns `text` with an LF at the end of each line.
+fn normalize(text: &str) -> String {
+    let lines = text.lines().map(|line| line.trim_end_matches('\r'));
+    lines.flat_map(|line| [line, "\n"]).collect()
 }

@@ -92,14 +92,19 @@ impl Input {
         let input = mounted.as_ref().unwrap_or(self);
         let mut positions = input.positions.clone();
         let converted = convert_text(program, &input.text, &mut positions, options);
-        let mut converted = converted.map_err(|error| positions.locate_error(error))?;
+        let mut converted = converted.map_err(|mut error| {
+            if input.text.contains('\r') {
+                error.hint += "; if the lines end with a carriage return alone, save the file with LF line ends";
+            }
+            positions.locate_error(error)
+        })?;
         positions.locate_results(&mut converted);
         converted.dependencies.splice(..0, positions.dependencies);
         Ok(converted)
     }
 }
 
-/// Converts `text`, which must be [normalized](input::normalize).
+/// Converts `text`, each of whose lines ends with an LF.
 fn convert_text(
     program: Program,
     text: &str,
@@ -110,6 +115,12 @@ fn convert_text(
         &positions.first_file().to_owned(),
         RefCell::new(BTreeMap::new()),
     );
+    // Every proxy rejects this result of concatenating files, and it would hide a keyword.
+    if let Some((before, _)) = text.split_once("\n\u{feff}") {
+        let what = "the line begins with a byte order mark";
+        let error = ConfigError::for_file(path, what, "save each file without a byte order mark");
+        return Err(error.at_line(before.matches('\n').count() + 2));
+    }
     let look_up = |name: &str| {
         let value = match &options.variables {
             Some(variables) => variables.get(name)?.clone(),

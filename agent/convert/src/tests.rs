@@ -9,14 +9,14 @@ use super::*;
 
 fn haproxy(text: &str) -> (String, Converted) {
     let path = Path::new("/etc/haproxy.cfg");
-    let source = Source::from_text(path, text.to_owned()).unwrap();
+    let source = Source::from_text(path, text.to_owned());
     let converted = convert(Program::Haproxy, &source).unwrap_or_else(|error| panic!("{error}"));
     (file(&converted, Program::Haproxy, path), converted)
 }
 
 /// Parses `text` with the agent's parser for origins files, and returns the origin names.
 fn names(text: &str) -> Vec<String> {
-    let source = Source::from_text(Path::new("origins.toml"), text.to_owned()).unwrap();
+    let source = Source::from_text(Path::new("origins.toml"), text.to_owned());
     let read = watchfire_config::parse(&source, &OriginDefaults::default());
     let read = read.unwrap_or_else(|errors| panic!("{errors:?}\n{text}"));
     read.origins
@@ -117,7 +117,7 @@ pub(crate) fn configurations() -> Vec<(Program, String)> {
 fn an_origin_that_is_refused_is_told_in_a_comment_whatever_letters_it_has() {
     let text = "backend default { .host = \"\u{7f}\u{1}\"; .probe = { } }\n";
     let path = Path::new("default.vcl");
-    let source = Source::from_text(path, text.to_owned()).unwrap();
+    let source = Source::from_text(path, text.to_owned());
     let converted = convert(Program::Varnish, &source).unwrap_or_else(|error| panic!("{error}"));
     assert!(names(&file(&converted, Program::Varnish, path)).is_empty());
 }
@@ -140,7 +140,7 @@ proptest! {
         let text: String = chars.into_iter().chain(['\n']).collect();
         let lines = text.lines().count() + 1;
         let path = Path::new("broken");
-        let source = Source::from_text(path, text).unwrap();
+        let source = Source::from_text(path, text);
         match convert(*program, &source) {
             Ok(converted) => {
                 names(&super::file(&converted, *program, path));
@@ -180,7 +180,7 @@ fn only_options_is_converted_with_the_asterisk_target() {
     for (program, text) in inputs {
         for method in ["OPTIONS", "HEAD"] {
             let text = text.replace("METHOD", method) + "\n";
-            let source = Source::from_text(Path::new("input"), text.clone()).unwrap();
+            let source = Source::from_text(Path::new("input"), text.clone());
             let converted = crate::convert(program, &source).unwrap();
             let origin = &converted.origins[0];
             assert_eq!(origin.keys.shown(&["path"]), r#"path="*""#, "{text}");

@@ -117,8 +117,12 @@ fn parse_check_key(kind: &str, text: &str) -> Result<(&'static str, KeyValue), S
     };
     let value = match value {
         KeyValue::Text(path) if FILE_KEYS.contains(key) => {
-            let read = std::fs::read_to_string(&path);
-            KeyValue::Text(read.map_err(|error| format!("{key}: failed to read {path}: {error}"))?)
+            let bytes = std::fs::read(&path)
+                .map_err(|error| format!("{key}: failed to read {path}: {error}"))?;
+            match watchfire_config::decode_text(&bytes) {
+                (text, false) => KeyValue::Text(text.into_owned()),
+                (_, true) => return Err(format!("{key}: {path} is not valid UTF-8")),
+            }
         }
         value => value,
     };

@@ -59,7 +59,7 @@ fn line_ends_and_encodings_do_not_change_the_result() {
         let with_mark = format!("\u{feff}{text}");
         for variant in [
             text.replace('\n', "\r\n").into_bytes(),
-            text.replace('\n', "\r").into_bytes(),
+            text.replace('\n', "\r\r\n").into_bytes(),
             text.trim_end().into(),
             with_mark
                 .encode_utf16()
@@ -69,6 +69,21 @@ fn line_ends_and_encodings_do_not_change_the_result() {
             latin1(text),
         ] {
             assert_eq!(json(&pipe(program, &variant)), expected, "{variant:?}");
+        }
+    }
+}
+
+#[test]
+fn a_file_that_its_proxy_would_misread_is_refused_with_the_cause() {
+    for (program, text) in SAMPLES {
+        let concatenated = format!("{text}\u{feff}{text}");
+        let line = text.lines().count() + 1;
+        let cause = format!(":{line}: the line begins with a byte order mark");
+        assert_fails(&pipe(program, concatenated.as_bytes()), &cause);
+        // YAML allows these line ends.
+        if program != "envoy" {
+            let output = pipe(program, text.replace('\n', "\r").as_bytes());
+            assert_fails(&output, "save the file with LF line ends");
         }
     }
 }

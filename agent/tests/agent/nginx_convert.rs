@@ -173,7 +173,7 @@ fn a_pattern_in_an_absent_directory_includes_nothing() {
     // The directory of a piped file is unknown, so only the absolute pattern is certainly empty.
     let piped = watchfire_convert::convert(
         watchfire_convert::Program::Nginx,
-        &watchfire_config::Source::from_text(Path::new("-"), main).unwrap(),
+        &watchfire_config::Source::from_text(Path::new("-"), main),
     );
     let remarks = piped.unwrap().findings;
     let failures = remarks

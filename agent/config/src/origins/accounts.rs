@@ -63,7 +63,7 @@ fn another_accounts_file_names_no_secret_of_others_and_no_tenant() {
 
     // The last valid content keeps the tenant's privileges, even if the tenant replaces the file
     // with a symlink or deletes it.
-    let kept = Source::from_text(&file, format!("{GOOD}{names_it}\n")).unwrap();
+    let kept = Source::from_text(&file, format!("{GOOD}{names_it}\n"));
     let names = |secret_of: u32| {
         chown(&secret, Some(secret_of), None).unwrap();
         parse(&kept, &OriginDefaults::default())

@@ -507,7 +507,7 @@ mod tests {
         let (mut pieced, mut whole_only, mut previous) = (0, 0, None);
         for number in 0..many.pow(4) {
             let text = (0..4).map(|place| &*blocks[number / many.pow(place) % many]);
-            let source = Source::from_text(Path::new("o.toml"), text.collect()).unwrap();
+            let source = Source::from_text(Path::new("o.toml"), text.collect());
             let whole = parse_whole_file(&source, &agent).ok();
             let packer = &mut CheckPacker::default();
             if let Some(stored) = parse_segments(&source, &agent, previous.as_ref(), packer, 1) {

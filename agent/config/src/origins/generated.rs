@@ -206,7 +206,6 @@ impl<'a> GeneratedFile<'a> {
     ) -> (Result<ValidOrigin, Arc<InvalidOrigin>>, bool) {
         const START: &str = "[[origin]]\nname = \"-\"\n";
         let source = Source::from_text(self.path, format!("{START}{text}"));
-        let source = source.expect("the text ends with a newline");
         source.share_ownership(&self.tenant_uid);
         let result = parse(&source, self.defaults).map_err(|mut errors| {
             let (error, mut text) = (errors.swap_remove(0), START.to_owned());

@@ -191,7 +191,7 @@ reference = [{ name = "uplink", address = "192.0.2.7:80", kind = "tcp" }]
 "#;
 
     fn parse_example_file() -> FileOrigins {
-        let source = Source::from_text(Path::new("o.toml"), TEXT.to_owned()).unwrap();
+        let source = Source::from_text(Path::new("o.toml"), TEXT.to_owned());
         parse(&source, &OriginDefaults::default()).unwrap()
     }
 

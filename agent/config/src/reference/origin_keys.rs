@@ -61,7 +61,7 @@ fn minimal_origin(kind: &str, key: &str) -> Table {
 }
 
 fn parse_file(directory: &Path, text: String) -> Result<Parsed, String> {
-    let source = Source::from_text(&directory.join("origins.toml"), text).unwrap();
+    let source = Source::from_text(&directory.join("origins.toml"), text);
     let file = crate::parse(&source, &OriginDefaults::default());
     let origin = file.map_err(|it| it[0].to_string())?.origins.remove(0);
     let checks = origin.checks().clone();

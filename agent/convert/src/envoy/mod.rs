@@ -10,7 +10,6 @@ mod field;
 mod http;
 pub(super) mod json;
 mod layout;
-mod lines;
 mod resources;
 #[cfg(test)]
 mod tests;

@@ -58,7 +58,7 @@ fn assert_keys(text: &str, expected: &str) {
 #[test]
 fn the_system_ca_bundle_needs_no_ca_file() {
     let text = validation("trusted_ca: { filename: /etc/ssl/certs/ca-certificates.crt }");
-    let source = watchfire_config::Source::from_text("envoy.yaml".as_ref(), text).unwrap();
+    let source = watchfire_config::Source::from_text("envoy.yaml".as_ref(), text);
     let converted = crate::convert(crate::Program::Envoy, &source).unwrap();
     assert_eq!(converted.findings, []);
     assert_eq!(converted.origins.len(), 1);
@@ -504,5 +504,18 @@ fn lenient_yaml_converts() {
         "metadata:\n      list:\n      - \"two\n      lines\"",
     ] {
         assert_eq!(keys(extra), keys(""), "{extra}");
+    }
+}
+
+#[test]
+fn any_indentation_between_brackets_is_accepted() {
+    for end in ["\n", "\r"] {
+        let text = format!("a:{end}  b: [1,{end}2]\nc: 3\n");
+        let tree = crate::yaml_to_json("a.yaml".as_ref(), &text).unwrap();
+        assert_eq!(
+            tree["a"],
+            serde_json::json!({ "b": ["1", "2"] }),
+            "{text:?}"
+        );
     }
 }

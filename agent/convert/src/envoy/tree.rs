@@ -7,7 +7,6 @@ use std::rc::Rc;
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError};
 
 use super::budget::Budget;
-use super::lines::{LineNumbering, find_line_start};
 use crate::remark::{ConvertError, Remark};
 
 /// Maximum nesting depth of lists and maps, which is also the limit of Envoy's protobuf parser.
@@ -68,10 +67,9 @@ pub(super) struct Document {
 
 pub(super) fn parse(text: &str, budget: &Budget) -> Result<Document, ConvertError> {
     let mut text = json_as_yaml(text);
-    let numbering = LineNumbering::new(&text);
     let mut first_error = None;
     loop {
-        let error = match Builder::new(budget).build(&text, &numbering)? {
+        let error = match Builder::new(budget).build(&text)? {
             Ok(document) => return Ok(document),
             Err(error) => error,
         };
@@ -84,12 +82,13 @@ pub(super) fn parse(text: &str, budget: &Budget) -> Result<Document, ConvertErro
         let error: &ScanError = first_error.get_or_insert(error);
         if !is_indentation || !budget.spend(text.len()) {
             return Err(ConvertError::new(
-                numbering.line_of(error.marker()),
+                error.marker().line().max(1),
                 format!("the file is neither YAML nor JSON: {}", error.info()),
                 "correct this line or the one before it",
             ));
         }
-        let start = find_line_start(&text, line);
+        let lines_before = text.split_inclusive(['\n', '\r']).take(line - 1);
+        let start = lines_before.map(str::len).sum();
         text.to_mut().insert_str(start, &" ".repeat(DEPTH));
     }
 }
@@ -149,25 +148,21 @@ impl<'a> Builder<'a> {
 
     /// Builds the tree of the first YAML document in `text`. A syntax error is returned in the
     /// inner `Result`, and any other error in the outer one.
-    fn build(
-        mut self,
-        text: &str,
-        numbering: &LineNumbering,
-    ) -> Result<Result<Document, ScanError>, ConvertError> {
+    fn build(mut self, text: &str) -> Result<Result<Document, ScanError>, ConvertError> {
         let mut events = Parser::new_from_str(text);
         for event in events.by_ref() {
             match event {
                 Ok((Event::DocumentEnd, _)) if self.root.is_some() => break,
-                Ok((event, span)) => self.add(event, numbering.line_of(&span.start))?,
+                Ok((event, span)) => self.add(event, span.start.line())?,
                 Err(error) => return Ok(Err(error)),
             }
         }
         let trailing = events.find_map(|event| match event {
             Ok((Event::MappingStart(..) | Event::SequenceStart(..), span)) => {
-                Some(numbering.line_of(&span.start))
+                Some(span.start.line())
             }
             Ok(_) => None,
-            Err(error) => Some(numbering.line_of(error.marker())),
+            Err(error) => Some(error.marker().line().max(1)),
         });
         let trailing = trailing.map(|line| {
             Remark::new(

@@ -84,7 +84,6 @@ pub(super) struct Files {
 
 impl Files {
     pub(super) fn new(text: &str, path: &Path, mounts: &Mounts) -> Result<Self, ConvertError> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let is_dump = (text.lines())
             .find(|line| !line.trim().is_empty() && !is_log_line(line))
             .and_then(parse_dump_header)
@@ -437,7 +436,7 @@ impl Files {
         let budget = (INCLUDED_BYTES_MAX + 1).saturating_sub(self.loaded_bytes);
         (std::fs::File::open(path)?.take(budget as u64)).read_to_end(&mut bytes)?;
         self.loaded_bytes += bytes.len();
-        let text: Rc<str> = String::from_utf8_lossy(&bytes).into();
+        let text: Rc<str> = watchfire_config::decode_text(&bytes).0.into();
         let first_line = self.next_line;
         self.next_line += text.lines().count() + 1;
         self.dependencies.push(file.clone());

@@ -54,7 +54,7 @@ pub(super) struct Lexer<'a> {
 impl<'a> Lexer<'a> {
     pub(super) fn new(text: &'a str, first_line: usize) -> Self {
         Self {
-            rest: text.strip_prefix('\u{feff}').unwrap_or(text).as_bytes(),
+            rest: text.as_bytes(),
             line: first_line,
         }
     }

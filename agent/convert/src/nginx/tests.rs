@@ -9,7 +9,7 @@ use watchfire_config::{ConfigError, Source};
 use crate::{Converted, Program};
 
 fn try_convert(text: &str) -> Result<Converted, ConfigError> {
-    let source = Source::from_text(Path::new("/nonexistent/nginx.conf"), format!("{text}\n"))?;
+    let source = Source::from_text(Path::new("/nonexistent/nginx.conf"), format!("{text}\n"));
     crate::convert(Program::Nginx, &source)
 }
 

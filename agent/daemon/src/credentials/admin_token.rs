@@ -112,8 +112,8 @@ fn derive_read_only_key(token: &str) -> String {
 
 fn read_token_file(file: &Path) -> Result<String, ConfigError> {
     let refuse = |what: String, hint: &str| ConfigError::for_file(file, what, hint);
-    let found = fs::metadata(file).and_then(|meta| Ok((meta, fs::read_to_string(file)?)));
-    let (meta, text) = found.map_err(|error| {
+    let found = fs::metadata(file).and_then(|meta| Ok((meta, fs::read(file)?)));
+    let (meta, bytes) = found.map_err(|error| {
         refuse(
             format!("failed to read admin.token_file: {error}"),
             "create a token with `(umask 077; openssl rand -hex 32 > FILE)`, and make the \
@@ -126,6 +126,10 @@ fn read_token_file(file: &Path) -> Result<String, ConfigError> {
             "run chmod 600 on the token file",
         ));
     }
+    let (text, false) = watchfire_config::decode_text(&bytes) else {
+        let what = "admin.token_file is not valid UTF-8".into();
+        return Err(refuse(what, "create a token with `openssl rand -hex 32`"));
+    };
     let token = text.lines().next().unwrap_or_default().trim();
     if token.len() < TOKEN_BYTES {
         return Err(refuse(

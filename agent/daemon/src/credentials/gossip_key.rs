@@ -36,7 +36,7 @@ pub(crate) fn load_key_file(path: Option<&Path>) -> Result<Sealing, ConfigError>
             format!("run chmod 0600 {}", path.display()),
         ));
     }
-    let text = std::fs::read_to_string(path).map_err(|error| {
+    let bytes = std::fs::read(path).map_err(|error| {
         ConfigError::for_file(
             path,
             format!("failed to read the key file: {error}"),
@@ -49,6 +49,7 @@ pub(crate) fn load_key_file(path: Option<&Path>) -> Result<Sealing, ConfigError>
             },
         )
     })?;
+    let (text, _) = watchfire_config::decode_text(&bytes);
     KeyRing::parse(&text).map(Sealing::Sealed).map_err(|error| {
         ConfigError::for_file(
             path,

@@ -53,7 +53,7 @@ impl SystemFiles {
 /// Returns the text of a file. Like glibc, it treats an unreadable file as empty.
 fn read_text(path: &Path) -> String {
     match std::fs::read(path) {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        Ok(bytes) => watchfire_config::decode_text(&bytes).0.into_owned(),
         Err(error) => {
             if error.kind() != ErrorKind::NotFound {
                 let file = path.display();

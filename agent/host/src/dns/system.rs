@@ -49,7 +49,7 @@ impl ResolvConf {
             no_aaaa: false,
             no_tld_query: false,
         };
-        for line in text.trim_start_matches('\u{feff}').lines() {
+        for line in text.lines() {
             let line = line.split(['#', ';']).next().unwrap_or_default();
             let mut words = line.split_whitespace().peekable();
             let (Some(keyword), Some(&value)) = (words.next(), words.peek()) else {
@@ -150,7 +150,7 @@ impl Hosts {
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut hosts = Self::default();
-        for line in text.trim_start_matches('\u{feff}').lines() {
+        for line in text.lines() {
             let line = line.split('#').next().unwrap_or_default();
             let mut words = line.split_whitespace();
             let Some(address) = words.next().and_then(|word| word.parse().ok()) else {

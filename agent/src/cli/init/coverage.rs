@@ -221,8 +221,7 @@ pub(super) fn check_written_config(
         let source = Source::from_text(
             &config.with_file_name("(followed origins)"),
             text.to_owned(),
-        )
-        .ok()?;
+        );
         let file = watchfire_config::parse(&source, &agent.defaults).ok()?;
         let mut part = watchfire_config::merge(&[&file], &agent.refusal_checker()).ok()?;
         // An origins file takes precedence over a generated origin.
@@ -271,7 +270,7 @@ fn forecast_host_names(
     warnings: &mut Vec<String>,
 ) -> Vec<(String, Forecast)> {
     let text = std::fs::read(&agent.resolver.hosts_file).unwrap_or_default();
-    let hosts = Hosts::parse(&String::from_utf8_lossy(&text));
+    let hosts = Hosts::parse(&watchfire_config::decode_text(&text).0);
     let mut unprobed = Vec::new();
     let mut forecast = |origin: &str, spec: &CheckSpec| {
         let name = spec.name.as_ref()?.as_str();

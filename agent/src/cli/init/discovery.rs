@@ -285,7 +285,7 @@ fn render_headers_file(options: &Options) -> Result<String, Failure> {
 fn preview_config(options: &Options, head: &str, section: &str) -> Result<AgentConfig, String> {
     let config = options.dir.join("agent.toml");
     let parse = |head: &str| {
-        AgentConfig::from_source(&Source::from_text(&config, format!("{head}{section}"))?)
+        AgentConfig::from_source(&Source::from_text(&config, format!("{head}{section}")))
     };
     let new = parse(head).map_err(describe_invalid_option)?;
     // The defaults are validated only with an origin.

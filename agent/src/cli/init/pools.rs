@@ -47,7 +47,7 @@ impl Summary {
         path: &Path,
         defaults: &OriginDefaults,
     ) -> Result<Self, ConfigErrors> {
-        let text = Source::from_text(path, listed.render())?;
+        let text = Source::from_text(path, listed.render());
         let file = watchfire_config::parse(&text, defaults).map_err(ConfigErrors)?;
         let mut pools = Vec::<Pool>::new();
         for (origin, parsed) in listed.origins.iter().zip(&file.origins) {

@@ -31,7 +31,7 @@ fn load(patterns: &[String], base: &Path, policy: &Policy) -> Result<OriginSet, 
 }
 
 fn load_text(text: &str) -> Result<OriginSet, ConfigError> {
-    let source = Source::from_text(Path::new("o.toml"), text.to_owned())?;
+    let source = Source::from_text(Path::new("o.toml"), text.to_owned());
     parse_and_merge(&[source], &Policy::default())
 }
 

@@ -31,7 +31,7 @@ fn a_default_applies_only_to_host_names() {
     let text = "[defaults]\naddresses = \"each\"\n".to_owned()
         + &origin_toml("a", "srv:_http._tcp.shop.example", "")
         + &origin_toml("b", "192.0.2.1:80", "");
-    let source = Source::from_text(Path::new("o.toml"), text).unwrap();
+    let source = Source::from_text(Path::new("o.toml"), text);
     let file = parse(&source, &OriginDefaults::default()).unwrap();
     let expands: Vec<_> = file.origins.iter().map(|it| it.is_per_address()).collect();
     assert_eq!(expands, [true, false]);

@@ -30,6 +30,6 @@ pub(super) fn parse_text(
     defaults: &OriginDefaults,
     packer: &mut CheckPacker,
 ) -> Result<Arc<StoredOrigins>, Vec<ConfigError>> {
-    let source = Source::from_text(path, text).map_err(|error| vec![error])?;
+    let source = Source::from_text(path, text);
     StoredOrigins::parse(&source, defaults, None, packer).map(Arc::new)
 }

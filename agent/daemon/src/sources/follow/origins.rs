@@ -69,7 +69,7 @@ pub(super) fn render_within_quotas(
             || std::fs::read_to_string(path).is_ok_and(|old| old == rendered.text);
         let source = match is_exempt {
             true => None,
-            false => Source::from_text(path, rendered.text.clone()).ok(),
+            false => Some(Source::from_text(path, rendered.text.clone())),
         };
         let file = source.and_then(|source| watchfire_config::parse(&source, &agent.defaults).ok());
         let origins = file.map(|file| file.origins).unwrap_or_default();

@@ -81,6 +81,7 @@ pub(super) fn convert_groups(
         }
         let name = group_name(&group.labels, rules, notices);
         let keys = labels_to_origin_keys(group.labels, &known_keys, rules, notices);
+        let undecodable = find_undecodable(name.as_deref(), keys.as_ref().ok());
         let mut converter = Converter {
             file,
             default_port: rules.default_port,
@@ -88,6 +89,16 @@ pub(super) fn convert_groups(
         };
         let targets = by_name.entry(name).or_default();
         for target in &group.targets {
+            let is_undecodable = target.contains(char::REPLACEMENT_CHARACTER);
+            if let Some(value) = undecodable
+                .as_deref()
+                .or(is_undecodable.then_some("the target"))
+            {
+                let cause = format!("{value} is not valid UTF-8");
+                let remedy = "encode the list of targets as UTF-8";
+                (converter.notices).record_skipped_target(&display_target(target), &cause, remedy);
+                continue;
+            }
             match &keys {
                 Ok(keys) => targets.extend(converter.convert_target(target, keys)),
                 Err(cause) => {
@@ -115,6 +126,23 @@ pub(super) fn convert_groups(
         });
     }
     by_name
+}
+
+/// Describes the first value of a group that contains U+FFFD, which replaces undecodable input.
+fn find_undecodable(name: Option<&str>, keys: Option<&Table>) -> Option<String> {
+    fn is_undecodable(value: &toml::Value) -> bool {
+        match value {
+            toml::Value::String(text) => text.contains(char::REPLACEMENT_CHARACTER),
+            toml::Value::Array(items) => items.iter().any(is_undecodable),
+            toml::Value::Table(table) => table.values().any(is_undecodable),
+            _ => false,
+        }
+    }
+    if name.is_some_and(|name| name.contains(char::REPLACEMENT_CHARACTER)) {
+        return Some("the group's name".to_owned());
+    }
+    let (label, _) = keys?.iter().find(|(_, value)| is_undecodable(value))?;
+    Some(format!("the label {label:?}"))
 }
 
 /// Returns the name of the table entry for `target`.

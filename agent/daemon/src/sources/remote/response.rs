@@ -27,7 +27,8 @@ pub(super) fn parse_target_groups(
     body: &[u8],
     notices: &mut Notices,
 ) -> Result<Vec<TargetGroup>, String> {
-    let document = parse_json(&String::from_utf8_lossy(body)).map_err(|error| error.to_string());
+    let document =
+        parse_json(&watchfire_config::decode_text(body).0).map_err(|error| error.to_string());
     let groups = document.and_then(|document| extract_target_groups(document, notices));
     groups.map_err(|cause| {
         format!("the response is not a JSON list of target groups such as {EXAMPLE}: {cause}")
@@ -35,8 +36,6 @@ pub(super) fn parse_target_groups(
 }
 
 pub(super) fn parse_json(text: &str) -> serde_json::Result<Value> {
-    // RFC 8259, section 8.1, allows a parser to ignore a byte order mark.
-    let text = text.trim_start_matches('\u{feff}');
     serde_json::from_str(text).or_else(|_| serde_json::from_str(&replace_lone_surrogates(text)))
 }
 

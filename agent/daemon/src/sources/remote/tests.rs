@@ -49,7 +49,7 @@ fn convert_and_merge(body: &[u8], settings: &str, own: &str) -> Result<Converted
     assert_eq!(first.render("test"), file.render("test"));
     assert!(first_notices.lines().eq(notices.lines()));
     let files: [FileOrigins; 2] = [file.render("test"), own.to_owned()].map(|text| {
-        let source = Source::from_text(&path, text).unwrap();
+        let source = Source::from_text(&path, text);
         parse(&source, &agent.defaults).unwrap()
     });
     let files = [&files[0], &files[1]];
@@ -113,6 +113,27 @@ fn accepts_what_prometheus_accepts() {
     ] {
         let error = convert_and_merge(body.as_bytes(), "", "").err().unwrap();
         assert!(error.contains("not a JSON list"), "{error}");
+    }
+}
+
+#[test]
+fn a_target_with_an_undecodable_value_is_skipped() {
+    for (group, value) in [
+        (
+            &b"[\"a:1\"], \"labels\": {\"name\": \"z\xfcrich\"}"[..],
+            "the group's name",
+        ),
+        (
+            b"[\"a:1\"], \"labels\": {\"expect_body\": \"gr\xfcn\"}",
+            "the label \"expect_body\"",
+        ),
+        (b"[\"http://a/gr\xfcn\"]", "the target"),
+    ] {
+        let body = [b"[{\"targets\": [\"b:1\"]}, {\"targets\": ", group, b"}]"].concat();
+        let converted = convert_and_merge(&body, "", "").unwrap();
+        assert_eq!(converted.names(), ["b:1"]);
+        let cause = format!("{value} is not valid UTF-8");
+        assert!(converted.notices.contains(&cause), "{}", converted.notices);
     }
 }
 

@@ -34,7 +34,7 @@ fn import(program: Program, text: &str) -> Import {
         program,
         converted: watchfire_convert::convert(
             program,
-            &Source::from_text(&from, format!("{text}\n")).unwrap(),
+            &Source::from_text(&from, format!("{text}\n")),
         )
         .unwrap(),
         from,
