@@ -384,9 +384,9 @@ fn probe_configured_check(
         let known = watchfire_daemon::dns::resolve_once(&config.resolver, host)?;
         match select_addresses(spec, &known, &config.refusal_checker()) {
             Ok(selection) => {
-                *spec = spec.rebuild(spec.with_addresses(&selection.active))?;
+                *spec = spec.with_addresses(&selection.active).build()?;
                 for address in selection.alternates {
-                    let moved = spec.rebuild(spec.with_addresses(&[address]))?;
+                    let moved = spec.with_addresses(&[address]).build()?;
                     let part = moved.parts().next();
                     alternates.push(part.unwrap_or(moved));
                 }
@@ -530,18 +530,12 @@ fn build_check_draft(
         tls.verify &= !options.no_verify;
     }
     Ok(CheckDraft {
-        target: addr,
-        name: None,
-        addresses: Addresses::First,
         kind,
         tls,
-        proxy: None,
-        egress: None,
         interval: options.timeout,
         timeout: options.timeout,
-        fast_interval: None,
-        down_interval: None,
         rule: HealthRule::RiseFall { rise: 1, fall: 1 },
+        ..CheckDraft::tcp(addr)
     })
 }
 

@@ -91,8 +91,8 @@ fn find_private_addresses(agent: &AgentConfig, read: &Read) -> Option<Change> {
         ids.filter_map(|id| origins.checks.get(id)).any(|spec| {
             let is_allowed_for = |uid| agent.policy.verify_for(spec.target, uid).is_ok();
             match spec.name {
-                Some(_) => spec.tenant_uid().is_some(),
-                None => is_allowed_for(None) && !is_allowed_for(spec.tenant_uid()),
+                Some(_) => spec.tenant_uid.is_some(),
+                None => is_allowed_for(None) && !is_allowed_for(spec.tenant_uid),
             }
         })
     };

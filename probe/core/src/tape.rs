@@ -1,8 +1,8 @@
 //! Records the bytes that one probe sent and received, for display to an operator.
 
 use crate::limits::TAPE_BYTES;
-use crate::shelf::Shelf;
 use crate::stream::tls::SessionInfo;
+use crate::thread_cell::ThreadCell;
 
 /// The recording of one probe. If the probe restarted on a new connection, only the data of the
 /// last connection is included.
@@ -36,7 +36,7 @@ impl TruncatedBytes {
 }
 
 /// A shared [`Transcript`] that an engine writes to.
-pub type Recorder = Shelf<Transcript>;
+pub type Recorder = ThreadCell<Transcript>;
 
 /// Counts a new connection and discards the data that was recorded for the previous one.
 pub(crate) fn record_connection(recorder: &Recorder) {

@@ -115,7 +115,11 @@ pub(crate) fn create_avoiding_world(options: Options, seed: u64, trace: History)
         .catalog
         .specs
         .iter()
-        .map(|spec| Arc::new((**spec).clone().with_avoidance(true)));
+        .map(|spec| watchfire_probe_core::CheckDraft {
+            avoids: true,
+            ..spec.to_draft()
+        })
+        .map(|draft| Arc::new(draft.build().expect("the check was valid")));
     world.catalog = Catalog::from_specs(
         (0..)
             .map(|number: u32| format!("origin-{number}").into())

@@ -234,7 +234,11 @@ impl Shortage {
             .catalog
             .specs
             .iter()
-            .map(|spec| Arc::new((**spec).clone().with_avoidance(true)));
+            .map(|spec| watchfire_probe_core::CheckDraft {
+                avoids: true,
+                ..spec.to_draft()
+            })
+            .map(|draft| Arc::new(draft.build().expect("the check was valid")));
         let names = (0..).map(|number: u32| format!("origin-{number}").into());
         world.catalog = Catalog::from_specs(names.zip(specs));
         world.script.configure = Some(Box::new(|config| {

@@ -73,7 +73,7 @@ impl FileOrigin {
 
     /// Returns the owner of the origin's file, unless that is root or the agent's user.
     pub(super) fn tenant_uid(&self) -> Option<NonZeroU32> {
-        self.specs[0].tenant_uid()
+        self.specs[0].tenant_uid
     }
 
     /// Returns the definitions of the origin's checks.

@@ -454,7 +454,7 @@ pub(crate) fn refusal_reason(
         // The policy is applied later, to each address that the name resolves to.
         return None;
     }
-    if let Err(denial) = policy.verify_for(spec.target, spec.tenant_uid()) {
+    if let Err(denial) = policy.verify_for(spec.target, spec.tenant_uid) {
         return Some(Refusal {
             reason: Unmeasured::Denied,
             because: denial.to_string().into(),

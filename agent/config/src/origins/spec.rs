@@ -31,11 +31,11 @@ pub(super) fn parse_check_spec(
         return Err(layers.missing_key_error("address", hint));
     }
     let read = parse_check_draft(layers, default_timeout);
-    let spec = read.map_err(|error| layers.error(&error))?;
-    let reuses = parse_http2_reuse(layers, &spec).map_err(|error| layers.error(&error))?;
-    let connect_timeout =
+    let mut spec = read.map_err(|error| layers.error(&error))?;
+    spec.reuses_http2 = parse_http2_reuse(layers, &spec).map_err(|error| layers.error(&error))?;
+    spec.connect_timeout =
         parse_connect_timeout(layers, &spec).map_err(|error| layers.error(&error))?;
-    let avoids = keys::flag(layers, "avoid").map_err(|error| layers.error(&error))?;
+    spec.avoids = keys::flag(layers, "avoid").map_err(|error| layers.error(&error))? == Some(true);
     layers.reject_unconsumed_keys(spec.kind_key(), taken, is_last)?;
     let spec = spec.build().map_err(|error| match error {
         SpecError::Key(error) => layers.error(&error),
@@ -47,11 +47,7 @@ pub(super) fn parse_check_spec(
         }
     })?;
     reject_ineffective_keys(layers, &spec).map_err(|error| layers.error(&error))?;
-    Ok(spec
-        .with_http2_reuse(reuses)
-        .with_connect_timeout(connect_timeout)
-        .with_avoidance(avoids == Some(true))
-        .with_tenant_uid(layers.tenant_uid()))
+    Ok(spec)
 }
 
 fn parse_connect_timeout(
@@ -72,7 +68,7 @@ fn parse_connect_timeout(
 }
 
 /// Parses the `connection` key of an HTTP/2 or gRPC check. These kinds do not inherit the key, because
-/// released configurations combine them with a default for HTTP/1, and their ids must not change.
+/// an inherited value is meant for HTTP/1, and would change their ids.
 fn parse_http2_reuse(layers: &mut Layers<'_>, draft: &CheckDraft) -> Result<bool, KeyError> {
     if !draft.is_http2() || !layers.is_set_by_check("connection") {
         return Ok(false);
@@ -185,6 +181,8 @@ fn parse_check_draft(
         fast_interval: parse_duration_key(layers, "fast_interval")?,
         down_interval: parse_duration_key(layers, "down_interval")?,
         rule: parse_health_rule(layers)?,
+        tenant_uid: layers.tenant_uid(),
+        ..CheckDraft::tcp(target)
     })
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn address_entry_name_status(
     template: &CheckSpec,
     check: &CheckSpec,
 ) -> Option<NameStatus> {
-    let at_address = template.rebuild(template.with_target(check.target)).ok()?;
+    let at_address = template.with_target(check.target).build().ok()?;
     let mut status = name_status(address_cache, &at_address, |_| None)?;
     "each".clone_into(&mut status.counts);
     if let Some(announced) = address_cache

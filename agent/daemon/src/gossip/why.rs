@@ -197,7 +197,7 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
                     .host
                     .catalogue()
                     .unpack_spec(*id)
-                    .is_some_and(|spec| spec.has_avoidance())
+                    .is_some_and(|spec| spec.avoids)
             };
             local.has_avoidance = Some(checks.ids().iter().any(has_avoidance));
             local

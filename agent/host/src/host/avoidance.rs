@@ -241,7 +241,7 @@ impl<H: Storage> Host<H> {
     fn may_avoid(&self, now: Time, check: CheckId) -> bool {
         self.catalogue()
             .check_settings(check)
-            .is_some_and(|spec| spec.has_avoidance())
+            .is_some_and(|spec| spec.avoids)
             && self
                 .node
                 .published_verdict(check)

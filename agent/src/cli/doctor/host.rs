@@ -91,7 +91,7 @@ fn describe_tested_process(diagnosis: Option<&Result<HostDiagnosis, AdminError>>
         Some(Err(error)) => Finding::advice(
             "limits",
             format!("{own}, because the running agent failed to test its own: {error}"),
-            "if the agent runs an older version, restart it; until then, read /proc/PID/limits",
+            "read the agent's limits from /proc/PID/limits",
         ),
         None => Finding::advice(
             "limits",

@@ -52,7 +52,7 @@ pub(super) fn diagnose_owners(set: &OriginSet, agent: &AgentConfig) -> Vec<Findi
             .into_iter()
             .flat_map(|checks| checks.ids());
         for spec in ids.filter_map(|id| set.origins.checks.get(id)) {
-            let Some(uid) = spec.tenant_uid().filter(|uid| uid.get() != agent_uid) else {
+            let Some(uid) = spec.tenant_uid.filter(|uid| uid.get() != agent_uid) else {
                 continue;
             };
             let (addresses, needs_local_names) = match &spec.name {

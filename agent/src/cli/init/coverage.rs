@@ -280,7 +280,7 @@ fn forecast_host_names(
         let find_denial = |ip: &IpAddr| {
             agent
                 .policy
-                .verify_for(SocketAddr::new(*ip, spec.target.port()), spec.tenant_uid())
+                .verify_for(SocketAddr::new(*ip, spec.target.port()), spec.tenant_uid)
                 .err()
         };
         let denials = Vec::from_iter(addresses.iter().filter_map(find_denial));

@@ -7,43 +7,9 @@ use watchfire_wire::CheckId;
 use super::addresses::Addresses;
 use super::draft::CheckDraft;
 use super::rule::HealthRule;
-use super::spec::{CheckSpec, Options};
 use crate::egress::Egress;
 use crate::encoding::CanonicalWriter;
 use crate::stream::proxy::ProxyHeader;
-
-impl CheckSpec {
-    /// Returns the check id, which is the hash of the [canonical encoding](Self::canonical).
-    #[must_use]
-    pub fn id(&self) -> CheckId {
-        CheckId::of_canonical(&self.canonical())
-    }
-
-    /// Returns the [encoding of the draft](CheckDraft::canonical), with a prefix for each setting
-    /// that a draft lacks.
-    #[must_use]
-    pub(crate) fn canonical(&self) -> Vec<u8> {
-        let mut bytes = CheckDraft::canonical(self);
-        let Options {
-            reuses_http2,
-            connect_timeout,
-            avoids,
-            tenant_uid: _,
-        } = self.options();
-        if reuses_http2 {
-            bytes.insert(0, CANONICAL_WITH_HTTP2_REUSE);
-        }
-        if let Some(limit) = connect_timeout {
-            let mut prefix = CanonicalWriter(vec![CANONICAL_WITH_CONNECT_TIMEOUT]);
-            prefix.write_duration(limit);
-            bytes.splice(..0, prefix.0);
-        }
-        if avoids {
-            bytes.insert(0, CANONICAL_WITH_AVOIDANCE);
-        }
-        bytes
-    }
-}
 
 impl CheckDraft {
     /// Returns the check id, which is the hash of the [canonical encoding](Self::canonical).
@@ -57,6 +23,16 @@ impl CheckDraft {
     #[must_use]
     pub(crate) fn canonical(&self) -> Vec<u8> {
         let mut out = CanonicalWriter(Vec::with_capacity(160));
+        if self.avoids {
+            out.write_byte(CANONICAL_WITH_AVOIDANCE);
+        }
+        if let Some(limit) = self.connect_timeout {
+            out.write_byte(CANONICAL_WITH_CONNECT_TIMEOUT);
+            out.write_duration(limit);
+        }
+        if self.reuses_http2 {
+            out.write_byte(CANONICAL_WITH_HTTP2_REUSE);
+        }
         if self.egress.is_some() || self.proxy.is_some() {
             // These fields come first, under their own version byte, so that the rest stays
             // unambiguous.

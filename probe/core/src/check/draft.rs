@@ -2,6 +2,7 @@
 
 use core::fmt;
 use core::net::SocketAddr;
+use core::num::NonZeroU32;
 use core::time::Duration;
 
 use super::addresses::Addresses;
@@ -50,6 +51,16 @@ pub struct CheckDraft {
     pub down_interval: Option<Duration>,
     /// The rule that turns probe outcomes into a verdict.
     pub rule: HealthRule,
+    /// Whether an HTTP/2 or gRPC check keeps its connection open between probes.
+    pub reuses_http2: bool,
+    /// The limit for establishing a TCP connection. It applies only if it is shorter than the timeout.
+    pub connect_timeout: Option<Duration>,
+    /// Whether proxies avoid the origin after its first failed or overdue probes. This does not apply
+    /// to a check that combines several addresses.
+    pub avoids: bool,
+    /// The owner of the check's origins file, if that is neither root nor the agent's user. It
+    /// restricts the addresses that may be probed, and is not part of the check id.
+    pub tenant_uid: Option<NonZeroU32>,
 }
 
 impl CheckDraft {
@@ -69,6 +80,10 @@ impl CheckDraft {
             fast_interval: None,
             down_interval: None,
             rule: HealthRule::default(),
+            reuses_http2: false,
+            connect_timeout: None,
+            avoids: false,
+            tenant_uid: None,
         }
     }
 
@@ -205,6 +220,15 @@ impl fmt::Display for CheckDraft {
         }
         if let Some(egress) = &self.egress {
             write!(f, ", {egress}")?;
+        }
+        if let Some(limit) = self.connect_timeout {
+            write!(f, ", connect timeout {limit:?}")?;
+        }
+        if self.reuses_http2 {
+            f.write_str(", keep-alive")?;
+        }
+        if self.avoids {
+            f.write_str(", early avoidance")?;
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ impl PackedCheck {
         }
         let draft = apply_difference(&self.template, &self.difference)
             .expect("the packer writes only valid differences");
-        Arc::new(self.template.with_valid(draft))
+        Arc::new(CheckSpec(draft))
     }
 
     /// Returns a check that equals this one, except possibly in its target, its host name, its
@@ -88,7 +88,7 @@ impl CheckSpec {
         if difference.is_empty() {
             return Some(Arc::clone(self));
         }
-        let spec = self.rebuild(apply_difference(self, difference)?);
+        let spec = apply_difference(self, difference)?.build();
         spec.ok().map(Arc::new)
     }
 }
@@ -128,14 +128,16 @@ impl CheckPacker {
 /// so that a new field cannot be omitted by accident.
 #[derive(PartialEq, Eq, Hash)]
 struct Settings<'a> {
-    options: super::spec::Options,
+    reuses_http2: bool,
+    avoids: bool,
+    tenant_uid: Option<core::num::NonZeroU32>,
     has_name: bool,
     addresses: &'a Addresses,
     kind: KindSettings<'a>,
     tls: Option<TlsSpec>,
     proxy: Option<ProxyHeader>,
     egress: Option<&'a Egress>,
-    durations: [Option<Duration>; 4],
+    durations: [Option<Duration>; 5],
     rule: HealthRule,
 }
 
@@ -165,9 +167,15 @@ impl<'a> Settings<'a> {
             fast_interval,
             down_interval,
             rule,
+            reuses_http2,
+            connect_timeout,
+            avoids,
+            tenant_uid,
         } = &**spec;
         Self {
-            options: spec.options(),
+            reuses_http2: *reuses_http2,
+            avoids: *avoids,
+            tenant_uid: *tenant_uid,
             has_name: name.is_some(),
             addresses,
             kind: match kind {
@@ -194,6 +202,7 @@ impl<'a> Settings<'a> {
                 Some(*timeout),
                 *fast_interval,
                 *down_interval,
+                *connect_timeout,
             ],
             rule: *rule,
         }

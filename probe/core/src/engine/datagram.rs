@@ -57,7 +57,7 @@ impl ProbeParams {
                 0
             },
             v6: spec.target.is_ipv6(),
-            reuses_http2: spec.has_http2_reuse(),
+            reuses_http2: spec.reuses_http2,
         }
     }
 }

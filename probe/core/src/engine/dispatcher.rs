@@ -246,7 +246,7 @@ impl Dispatcher {
         }
         self.stats.started += 1;
         // If the connection is established in time, the timer is extended when it expires.
-        let timeout = entry.spec.connect_timeout().unwrap_or(entry.spec.timeout);
+        let timeout = entry.spec.connect_timeout.unwrap_or(entry.spec.timeout);
         let parked = self.slots.unpark_connection(entry);
         let slot = parked.unwrap_or_else(|| self.slots.allocate_slot(index, entry, now));
         entry.flight = slot;

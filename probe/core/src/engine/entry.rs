@@ -195,7 +195,7 @@ impl RunningCheck {
             unmeasured_in_a_row: 0,
             clean_in_a_row: 0,
             latency_us: 0,
-            latency: spec.has_avoidance().then_some(LatencyWatch::NEW),
+            latency: spec.avoids.then_some(LatencyWatch::NEW),
             generation,
             health,
             prepared: spec.kind.prepare_request(user_agent, spec.tls.is_some()),

@@ -12,7 +12,7 @@ impl Flight {
     pub(super) fn may_reuse_http2(&self, entry: &RunningCheck, now: Time) -> bool {
         // Checks that start together must not replace their connections together.
         let jitter = HTTP2_CONNECTION_AGE_MAX * u32::from(entry.id.0[15]) / (4 << 8);
-        entry.spec.has_http2_reuse()
+        entry.spec.reuses_http2
             && now.saturating_duration_since(self.opened) < HTTP2_CONNECTION_AGE_MAX - jitter
     }
 
@@ -80,10 +80,11 @@ mod tests {
     fn a_plaintext_connection_is_replaced_after_at_most_ten_minutes() {
         let target = ([192, 0, 2, 1], 80).into();
         let draft = CheckDraft {
+            reuses_http2: true,
             kind: Kind::Grpc(grpc::Spec::whole_server(&target)),
             ..CheckDraft::tcp(target)
         };
-        let spec = Arc::new(draft.build().unwrap().with_http2_reuse(true));
+        let spec = Arc::new(draft.build().unwrap());
         let replaced_s = [0, 255].map(|byte| {
             let (id, health) = (CheckId([byte; 16]), Health::new(spec.rule));
             let entry = RunningCheck::new(id, &spec, 0, health, Caps::default(), "");

@@ -373,7 +373,7 @@ impl Probe<'_> {
     pub(super) fn on_deadline(&mut self) -> DeadlineResult {
         let flight = &*self.flight;
         let connecting =
-            (self.entry.spec.connect_timeout()).filter(|_| flight.stage == Stage::Opening);
+            (self.entry.spec.connect_timeout).filter(|_| flight.stage == Stage::Opening);
         let timeout = connecting.unwrap_or(self.entry.spec.timeout);
         let timeout_us = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
         let elapsed_us = flight.elapsed_us(self.now);

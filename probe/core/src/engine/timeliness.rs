@@ -9,7 +9,7 @@ use crate::outcome::{Outcome, Phases};
 
 const MARGIN_MIN_US: u32 = OVERDUE_MARGIN_MIN.as_micros() as u32;
 
-/// The state of a scheduled probe of a check with [early avoidance](crate::CheckSpec::with_avoidance).
+/// The state of a scheduled probe of a check with [early avoidance](crate::CheckDraft::avoids).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timeliness {
     /// The probe passed in the usual time. Only the first of a series is signalled.

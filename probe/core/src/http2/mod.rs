@@ -27,6 +27,6 @@ pub(crate) use stream::ResponseHandler;
 /// The ALPN identifier of HTTP/2.
 pub(crate) const ALPN: &str = "h2";
 
-/// The key that sets [`CheckSpec::with_http2_reuse`](crate::CheckSpec::with_http2_reuse). The caller
+/// The key that sets [`CheckDraft::reuses_http2`](crate::CheckDraft::reuses_http2). The caller
 /// of [`Kind::read`](crate::Kind::read) consumes it.
 pub(crate) const CONNECTION_KEYS: &[&str] = &["connection"];

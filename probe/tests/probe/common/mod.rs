@@ -110,10 +110,13 @@ impl Bench {
         interval: Duration,
         passes: u64,
     ) -> u64 {
-        let spec = CheckDraft { interval, ..spec }
-            .build()
-            .unwrap()
-            .with_http2_reuse(true);
+        let spec = CheckDraft {
+            interval,
+            reuses_http2: true,
+            ..spec
+        }
+        .build()
+        .unwrap();
         (self.prober).start_check(Tenant::NOBODY, Arc::new(spec), Start::default());
         let (_, stats) = self.reports_until(|it| it.passed() + it.failed() >= passes);
         assert_eq!(stats.failed(), 0, "{:?}", stats.by_reason);

@@ -229,9 +229,9 @@ impl Site {
         [draft.fast_interval, draft.down_interval] = fast.map_or([None; 2], |both| {
             both.map(|us| Some(Duration::from_micros(us)).filter(|gap| *gap != draft.interval))
         });
-        let spec = draft.build().expect("the drawn settings are valid");
-        spec.with_avoidance(self.avoids && self.pools[self.pool_of(origin)].origins.len() > 1)
-            .with_connect_timeout(Some(Duration::from_micros(self.timing.connect_limit_us())))
+        draft.avoids = self.avoids && self.pools[self.pool_of(origin)].origins.len() > 1;
+        draft.connect_timeout = Some(Duration::from_micros(self.timing.connect_limit_us()));
+        draft.build().expect("the drawn settings are valid")
     }
 
     /// Returns what the agent tells the sync process about each of its converted checks.

@@ -62,7 +62,7 @@ fn http2_checks_reuse_connections_only_if_they_set_the_key() {
         let load = |before: &str, after: &str| {
             let set = load_text(&format!("{before}{origin}{after}")).unwrap();
             let (id, spec) = set.origins.checks.first_key_value().unwrap();
-            (*id, spec.has_http2_reuse(), set.warnings.len())
+            (*id, spec.reuses_http2, set.warnings.len())
         };
         let (plain, reused) = (load("", ""), load("", "connection = 'reuse'\n"));
         assert_eq!((plain.1, plain.2, reused.1, reused.2), (false, 0, true, 0));

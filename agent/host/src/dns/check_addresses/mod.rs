@@ -414,7 +414,7 @@ impl CheckAddresses {
                 .alternates
                 .insert(id, shared.unwrap_or_else(|| selection.alternates.into()));
         }
-        let moved = spec.rebuild(spec.with_addresses(&addresses));
+        let moved = spec.with_addresses(&addresses).build();
         let moved = moved.expect("each address was validated, and a named check needs no address");
         if moved.has_moved(spec) {
             *spec = Arc::new(moved);

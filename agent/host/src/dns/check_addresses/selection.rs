@@ -20,7 +20,7 @@ pub(crate) fn select_permitted(
     let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
     let mut first_refusal = None;
     let mut is_permitted = |address: &SocketAddr| {
-        let refused = match spec.rebuild(spec.with_target(*address)) {
+        let refused = match spec.with_target(*address).build() {
             // A check with a host name accepts 0.0.0.0, which stands for "no address".
             Ok(candidate) if candidate.has_address() => policy(&candidate),
             Ok(_) => Some(new_refusal(

@@ -157,7 +157,7 @@ pub fn check_for_address(
         addresses: Addresses::First,
         ..template.with_target(address)
     };
-    template.rebuild(draft)
+    draft.build()
 }
 
 /// Expands the `templates` of one origin into one list of checks per address. Each template is

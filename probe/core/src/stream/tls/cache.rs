@@ -11,7 +11,7 @@ use openssl::x509::X509;
 use super::handshake::TlsLibrary;
 use super::validity::Validity;
 use crate::limits::{TLS_PARSED_INTERMEDIATES, TLS_VERIFIED_CHAINS};
-use crate::shelf::ThreadCell;
+use crate::thread_cell::ThreadCell;
 
 /// A BLAKE3 digest.
 pub(super) type Digest = [u8; 32];

@@ -27,7 +27,7 @@ use super::validity::not_after_s;
 use super::verify_hook::{CachedVerification, InstallVerifier};
 use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
-use crate::shelf::ThreadCell;
+use crate::thread_cell::ThreadCell;
 
 /// The OpenSSL state that all probe threads share.
 #[derive(Debug, Default)]

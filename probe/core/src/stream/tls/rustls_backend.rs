@@ -28,7 +28,7 @@ use super::trust::{TrustStore, WallClock};
 use super::validity::Validity;
 use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
-use crate::shelf::ThreadCell;
+use crate::thread_cell::ThreadCell;
 
 /// Returns ring's provider with X25519 as its first group, which gets the key share. The default is
 /// P-384, which costs the agent and the origin several times as much.

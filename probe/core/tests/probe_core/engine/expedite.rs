@@ -80,7 +80,7 @@ fn time_to_down(avoids: bool, is_reported: bool, offset: Duration) -> Duration {
         fast_interval: None,
         ..tcp_check(1)
     };
-    let spec = Arc::new(draft.build().unwrap().with_avoidance(avoids));
+    let spec = Arc::new(CheckDraft { avoids, ..draft }.build().unwrap());
     let (start, caps) = (start_with_inherited(UP), Caps::default());
     (world.engine.start(spec.id(), &spec, start, caps, world.now)).unwrap();
     while world.starts.len() < 2 {

@@ -80,7 +80,7 @@ pub(super) const fn is_transient(reason: Unmeasured) -> bool {
 
 /// Returns a copy of the check `spec` that targets `addresses`.
 pub(super) fn spec_at_addresses(spec: &CheckSpec, addresses: &[SocketAddr]) -> Arc<CheckSpec> {
-    let moved = spec.rebuild(spec.with_addresses(addresses));
+    let moved = spec.with_addresses(addresses).build();
     Arc::new(moved.expect("each address was validated when the name was resolved"))
 }
 

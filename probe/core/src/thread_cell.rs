@@ -12,12 +12,9 @@ use std::sync::{Mutex, PoisonError};
 
 /// A mutex-based cell that is only ever used by one thread at a time.
 #[derive(Default)]
-pub struct Shelf<T>(Mutex<T>);
+pub struct ThreadCell<T>(Mutex<T>);
 
-// The definition keeps its name, because the released signature of `Recorder` contains it.
-pub(crate) use Shelf as ThreadCell;
-
-impl<T> Shelf<T> {
+impl<T> ThreadCell<T> {
     /// Calls `access` with exclusive access to the value, and returns its result.
     pub fn with<R>(&self, access: impl FnOnce(&mut T) -> R) -> R {
         // Ignore poisoning, because the value is consistent between calls.
@@ -25,8 +22,8 @@ impl<T> Shelf<T> {
     }
 }
 
-impl<T> fmt::Debug for Shelf<T> {
+impl<T> fmt::Debug for ThreadCell<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shelf").finish_non_exhaustive()
+        f.debug_struct("ThreadCell").finish_non_exhaustive()
     }
 }
