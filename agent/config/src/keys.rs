@@ -20,9 +20,9 @@ use watchfire_probe_core::stream::tls::{FILE_KEYS, VERIFY_AS};
 
 use super::keyed::bloom_bit;
 pub(super) use super::keyed::{ConsumedKeys, KeyTable};
+use super::kind_keys::kinds_accepting_key;
 use super::known_keys::{
-    ORIGIN_LEVEL_KEYS, TARGET, USE, find_unknown_key_error, is_known_check_key,
-    kinds_accepting_key, unknown_key_error,
+    ORIGIN_LEVEL_KEYS, TARGET, USE, find_unknown_key_error, is_known_check_key, unknown_key_error,
 };
 use super::named_files::{HEADERS_FILE, read_referenced_value};
 use super::source::{ConfigError, Source};

@@ -31,6 +31,7 @@ mod gossip;
 mod http_url;
 mod keyed;
 mod keys;
+mod kind_keys;
 mod known_keys;
 pub mod limits;
 mod metrics;

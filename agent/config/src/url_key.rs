@@ -7,7 +7,7 @@ use toml::Value;
 use watchfire_probe_core::keys::KeyError;
 use watchfire_probe_core::kind::{KIND_KEYS, default_port};
 
-use crate::known_keys::{kinds_accepting_key, quoted_kind_names};
+use crate::kind_keys::{kinds_accepting_key, quoted_kind_names};
 
 pub(crate) const URL: &str = "url";
 

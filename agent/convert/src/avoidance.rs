@@ -3,21 +3,15 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
+use super::proxy_server::Obstacle;
 use crate::converted::Converted;
 
-pub(super) const HASHING: &str = "the pool's hashing is not consistent";
-pub(super) const AFFINITY: &str = "clients would move to another server";
 pub(super) const SLOW_START: &str = "the server's slow start would begin again";
 
 const BACKUP: &str = "the server is a backup";
 const SINGLE: &str = "the pool has only one primary server";
 pub(super) const ALONE_IN_POOL: &str = "the backend shares its `watchfire.pool()` with no other";
 pub(super) const ALONE_IN_DIRECTORS: &str = "no other backend belongs to the same directors";
-
-/// Returns whether the operator can accept the obstacle `reason` with `move_clients`.
-pub(super) fn only_moves_clients(reason: &str) -> bool {
-    matches!(reason, AFFINITY | HASHING)
-}
 
 impl crate::ProxyServer {
     /// Returns whether early avoidance could move this server's requests to another server.
@@ -27,33 +21,6 @@ impl crate::ProxyServer {
                 self.avoidance_obstacle,
                 Some(ALONE_IN_POOL | ALONE_IN_DIRECTORS)
             )
-    }
-}
-
-/// The reason why a pool must not be avoided early, and the proxy's setting that causes it.
-#[derive(Clone, Debug)]
-pub(super) struct Obstacle {
-    pub(super) reason: &'static str,
-    pub(super) setting: String,
-}
-
-impl Obstacle {
-    pub(super) fn new(reason: &'static str, setting: &str) -> Self {
-        let setting = crate::remark::printable(&format!("{setting:.80}"));
-        Self { reason, setting }
-    }
-
-    /// Returns the first of `obstacles` that the operator cannot accept, or else the first.
-    pub(super) fn strongest(obstacles: impl IntoIterator<Item = Option<Self>>) -> Option<Self> {
-        obstacles
-            .into_iter()
-            .flatten()
-            .min_by_key(|obstacle| only_moves_clients(obstacle.reason))
-    }
-
-    /// Returns the obstacle for a `setting` that is on no list of safe ones.
-    pub(super) fn unknown(setting: &str) -> Self {
-        Self::new("a setting is not known to be safe", setting)
     }
 }
 

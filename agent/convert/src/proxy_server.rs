@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use watchfire_config::followed::AddressFamily;
 
-use crate::avoidance::{Obstacle, only_moves_clients};
-
 /// The names and addresses by which an integration matches a server to an origin.
 #[derive(Clone, Debug, Default)]
 pub struct ProxyServer {
@@ -102,3 +100,39 @@ impl ProxyServer {
         }
     }
 }
+
+/// The reason why a pool must not be avoided early, and the proxy's setting that causes it.
+#[derive(Clone, Debug)]
+pub(super) struct Obstacle {
+    pub(super) reason: &'static str,
+    pub(super) setting: String,
+}
+
+impl Obstacle {
+    pub(super) fn new(reason: &'static str, setting: &str) -> Self {
+        let setting = crate::remark::printable(&format!("{setting:.80}"));
+        Self { reason, setting }
+    }
+
+    /// Returns the first of `obstacles` that the operator cannot accept, or else the first.
+    pub(super) fn strongest(obstacles: impl IntoIterator<Item = Option<Self>>) -> Option<Self> {
+        obstacles
+            .into_iter()
+            .flatten()
+            .min_by_key(|obstacle| only_moves_clients(obstacle.reason))
+    }
+
+    /// Returns the obstacle for a `setting` that is on no list of safe ones.
+    pub(super) fn unknown(setting: &str) -> Self {
+        Self::new("a setting is not known to be safe", setting)
+    }
+}
+
+/// Returns whether the operator can accept the obstacle `reason` with `move_clients`.
+pub(super) fn only_moves_clients(reason: &str) -> bool {
+    matches!(reason, AFFINITY | HASHING)
+}
+
+pub(super) const AFFINITY: &str = "clients would move to another server";
+
+pub(super) const HASHING: &str = "the pool's hashing is not consistent";

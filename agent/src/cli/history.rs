@@ -14,7 +14,7 @@ use super::output::{Failure, print_json};
 use super::similar_names::warn_if_unmatched;
 use super::span_events::{EventKind, SpanEvent, format_length, list_events};
 use super::text::{count_with_noun, format_columns, stdout_closes_within};
-use super::time::{PeriodOptions, parse_end_time_ms, parse_time_ms};
+use super::time::{PeriodOptions, format_timestamp, parse_end_time_ms, parse_time_ms};
 
 /// The interval at which `watchfire events --follow` polls the agent.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
@@ -326,9 +326,4 @@ pub(super) fn format_transition(event: &Record, detail: Option<&str>, with_name:
         text.push_str(&format!("  (second opinions: {})", opinions.join(", ")));
     }
     text
-}
-
-/// Formats the Unix time `ms`, in milliseconds, as a UTC timestamp.
-pub(super) fn format_timestamp(ms: u64) -> String {
-    clock::format_rfc3339_millis(ms)
 }

@@ -2,8 +2,8 @@
 
 use watchfire_api::{CheckWhy, ProbeRecord};
 
-use super::history::format_timestamp;
 use super::text::count_with_noun;
+use super::time::format_timestamp;
 
 /// Returns the lines that show a check's probe request, a summary of its recent probes, the details
 /// of the newest `limit` probes, and the responses with which the probe result changed.

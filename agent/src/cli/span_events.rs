@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use serde::Serialize;
 use watchfire_api::{HistorySpan, ServerHistory, SpanKind};
 
-use super::history::format_timestamp;
+use super::time::format_timestamp;
 
 /// A kind of event that `--kind` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -126,6 +126,11 @@ fn parse_offset(text: &str) -> Option<i64> {
     (offset_ms <= 14 * 3_600_000).then_some(sign * offset_ms)
 }
 
+/// Formats the Unix time `ms`, in milliseconds, as a UTC timestamp.
+pub(super) fn format_timestamp(ms: u64) -> String {
+    clock::format_rfc3339_millis(ms)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

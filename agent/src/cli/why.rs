@@ -13,12 +13,12 @@ use watchfire_daemon::explanation::{
 use watchfire_daemon::overview::describe_dispute;
 
 use super::client::ClientOptions;
-use super::history::{format_timestamp, format_transition};
+use super::history::format_transition;
 use super::output::{Failure, print_json};
 use super::probe_history;
 use super::span_events::{describe_span, format_length};
 use super::text::runbook_reference;
-use super::time::parse_time_ms;
+use super::time::{format_timestamp, parse_time_ms};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \

@@ -11,8 +11,9 @@ use watchfire_probe_core::CheckSpec;
 
 use super::super::keys::{ConsumedKeys, InheritedKeys, Layers, RawOrigin};
 use super::super::source::{ConfigError, Source};
+use super::parsed::WarningFlags;
 use super::spec;
-use super::warnings::{WarningFlags, flags_of};
+use super::warnings::flags_of;
 use crate::limits::CHECKS_PER_ORIGIN;
 
 /// The validated checks of one origin.

@@ -5,8 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use toml::{Table, Value};
 
-use super::file::{FileOrigin, FileOrigins};
-use super::generated::ANNOTATIONS;
+use super::parsed::{ANNOTATIONS, FileOrigin, FileOrigins};
 
 /// The start of the line before the origins whose removal is delayed. The line ends with the number
 /// of origins, or of a proxy's pools, that the file had before the removal.

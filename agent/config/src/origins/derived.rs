@@ -11,8 +11,8 @@ use std::sync::Arc;
 use watchfire_host::per_address::split_entry_name;
 use watchfire_host::{Origins, group};
 
-use super::file::{FileOrigin, FileOrigins};
 use super::generated::validate_name;
+use super::parsed::{FileOrigin, FileOrigins};
 use crate::limits::ORIGINS;
 
 /// An origin name from a proxy's server list or from service discovery that the agent omits,

@@ -1,102 +1,26 @@
 //! Parses the text of one origins file into its origins.
 
 use std::cell::Cell;
+use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap};
-use std::num::NonZeroU32;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Spanned;
-use watchfire_host::OriginChecks;
 use watchfire_host::per_address::{SUFFIX_BYTES, is_template};
-use watchfire_probe_core::CheckSpec;
-use watchfire_probe_core::check::CheckPacker;
 use watchfire_probe_core::keys::{self, KeyError};
 
 use super::checks;
-use super::generated::Annotations;
-use super::scope::Scope;
-use super::stored::StoredOrigins;
-use super::warnings::WarningFlags;
+use super::parsed::{Annotations, FileOrigin, FileOrigins};
 use crate::keys::{InheritedKeys, Layers, NamedChecks, OriginDefaults, RawOrigin};
 use crate::limits::{ERRORS_PER_FILE, EXPANDED_BYTES};
 use crate::source::{ConfigError, Source, is_terminal_control_char};
 
 /// The maximum length of an origin's name in bytes, which the table imposes.
 pub(super) const ORIGIN_NAME_BYTES: usize = watchfire_table::limits::NAME_BYTES;
-
-/// The size from which a file is parsed in segments, which needs less memory, in bytes.
-const SEGMENTED_BYTES: usize = 64 << 10;
-
-/// The parsed origins of one origins file.
-#[derive(Debug, PartialEq)]
-pub struct FileOrigins {
-    /// The path of the origins file.
-    pub path: PathBuf,
-    /// The origins in file order, followed by the reference addresses.
-    pub origins: Vec<FileOrigin>,
-    pub(super) annotations: Annotations,
-}
-
-impl FileOrigins {
-    /// Returns the names of the backends or clusters that have origins in this file. Returns `None`
-    /// unless the file was generated from a proxy's server list.
-    pub const fn pools(&self) -> Option<&BTreeSet<String>> {
-        self.annotations.pools.as_ref()
-    }
-}
-
-/// One parsed origin or reference address of an origins file.
-#[derive(Debug, PartialEq)]
-pub struct FileOrigin {
-    /// The name that proxies use to look up the origin.
-    pub name: Arc<str>,
-    pub(super) line: usize,
-    pub(super) checks: OriginChecks,
-    /// The definition of each check, in the order of the IDs in `checks`.
-    pub(super) specs: Box<[Arc<CheckSpec>]>,
-    pub(super) is_reference: bool,
-    pub(super) warnings: WarningFlags,
-    /// The origin's tenant: the value of its `tenant` key, or else the path of its file.
-    pub tenant: Arc<str>,
-}
-
-impl FileOrigin {
-    /// Returns whether the origin's file belongs neither to root nor to the agent's user.
-    pub fn is_in_tenant_file(&self) -> bool {
-        self.tenant_uid().is_some()
-    }
-
-    /// Returns the owner of the origin's file, unless that is root or the agent's user.
-    pub(super) fn tenant_uid(&self) -> Option<NonZeroU32> {
-        self.specs[0].tenant_uid
-    }
-
-    /// Returns the definitions of the origin's checks.
-    pub const fn specs(&self) -> &[Arc<CheckSpec>] {
-        &self.specs
-    }
-
-    /// Returns whether the origin has `addresses = "each"`.
-    pub(crate) fn is_per_address(&self) -> bool {
-        self.specs.iter().any(|spec| is_template(spec))
-    }
-
-    /// Returns the ids of the origin's checks and the rule that combines them.
-    #[cfg(all(test, feature = "nats"))]
-    pub(crate) const fn checks(&self) -> &OriginChecks {
-        &self.checks
-    }
-
-    /// Returns the line of the origin's name in its file, counted from 1.
-    pub const fn line(&self) -> usize {
-        self.line
-    }
-}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -150,22 +74,6 @@ pub fn is_origins_file(source: &Source) -> bool {
     let mut keys = tables.keys().filter(|key| *key != "defaults").peekable();
     (keys.peek().is_some() || !source.path().ends_with("agent.toml"))
         && keys.all(|key| ["origin", "reference", "check"].contains(&&**key))
-}
-
-/// Parses one origins file, independently of all other origins files.
-///
-/// # Errors
-///
-/// Returns the errors of all invalid origins, up to [`ERRORS_PER_FILE`].
-pub fn parse(
-    source: &Source,
-    agent_defaults: &OriginDefaults,
-) -> Result<FileOrigins, Vec<ConfigError>> {
-    if source.text().len() < SEGMENTED_BYTES {
-        return parse_whole_file(source, agent_defaults);
-    }
-    let stored = StoredOrigins::parse(source, agent_defaults, None, &mut CheckPacker::default())?;
-    Ok(stored.select(&Scope::everything()))
 }
 
 pub(super) fn parse_whole_file(
@@ -484,6 +392,9 @@ fn check_name<'a>(source: &Source, name: &'a Spanned<String>) -> Result<&'a str,
 
 #[cfg(test)]
 mod tests {
+    use watchfire_probe_core::check::CheckPacker;
+
+    use super::super::scope::Scope;
     use super::super::stored::parse_segments;
     use super::*;
 

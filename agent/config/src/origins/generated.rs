@@ -12,54 +12,17 @@ use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use toml::Table;
 use watchfire_host::OriginChecks;
 use watchfire_host::per_address::SUFFIX_BYTES;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::file::{ORIGIN_NAME_BYTES, parse};
+use super::file::ORIGIN_NAME_BYTES;
+pub use super::parsed::CONVERTED_FROM;
+use super::parsed::{ANNOTATIONS, Annotations, HEADER};
+use super::stored::parse;
 use crate::keys::OriginDefaults;
 use crate::source::{Source, is_terminal_control_char};
-
-/// The start of the first line of a generated file.
-const HEADER: &str = "# Written by the agent";
-
-/// The start of the line that holds the [`Annotations`] as JSON.
-pub(super) const ANNOTATIONS: &str = "#@ ";
-
-/// The start of the comment that identifies the proxy configuration from which an origins file was
-/// converted.
-pub const CONVERTED_FROM: &str = "# Source: ";
-
-/// The properties of a generated file that the syntax of origins files cannot express.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-pub(super) struct Annotations {
-    /// The names of the member origins of each service discovery target group, by group name.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) groups: BTreeMap<String, Vec<String>>,
-    /// The backends or clusters that have at least one origin, or `None` unless the file was
-    /// generated from a proxy's server list.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) pools: Option<BTreeSet<String>>,
-}
-
-impl Annotations {
-    /// Parses the annotations from the second line of `source`. They are ignored unless the file is
-    /// owned by root or the agent's user.
-    pub(super) fn from_source(source: &Source) -> Self {
-        let second_line = source.text().strip_prefix(HEADER);
-        let second_line = second_line.and_then(|text| text.lines().nth(1));
-        let json = second_line.and_then(|line| line.strip_prefix(ANNOTATIONS));
-        let json = json.filter(|_| source.is_owned_by_operator());
-        json.and_then(|json| serde_json::from_str(json).ok())
-            .unwrap_or_default()
-    }
-
-    pub(super) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("all map keys are strings")
-    }
-}
 
 /// The keys of a valid origin, without its name.
 #[derive(Clone, Debug)]

@@ -9,8 +9,7 @@ use watchfire_host::{CombinedChecks, OriginChecks};
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::CheckPacker;
 
-use super::file::{FileOrigin, FileOrigins};
-use super::generated::Annotations;
+use super::parsed::{Annotations, FileOrigin, FileOrigins};
 use crate::compressed::Compressed;
 
 const IS_REFERENCE: u8 = 1;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use watchfire_host::per_address::split_entry_name;
 
-use super::file::{FileOrigin, FileOrigins};
+use super::parsed::{FileOrigin, FileOrigins};
 use super::{Conflict, Definition, NameIndex};
 use crate::source::ConfigError;
 

@@ -11,7 +11,7 @@ use watchfire_host::dns::check_addresses::NAMES;
 use watchfire_wire::CheckId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::file::FileOrigin;
+use super::parsed::FileOrigin;
 use super::reserved::{Reach, host_of, split_address};
 use super::stored::StoredOrigins;
 use crate::limits::ORIGINS;

@@ -14,7 +14,7 @@ use watchfire_wire::Verdict;
 
 use super::super::duration;
 use super::super::keys::{ConsumedKeys, Layers};
-use super::super::known_keys::quoted_kind_names;
+use super::super::kind_keys::quoted_kind_names;
 use super::super::source::ConfigError;
 
 /// Parses the check that `layers` define. `taken` accumulates the keys that the origin's checks

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use watchfire_probe_core::check::CheckPacker;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 
-use super::file::{FileHead, FileOrigin, FileOrigins, parse_whole_file};
-use super::generated::{Annotations, CONVERTED_FROM};
+use super::file::{FileHead, parse_whole_file};
 use super::packed::PackedOrigins;
+use super::parsed::{Annotations, CONVERTED_FROM, FileOrigin, FileOrigins};
 use super::scope::{KeyList, Scope};
 use crate::compressed::Compressed;
 use crate::keys::OriginDefaults;
@@ -494,3 +494,22 @@ pub(super) fn parse_segments(
     }
     Some(StoredOrigins::from_segments(source, context, segments))
 }
+
+/// Parses one origins file, independently of all other origins files.
+///
+/// # Errors
+///
+/// Returns the errors of all invalid origins, up to [`ERRORS_PER_FILE`].
+pub fn parse(
+    source: &Source,
+    agent_defaults: &OriginDefaults,
+) -> Result<FileOrigins, Vec<ConfigError>> {
+    if source.text().len() < SEGMENTED_BYTES {
+        return parse_whole_file(source, agent_defaults);
+    }
+    let stored = StoredOrigins::parse(source, agent_defaults, None, &mut CheckPacker::default())?;
+    Ok(stored.select(&Scope::everything()))
+}
+
+/// The size from which a file is parsed in segments, which needs less memory, in bytes.
+pub(super) const SEGMENTED_BYTES: usize = 64 << 10;

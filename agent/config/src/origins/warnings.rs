@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use watchfire_probe_core::check::CheckSpec;
 
-use super::file::{FileOrigin, FileOrigins};
+use super::parsed::{FileOrigin, FileOrigins, WarningFlags};
 use crate::keys::Layers;
 use crate::{AgentConfig, Redacted};
 
@@ -41,9 +41,6 @@ impl fmt::Display for ConfigWarning {
         write!(f, "warning: {file}:{line}: {what}\n  help: {help}")
     }
 }
-
-/// The causes of warnings that apply to an origin, as a set of bits.
-pub(super) type WarningFlags = u8;
 
 /// A check has another default timeout than in release 0.7.0. This flag causes no warning.
 pub(super) const HAS_NEW_TIMEOUT: WarningFlags = 1;

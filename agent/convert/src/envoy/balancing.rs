@@ -4,7 +4,8 @@
 //! repeats its slow start.
 
 use super::field::Field;
-use crate::avoidance::{AFFINITY, Obstacle, SLOW_START};
+use crate::avoidance::SLOW_START;
+use crate::proxy_server::{AFFINITY, Obstacle};
 
 /// The fields of a cluster that do not affect the selection of a host.
 const NEUTRAL_FIELDS: &str = "@type alt_stat_name circuit_breakers close_connections_on_host_health_failure \

@@ -5,30 +5,9 @@ use watchfire_probe_core::limits::WINDOW_MAX;
 
 use super::field::Field;
 use super::http;
+use super::protocol::{Protocol, read_alpn};
 use crate::keys::{KeyValues, Timing, step};
 use crate::remark::{Remark, Severity};
-
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Protocol {
-    Tcp,
-    SendExpect,
-    Http1,
-    Http2,
-    Grpc,
-}
-
-impl Protocol {
-    pub(super) fn kind(self, has_tls: bool) -> &'static str {
-        let kinds = match self {
-            Self::Tcp => ["tcp", "tls"],
-            Self::SendExpect => ["send-expect", "send-expect-tls"],
-            Self::Http1 => ["http", "https"],
-            Self::Http2 => ["h2", "h2-tls"],
-            Self::Grpc => ["grpc", "grpc-tls"],
-        };
-        kinds[usize::from(has_tls)]
-    }
-}
 
 pub(super) struct Check {
     pub(super) line: usize,
@@ -115,17 +94,6 @@ impl Check {
     }
 }
 
-/// Returns the `alpn_protocols` of `owner`, unless there are none.
-pub(super) fn read_alpn(owner: Field<'_>) -> Option<Toml> {
-    let items = owner.list("alpn_protocols").into_iter();
-    // Envoy joins the items with commas and splits them again, so "h2,http/1.1" is two protocols.
-    let names = items
-        .filter_map(Field::as_text)
-        .flat_map(|it| it.split(','));
-    let names: Vec<&str> = names.filter(|name| !name.is_empty()).collect();
-    (!names.is_empty()).then(|| names.into())
-}
-
 fn read_timing(check: Field<'_>, keys: &mut KeyValues) {
     let [interval, timeout] = ["interval", "timeout"].map(|it| check.require(it)?.as_duration());
     let down = check.get("unhealthy_interval").and_then(Field::as_duration);
@@ -185,7 +153,7 @@ fn read_tcp(tcp: Field<'_>, keys: &mut KeyValues) -> Protocol {
     let request = send.and_then(Field::as_payload);
     let receive = tcp.list("receive");
     let proxy = tcp.get("proxy_protocol_config");
-    let proxy_version = proxy.map(super::transport::read_proxy_version);
+    let proxy_version = proxy.map(super::protocol::read_proxy_version);
     if receive.is_empty() {
         if let Some(field) = send.or(proxy) {
             field.remark(

@@ -11,10 +11,10 @@ use super::check::Check;
 use super::field::{Field, Scope, Unknown};
 use super::resources::Resources;
 use super::transport::{Binding, Transports};
-use crate::avoidance::Obstacle;
 use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::{KeyValues, join};
 use crate::options::Checks;
+use crate::proxy_server::Obstacle;
 use crate::remark::{ConvertError, Remark, Severity};
 
 /// The units of the conversion's work budget that are charged for each check of each origin.

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use toml::{Table, Value as Toml};
 
-use super::check::Protocol;
 use super::field::Field;
+use super::protocol::Protocol;
 use crate::keys::{KeyValues, literally, statuses};
 
 const METHODS: &[&str] = &[

@@ -10,6 +10,7 @@ mod field;
 mod http;
 pub(super) mod json;
 mod layout;
+mod protocol;
 mod resources;
 #[cfg(test)]
 mod tests;

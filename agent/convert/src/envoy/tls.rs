@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use toml::Value as Toml;
 
-use super::check::read_alpn;
 use super::field::{Field, Scope};
+use super::protocol::read_alpn;
 use super::resources::Resources;
 use crate::keys::KeyValues;
 

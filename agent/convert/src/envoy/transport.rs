@@ -7,8 +7,9 @@ use toml::Value as Toml;
 use watchfire_probe_core::limits::ALPN_NAMES;
 
 use super::budget::Budget;
-use super::check::{Check, Protocol};
+use super::check::Check;
 use super::field::{Field, Scope, Unknown};
+use super::protocol::{Protocol, read_proxy_version};
 use super::resources::Resources;
 use super::tls::Tls;
 use crate::converted::Converted;
@@ -186,16 +187,6 @@ fn write_alpn(check: &Check, alpn: Option<&Toml>, at: Field<'_>, keys: &mut KeyV
         if names.iter().any(|name| name.as_str() != Some("http/1.1")) {
             keys.set("alpn", names);
         }
-    }
-}
-
-/// Returns the version in a `ProxyProtocolConfig`.
-pub(super) fn read_proxy_version(config: Field<'_>) -> &'static str {
-    // A health check has no downstream connection whose TLVs it could pass through.
-    config.ignore(&["pass_through_tlvs"]);
-    match config.choice("version", &["V1", "V2"]) {
-        Some("V2") => "v2",
-        _ => "v1",
     }
 }
 

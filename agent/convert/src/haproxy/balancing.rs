@@ -6,9 +6,10 @@
 use std::collections::{HashMap, HashSet};
 
 use super::keywords::affects_balancing;
-use super::lexer::Line;
+use super::line::Line;
 use super::server::Server;
-use crate::avoidance::{AFFINITY, HASHING, Obstacle, SLOW_START};
+use crate::avoidance::SLOW_START;
+use crate::proxy_server::{AFFINITY, HASHING, Obstacle};
 
 /// The methods that only spread the load.
 const SPREADING: [&str; 5] = ["", "roundrobin", "static-rr", "leastconn", "random"];

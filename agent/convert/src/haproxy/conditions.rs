@@ -3,56 +3,12 @@
 //! Some conditions depend on HAProxy's build or environment. Their result is assumed, and it
 //! carries a [`Uncertainty`] that becomes a remark if a line in the block affects a check.
 
-use super::findings::Findings;
-use super::lexer::Line;
-use super::variables::{Guesses, Variables};
-use crate::remark::{ConvertError, Remark};
-
-/// The environment variable that specifies HAProxy's version, such as `3.2`. HAProxy sets the same
-/// variable when it runs.
-pub(super) const VERSION_VARIABLE: &str = "HAPROXY_BRANCH";
+use super::line::{Cause, Guesses, Line, Uncertainty};
+use super::variables::{VERSION_VARIABLE, Variables};
+use crate::remark::ConvertError;
 
 /// Maximum nesting of parentheses and negations. A deeper condition is not evaluated.
 const CONDITION_DEPTH: usize = 64;
-
-/// The reason why the converter had to assume the result of an `.if` or `.elif` condition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Uncertainty {
-    cause: Cause,
-    /// The line of the condition.
-    line: usize,
-    pub(super) guesses: Guesses,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Cause {
-    UnsetVariable,
-    NotEvaluated,
-}
-
-impl Uncertainty {
-    /// Adds a remark to `findings` that a health check depends on a condition with an assumed
-    /// result.
-    pub(super) fn record(self, findings: &mut Findings) {
-        findings.guesses |= self.guesses;
-        match self.cause {
-            Cause::UnsetVariable => findings.warn(Remark::new(
-                self.line,
-                "the condition affects health checks, and was evaluated with a variable that is \
-                 not set",
-                "if HAProxy runs with the variable, set it to the same value and convert again",
-            )),
-            Cause::NotEvaluated => findings.block(Remark::new(
-                self.line,
-                "the condition affects health checks, but cannot be evaluated without HAProxy",
-                format!(
-                    "for a version test, set {VERSION_VARIABLE} to HAProxy's version; otherwise \
-                     evaluate the condition with `haproxy -cc`, and replace it with 1 or 0"
-                ),
-            )),
-        }
-    }
-}
 
 /// The result of an `.if` or `.elif` condition, with the reason why it is uncertain, if it is.
 #[derive(Clone, Copy, Debug)]
@@ -164,7 +120,7 @@ impl Blocks {
     }
 }
 
-fn evaluate(line: &Line, variables: &Variables<'_>) -> ConditionResult {
+pub(super) fn evaluate(line: &Line, variables: &Variables<'_>) -> ConditionResult {
     let words: Vec<_> = line.words[1..].iter().map(|word| word.text()).collect();
     let text = words.join(" ");
     let mut parser = Parser {

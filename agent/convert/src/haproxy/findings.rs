@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::lexer::{Line, Word};
-use super::variables::Guesses;
+use super::line::{Cause, Guesses, Line, Uncertainty, Word};
+use super::variables::VERSION_VARIABLE;
 use crate::converted::Converted;
 use crate::remark::Remark;
 
@@ -87,7 +87,7 @@ impl Findings {
         reader: impl FnOnce(&mut Words<'a>, &mut Self) -> Result<T, Remark>,
     ) -> Option<T> {
         if let Some(uncertainty) = line.uncertainty {
-            uncertainty.record(self);
+            self.record_uncertainty(uncertainty);
         }
         if let Some(error) = &line.error {
             self.block(error.clone());
@@ -136,6 +136,28 @@ impl Findings {
             ));
         }
         result.map_err(|error| self.block(error)).ok()
+    }
+
+    /// Adds a remark that a health check depends on a condition with an assumed
+    /// result.
+    pub(super) fn record_uncertainty(&mut self, uncertainty: Uncertainty) {
+        self.guesses |= uncertainty.guesses;
+        match uncertainty.cause {
+            Cause::UnsetVariable => self.warn(Remark::new(
+                uncertainty.line,
+                "the condition affects health checks, and was evaluated with a variable that is \
+                 not set",
+                "if HAProxy runs with the variable, set it to the same value and convert again",
+            )),
+            Cause::NotEvaluated => self.block(Remark::new(
+                uncertainty.line,
+                "the condition affects health checks, but cannot be evaluated without HAProxy",
+                format!(
+                    "for a version test, set {VERSION_VARIABLE} to HAProxy's version; otherwise \
+                     evaluate the condition with `haproxy -cc`, and replace it with 1 or 0"
+                ),
+            )),
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
-use super::lexer::Line;
+use super::line::Line;
 
 const SECTIONS: &str = "acme backend cache crt-store defaults fcgi-app frontend global \
     healthcheck http-errors listen log-forward log-profile mailers peers program resolvers ring \

@@ -1,68 +1,11 @@
 //! Splits a configuration into lines of words, and applies quotes, escapes, variables and
 //! conditional blocks (configuration manual, sections 2.2 to 2.4).
 
-use std::borrow::Cow;
-
-use super::conditions::{Blocks, Uncertainty};
+use super::conditions::Blocks;
 use super::keywords::is_section;
-use super::variables::{Env, Environment, Guesses, Variables};
+use super::line::{Line, Word};
+use super::variables::{Env, Environment, Variables};
 use crate::remark::{ConvertError, Remark};
-
-/// One word of a line.
-#[derive(Debug, Default)]
-pub(super) struct Word {
-    pub(super) bytes: Vec<u8>,
-    /// The name of a variable in the word that is not set.
-    pub(super) unset: Option<String>,
-    /// The word with its unquoted variables expanded, if it has any. HAProxy expands them only in
-    /// addresses.
-    pub(super) as_address: Option<Box<Self>>,
-    pub(super) guesses: Guesses,
-}
-
-impl Word {
-    /// Returns the word as text, with U+FFFD for bytes that are not UTF-8.
-    pub(super) fn text(&self) -> Cow<'_, str> {
-        String::from_utf8_lossy(&self.bytes)
-    }
-
-    /// Returns the word for comparison with a keyword.
-    pub(super) fn keyword(&self) -> &str {
-        std::str::from_utf8(&self.bytes).unwrap_or("\u{fffd}")
-    }
-
-    pub(super) const fn is_empty(&self) -> bool {
-        self.bytes.is_empty() && self.unset.is_none()
-    }
-}
-
-/// A line of an HAProxy configuration, split into one or more words.
-#[derive(Debug, Default)]
-pub(super) struct Line {
-    /// The line number, counted from 1.
-    pub(super) number: usize,
-    pub(super) words: Vec<Word>,
-    pub(super) is_indented: bool,
-    /// The syntax error that ended the line early. It matters only if the line affects a check.
-    pub(super) error: Option<Remark>,
-    /// The uncertain `.if` or `.elif` condition that this line depends on, if there is one.
-    pub(super) uncertainty: Option<Uncertainty>,
-    /// Whether the line is in a conditional branch that the converter assumed is not taken.
-    pub(super) is_skipped: bool,
-    /// The guesses on which the enclosing conditions depend.
-    pub(super) guesses: Guesses,
-}
-
-impl Line {
-    /// Returns the word at `index`, or an empty string after the last word.
-    pub(super) fn word(&self, index: usize) -> &str {
-        self.words.get(index).map_or("", Word::keyword)
-    }
-
-    pub(super) fn contains(&self, keyword: &str) -> bool {
-        self.words.iter().any(|word| word.keyword() == keyword)
-    }
-}
 
 /// Splits each line of `text` into words and passes it to `accept`. Omits preprocessor directives,
 /// and the lines in conditional branches that are certainly not taken.

@@ -17,6 +17,7 @@ mod format;
 mod http;
 mod keywords;
 mod lexer;
+mod line;
 mod plan;
 mod proxy;
 pub(super) mod relevance;
@@ -39,16 +40,16 @@ use self::proxy::Proxy;
 use self::sections::Config;
 use self::server::Server;
 use self::variables::Env;
-use crate::avoidance::Obstacle;
 use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::KeyValues;
+use crate::proxy_server::Obstacle;
 use crate::remark::{ConvertError, Remark, Severity};
 use crate::{OwnCheckCause, ProxyServer};
 
 /// Converts the configuration `text`, with the environment variables from `env`.
 pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> {
     let config = sections::read(text, env)?;
-    let version = env(conditions::VERSION_VARIABLE).map(|it| conditions::version(&it));
+    let version = env(variables::VERSION_VARIABLE).map(|it| conditions::version(&it));
     let mut converter = Converter {
         config: &config,
         env,

@@ -9,7 +9,7 @@ use super::expect::Expect;
 use super::findings::{Findings, Words};
 use super::format::{self, Formats};
 use super::http::{self, Request};
-use super::lexer::Line;
+use super::line::Line;
 use super::tcp_check::{self, Steps};
 use super::variables::Env;
 use crate::keys::KeyValues;

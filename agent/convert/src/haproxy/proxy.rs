@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::findings::Findings;
 use super::keywords::mentions_checks;
-use super::lexer::Line;
+use super::line::Line;
 use super::plan::RuleSet;
 use super::server::{Server, Settings, SourceAddress};
-use crate::avoidance::Obstacle;
+use crate::proxy_server::Obstacle;
 use crate::remark::Remark;
 
 /// The options that select a kind of check.
@@ -91,10 +91,12 @@ impl ProxyBuilder {
         }
         let is_server = matches!(line.word(0), "server" | "server-template");
         if let Some(uncertainty) = line.uncertainty.filter(|_| line.is_skipped) {
-            return uncertainty.record(match is_server {
-                true => general,
-                false => &mut self.proxy.findings,
-            });
+            let findings = if is_server {
+                general
+            } else {
+                &mut self.proxy.findings
+            };
+            return findings.record_uncertainty(uncertainty);
         }
         let line = Rc::new(line);
         if is_server {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::findings::{Findings, Words, parse_duration};
 use super::keywords::{is_section, is_unrelated, mentions_checks, unrelated_server_values};
-use super::lexer::{self, Line};
+use super::lexer::{self};
+use super::line::Line;
 use super::proxy::{Proxy, ProxyBuilder};
 use super::server::{Server, Tls, read_verify};
 use super::variables::{Env, Environment};
@@ -101,8 +102,10 @@ impl Reader {
             return match section {
                 "global" => config.read_global(&line),
                 _ if is_unrelated(&line) => {}
-                "defaults" => uncertainty.record(&mut config.findings),
-                "backend" | "listen" | "healthcheck" => uncertainty.record(&mut config.general),
+                "defaults" => config.findings.record_uncertainty(uncertainty),
+                "backend" | "listen" | "healthcheck" => {
+                    config.general.record_uncertainty(uncertainty)
+                }
                 _ => {}
             };
         }
@@ -235,7 +238,7 @@ impl Config {
         if is_tls {
             let mut findings = std::mem::take(&mut self.global.tls.findings);
             match line.uncertainty.filter(|_| line.is_skipped) {
-                Some(uncertainty) => uncertainty.record(&mut findings),
+                Some(uncertainty) => findings.record_uncertainty(uncertainty),
                 None => {
                     findings.read(line, 1, |words, findings| {
                         // `Tls` records its own findings, so it borrows the list for this line.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::findings::{Findings, Words, leading_number};
 use super::keywords::{is_balancing_setting, unrelated_server_values};
-use super::lexer::Line;
+use super::line::Line;
 use crate::remark::{Remark, Severity};
 
 /// A `server` or `server-template` line.

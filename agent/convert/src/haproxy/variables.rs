@@ -3,8 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::conditions::{Uncertainty, VERSION_VARIABLE};
-use super::lexer::Line;
+use super::line::{Guesses, Line, Uncertainty};
 use crate::remark::ConvertError;
 
 /// Maximum total size of all expansions of variables in one configuration, in bytes. A
@@ -13,10 +12,6 @@ const EXPANSION_BYTES: usize = 16 << 20;
 
 /// A function that looks up an environment variable by name.
 pub(super) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
-
-/// A set of variables that were assumed to be unset, as bits that index [`Environment::unset`]. The
-/// last bit stands for all further variables.
-pub(super) type Guesses = u128;
 
 /// The environment that a conversion has assumed.
 #[derive(Default)]
@@ -242,3 +237,7 @@ impl<'a> Variables<'a> {
         ))
     }
 }
+
+/// The environment variable that specifies HAProxy's version, such as `3.2`. HAProxy sets the same
+/// variable when it runs.
+pub(super) const VERSION_VARIABLE: &str = "HAPROXY_BRANCH";

@@ -1,7 +1,8 @@
 //! Decides whether the settings of an upstream are known to be safe for early avoidance.
 
 use super::syntax::Directive;
-use crate::avoidance::{AFFINITY, HASHING, Obstacle, SLOW_START};
+use crate::avoidance::SLOW_START;
+use crate::proxy_server::{AFFINITY, HASHING, Obstacle};
 
 /// The directives of an upstream that only spread the load, or that do not affect balancing.
 const SAFE_DIRECTIVES: &str = "check check_http_expect_alive check_http_send check_keepalive_requests keepalive \

@@ -12,7 +12,6 @@ use std::rc::Rc;
 use glob::{MatchOptions, Pattern};
 use watchfire_config::followed::Mounts;
 
-use super::layout::Context;
 use super::report::Report;
 use super::syntax::{Directive, Lexer, Statement, syntax_error};
 use crate::options::Dependency;
@@ -523,4 +522,27 @@ fn is_log_line(line: &str) -> bool {
 
 fn is_same_file(left: &Path, right: &Path) -> bool {
     (left.canonicalize()).is_ok_and(|left| right.canonicalize().is_ok_and(|right| left == right))
+}
+
+/// The kind of block that directly contains a directive.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Context {
+    #[default]
+    Main,
+    Http,
+    Stream,
+    Upstream,
+    Other,
+}
+
+impl Context {
+    /// Returns the context inside the block `name` of this context.
+    pub(super) fn enter(self, name: &str) -> Self {
+        match (self, name) {
+            (Self::Main, "http") => Self::Http,
+            (Self::Main, "stream") => Self::Stream,
+            (_, "upstream") => Self::Upstream,
+            _ => Self::Other,
+        }
+    }
 }

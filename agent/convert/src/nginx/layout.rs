@@ -1,32 +1,9 @@
 //! Describes the main context of a configuration, to which `watchfire init` adds the module.
 
-use super::files::Files;
+use super::files::{Context, Files};
 use super::syntax::Directive;
 use super::upstream::enables_module;
 use crate::layout::{NginxBlock, NginxLayout};
-
-/// The kind of block that directly contains a directive.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Context {
-    #[default]
-    Main,
-    Http,
-    Stream,
-    Upstream,
-    Other,
-}
-
-impl Context {
-    /// Returns the context inside the block `name` of this context.
-    pub(super) fn enter(self, name: &str) -> Self {
-        match (self, name) {
-            (Self::Main, "http") => Self::Http,
-            (Self::Main, "stream") => Self::Stream,
-            (_, "upstream") => Self::Upstream,
-            _ => Self::Other,
-        }
-    }
-}
 
 /// Returns the layout of the top-level `directives`, which were parsed from `files`.
 pub(super) fn describe(directives: &[Directive], files: &Files) -> NginxLayout {

@@ -13,9 +13,9 @@ use super::tengine;
 use super::tracking::{Parameters, Scope};
 use super::verification::Handshake;
 use crate::ProxyServer;
-use crate::avoidance::Obstacle;
 use crate::converted::ConvertedOrigin;
 use crate::keys::{KeyValues, join};
+use crate::proxy_server::Obstacle;
 
 /// Directives that only control how requests are distributed, or how connections are cached.
 const BALANCING_DIRECTIVES: &str = "consistent_hash dynamic_resolve fair hash ip_hash keepalive \

@@ -6,8 +6,9 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::tokens::{Text, Token};
-use crate::avoidance::{AFFINITY, ALONE_IN_DIRECTORS, ALONE_IN_POOL, Obstacle, SLOW_START};
+use crate::avoidance::{ALONE_IN_DIRECTORS, ALONE_IN_POOL, SLOW_START};
 use crate::converted::Converted;
+use crate::proxy_server::{AFFINITY, Obstacle};
 
 /// The words that the arguments of a director's `backend()` may have. They select a hash of the URL.
 const SAFE_SELECTORS: [&str; 6] = ["by", "HASH", "URL", "resolve", "NOW", "LAZY"];

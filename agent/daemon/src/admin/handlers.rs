@@ -3,8 +3,8 @@
 //!
 //! Each route sets `operation_id`, so that `/openapi.json` does not depend on function names.
 
-use axum::extract::rejection::{JsonRejection, QueryRejection};
-use axum::extract::{ConnectInfo, Query, State};
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{ConnectInfo, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde::Serialize;
@@ -17,15 +17,13 @@ use watchfire_table::EntryName;
 
 use super::authorize::ApiError;
 use super::connection_limits::Caller;
+use super::extract::{JsonResult, QueryResult, bad_request, extract_query};
 use super::handles::Handles;
 use crate::credentials::admin_token::AccessLevel;
 use crate::explanation::explain_details;
 use crate::gossip::command::Command;
 use crate::gossip::why::{apply_recorded_spans, rewind_explanation};
 use crate::sources::request::{ControlRequest, ReloadScope};
-
-pub(super) type JsonResult<T> = Result<Json<T>, ApiError>;
-pub(super) type QueryResult<T> = Result<Query<T>, QueryRejection>;
 
 /// Returns `value` as a JSON response, or a 503 error if it is `None` because the agent is shutting
 /// down.
@@ -38,18 +36,6 @@ fn shutting_down_error() -> ApiError {
         StatusCode::SERVICE_UNAVAILABLE,
         "the agent is shutting down".into(),
     )
-}
-
-pub(super) fn bad_request(error: impl ToString) -> ApiError {
-    ApiError(StatusCode::BAD_REQUEST, error.to_string())
-}
-
-/// Returns the parsed query parameters, or a 400 response that describes the parse error.
-pub(super) fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
-    match query {
-        Ok(Query(query)) => Ok(query),
-        Err(rejection) => Err(bad_request(rejection.body_text())),
-    }
 }
 
 /// Returns the agent's status, including the POP's members, verdict counts and counters.

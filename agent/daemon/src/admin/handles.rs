@@ -1,9 +1,12 @@
 //! Bundles the channels and shared state that request handlers use.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::time::Instant;
+use watchfire_api::HostFaultStatus;
+use watchfire_probe::Statistics;
 
 use super::inspector::Inspector;
 use super::overrides::OverridesHandle;
@@ -11,7 +14,7 @@ use super::screen::ScreenService;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::status::{Snapshot, probe_counters_and_latencies};
 use crate::gossip::why::Explanation;
-use crate::limits::WHY_RESOLVE_TIMEOUT;
+use crate::limits::{OUTAGES_REPORTS, WHY_RESOLVE_TIMEOUT};
 use crate::sources::added::AddedOrigins;
 use crate::sources::reload::ConfigState;
 use crate::sources::request::Requests;
@@ -27,7 +30,7 @@ pub(crate) struct Handles {
     pub(crate) inspector: Arc<Inspector>,
     pub(crate) screens: Arc<ScreenService>,
     pub(crate) members: Arc<crate::member_history::MemberClient>,
-    pub(crate) outages: Arc<super::outages::OutageService>,
+    pub(crate) outages: Arc<OutageService>,
     /// The origins that were added at run time through the admin API.
     pub(crate) added: Arc<AddedOrigins>,
 }
@@ -68,7 +71,7 @@ impl Handles {
         let (counters, latencies) = probe_counters_and_latencies(&self.inspector.statistics.sum());
         status.counters.extend(counters);
         status.latencies = latencies;
-        status.local.host_faults = super::host::describe_faults(&self.inspector.statistics);
+        status.local.host_faults = describe_faults(&self.inspector.statistics);
         status.pop = self.inspector.recorder.labels().pop().map(str::to_owned);
         status.sync_processes = self.inspector.sync_monitor.statuses();
         status.integrations = self.inspector.sync_monitor.integrations();
@@ -120,5 +123,36 @@ impl Handles {
             snapshot
         };
         tokio::task::spawn_blocking(evaluate).await.ok()
+    }
+}
+
+/// Returns the faults of this host that the probe threads have detected.
+pub(super) fn describe_faults(statistics: &Statistics) -> Vec<HostFaultStatus> {
+    let faults = statistics.host_faults().into_iter().map(|fault| {
+        let mut status = HostFaultStatus::default();
+        (status.cause, status.subject) = (fault.key().to_owned(), fault.subject().to_owned());
+        (status.text, status.remedy) = (fault.to_string(), fault.remedy());
+        status
+    });
+    faults.collect()
+}
+
+/// Limits the work that the clients of the route cause.
+pub(crate) struct OutageService {
+    /// The earliest start of the next round of requests to the members.
+    pub(super) next_round: Mutex<Instant>,
+    /// The slots for reports of the whole POP, which hold the members' responses.
+    pub(super) rounds: Semaphore,
+    /// The slot for building a report, which takes a thread and a copy of this agent's history.
+    pub(super) builder: Arc<Semaphore>,
+}
+
+impl Default for OutageService {
+    fn default() -> Self {
+        Self {
+            next_round: Mutex::new(Instant::now()),
+            rounds: Semaphore::new(OUTAGES_REPORTS),
+            builder: Arc::new(Semaphore::new(1)),
+        }
     }
 }

@@ -10,8 +10,7 @@ use watchfire_api::{
     EventsAnswer, EventsQuery, Flapping, FlappingAnswer, HistoryQuery, ServerHistory, SpanKind,
 };
 
-use super::authorize::ApiError;
-use super::handlers::{JsonResult, QueryResult, bad_request, extract_query};
+use super::extract::{JsonResult, QueryResult, extract_query, parse_pattern};
 use super::handles::Handles;
 use crate::history::Query as JournalQuery;
 use crate::limits::{DETAIL_WAIT, EVENTS_PER_RESPONSE};
@@ -34,14 +33,6 @@ pub(super) struct EventsParameters {
 pub(super) struct FlappingParameters {
     since_ms: u64,
     until_ms: Option<u64>,
-}
-
-pub(super) fn parse_pattern(name: Option<&str>) -> Result<Option<glob::Pattern>, ApiError> {
-    name.map(glob::Pattern::new).transpose().map_err(|error| {
-        bad_request(format!(
-            "the origin name filter is not a valid glob pattern: {error}"
-        ))
-    })
 }
 
 impl Handles {

@@ -6,8 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use tokio::sync::Mutex;
-use watchfire_api::{HostDiagnosis, HostFaultStatus};
-use watchfire_probe::Statistics;
+use watchfire_api::HostDiagnosis;
 
 use super::authorize::ApiError;
 use super::handles::Handles;
@@ -37,15 +36,4 @@ pub(super) async fn diagnose_host(
         let message = format!("failed to test the agent's process: {error}");
         ApiError(StatusCode::INTERNAL_SERVER_ERROR, message)
     })
-}
-
-/// Returns the faults of this host that the probe threads have detected.
-pub(super) fn describe_faults(statistics: &Statistics) -> Vec<HostFaultStatus> {
-    let faults = statistics.host_faults().into_iter().map(|fault| {
-        let mut status = HostFaultStatus::default();
-        (status.cause, status.subject) = (fault.key().to_owned(), fault.subject().to_owned());
-        (status.text, status.remedy) = (fault.to_string(), fault.remedy());
-        status
-    });
-    faults.collect()
 }

@@ -7,6 +7,7 @@
 mod authorize;
 mod browser;
 pub(crate) mod connection_limits;
+mod extract;
 mod handlers;
 pub(crate) mod handles;
 mod history;

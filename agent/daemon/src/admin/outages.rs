@@ -6,41 +6,19 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 use watchfire_api::{HistoryQuery, OutageReport, OutagesQuery};
 use watchfire_config::pattern::matches_name;
 
 use super::authorize::ApiError;
-use super::handlers::{bad_request, extract_query};
+use super::extract::{bad_request, extract_query, parse_pattern};
 use super::handles::Handles;
-use super::history::parse_pattern;
 use crate::clock;
-use crate::limits::{OUTAGES_PER_RESPONSE, OUTAGES_REPORTS, OUTAGES_ROUND_INTERVAL};
+use crate::limits::{OUTAGES_PER_RESPONSE, OUTAGES_ROUND_INTERVAL};
 use crate::member_history::{MemberHistories, Share};
 use crate::outages::{Pools, build_report, select_gap_filler};
 
 const DEFAULT_LIMIT: usize = 1_000;
-
-/// Limits the work that the clients of the route cause.
-pub(crate) struct OutageService {
-    /// The earliest start of the next round of requests to the members.
-    next_round: Mutex<Instant>,
-    /// The slots for reports of the whole POP, which hold the members' responses.
-    rounds: Semaphore,
-    /// The slot for building a report, which takes a thread and a copy of this agent's history.
-    builder: Arc<Semaphore>,
-}
-
-impl Default for OutageService {
-    fn default() -> Self {
-        Self {
-            next_round: Mutex::new(Instant::now()),
-            rounds: Semaphore::new(OUTAGES_REPORTS),
-            builder: Arc::new(Semaphore::new(1)),
-        }
-    }
-}
 
 /// Lists the outages of the POP, and summarizes the downtime of origins and pools.
 ///

@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use prometheus_client::encoding::{NativeHistogram, NativeHistogramBuckets};
 
-use super::writer::us_to_seconds;
-
 /// The resolution of the native histogram. Each power of two is divided into 2^`SCHEMA` buckets, so
 /// a bucket is about 9% wide.
 const SCHEMA: i32 = 3;
@@ -73,6 +71,15 @@ impl NativeBuckets {
 fn bucket_index(us: u64) -> i32 {
     let per_doubling = f64::from(1 << SCHEMA);
     (us_to_seconds(us).log2() * per_doubling).ceil() as i32
+}
+
+pub(super) fn us_to_seconds(count: u64) -> f64 {
+    u64_to_f64(count) / 1e6
+}
+
+#[expect(clippy::cast_precision_loss, reason = "the first 15 digits are enough")]
+pub(super) const fn u64_to_f64(count: u64) -> f64 {
+    count as f64
 }
 
 #[cfg(test)]

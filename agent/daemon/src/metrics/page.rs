@@ -14,11 +14,9 @@ use watchfire_api::Status;
 use watchfire_core::counters::Counter;
 use watchfire_probe::{Stats, ThreadFault};
 
+use super::native::{u64_to_f64, us_to_seconds};
 use super::series::{ExportSelector, ExportedOrigins};
-use super::writer::{
-    EncodeResult, FamilyWriter, ms_to_seconds, ns_to_seconds, saturating_i64, u64_to_f64,
-    us_to_seconds,
-};
+use super::writer::{EncodeResult, FamilyWriter, ms_to_seconds, ns_to_seconds, saturating_i64};
 use crate::admin::inspector::Inspector;
 use crate::clock;
 use crate::gossip::Timings;

@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-use super::native::NativeBuckets;
+use super::native::{NativeBuckets, u64_to_f64, us_to_seconds};
 
 /// Upper bounds of the classic buckets of the probe histograms, in microseconds.
 const BUCKETS_US: [u64; 16] = [
@@ -210,17 +210,8 @@ pub(super) fn ms_to_seconds(count: u64) -> f64 {
     u64_to_f64(count) / 1e3
 }
 
-pub(super) fn us_to_seconds(count: u64) -> f64 {
-    u64_to_f64(count) / 1e6
-}
-
 pub(super) fn ns_to_seconds(count: u64) -> f64 {
     u64_to_f64(count) / 1e9
-}
-
-#[expect(clippy::cast_precision_loss, reason = "the first 15 digits are enough")]
-pub(super) const fn u64_to_f64(count: u64) -> f64 {
-    count as f64
 }
 
 #[cfg(test)]

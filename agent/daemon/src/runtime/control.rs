@@ -7,10 +7,8 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::MissedTickBehavior;
 use tracing_appender::non_blocking::ErrorCounter;
 use watchfire_config::AgentConfig;
 use watchfire_table::{Reader, TableError};
@@ -20,6 +18,7 @@ use super::access::MemberAccess;
 use super::disk_monitor::DiskMonitor;
 use super::error::ControlError;
 use super::listeners::Listeners;
+use super::seeds::new_interval;
 use super::signals::{SignalAction, Signals};
 use super::supervisor::Supervisor;
 use super::{address, seeds};
@@ -333,12 +332,6 @@ fn spawn_membership_tasks(config: &AgentConfig, peers: Peers, gossip: &Gossip) {
         persisted,
         commands.clone(),
     ));
-}
-
-pub(super) fn new_interval(period: Duration) -> tokio::time::Interval {
-    let mut every = tokio::time::interval(period);
-    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    every
 }
 
 async fn sleep_until_deadline(deadline: Option<tokio::time::Instant>) {

@@ -3,8 +3,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::MissedTickBehavior;
 use watchfire_config::{AgentConfig, GossipConfig, JoinName};
 use watchfire_core::overrides::PersistedOverrides;
 use watchfire_wire::timing::Backoff;
@@ -46,7 +48,7 @@ pub(super) async fn keep_peers_updated(
     seeds: watch::Sender<Vec<SocketAddr>>,
     commands: CommandSender,
 ) {
-    let mut period = super::control::new_interval(PEERS_PERSIST_INTERVAL);
+    let mut period = new_interval(PEERS_PERSIST_INTERVAL);
     loop {
         tokio::select! {
             _ = period.tick() => match commands.send_and_await_reply(Command::Peers).await {
@@ -166,4 +168,10 @@ fn log_lookup(name: &JoinName, result: &Result<Vec<SocketAddr>, String>) {
              addresses and retries"
         ),
     }
+}
+
+pub(super) fn new_interval(period: Duration) -> tokio::time::Interval {
+    let mut every = tokio::time::interval(period);
+    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    every
 }

@@ -51,7 +51,7 @@ pub(super) fn run_bench_command(subcommand: &BenchCommand) -> Result<(), Failure
 
 fn run_probe_benchmark(options: &BenchProbeOptions) -> Result<(), Failure> {
     let source = targets::Source::select(options);
-    options.validate(&source)?;
+    source.validate(options)?;
     watchfire_origin::raise_open_files()?;
     let runner = Runner::new(options, source)?;
     if options.sweep {

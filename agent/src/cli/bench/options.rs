@@ -3,14 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::PossibleValuesParser;
+use clap::builder::{PossibleValuesParser, RangedI64ValueParser};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches, value_parser};
 use watchfire_probe::{BenchRate, THREADS_MAX};
 use watchfire_probe_core::KIND_KEYS;
 use watchfire_probe_core::limits::{INTERVAL_MAX, INTERVAL_MIN, SLOTS, TIMEOUT_MAX, TIMEOUT_MIN};
 
-use super::targets::Source;
 use crate::cli::check::BackendName;
 use crate::cli::output::Format;
 use crate::cli::target::KindKeys;
@@ -65,7 +64,7 @@ pub(in crate::cli) struct BenchProbeOptions {
     )]
     pub(super) threads: Vec<u16>,
     /// Number of threads of the built-in test origins; by default, one for each probe thread
-    #[arg(long, value_name = "THREADS", value_parser = super::origins::parse_threads())]
+    #[arg(long, value_name = "THREADS", value_parser = parse_threads())]
     pub(super) origin_threads: Option<u16>,
     /// Pin the probe threads to these CPU cores, given as a comma-separated list
     #[arg(long, value_delimiter = ',')]
@@ -80,7 +79,7 @@ pub(in crate::cli) struct BenchProbeOptions {
     /// Interval of each check, so that a rate of R runs R times as many checks as the interval has
     /// seconds; by default, 1s or the timeout, whichever is longer
     #[arg(long, value_name = "TIME", value_parser = parse_interval)]
-    interval: Option<Duration>,
+    pub(super) interval: Option<Duration>,
     /// Maximum number of concurrent probes per thread
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u32).range(1..=SLOTS as i64))]
     pub(super) in_flight: u32,
@@ -103,35 +102,6 @@ pub(in crate::cli) struct BenchProbeOptions {
 }
 
 impl BenchProbeOptions {
-    /// Rejects options that contradict each other, or that could flood an origin by accident.
-    pub(super) fn validate(&self, source: &Source) -> Result<(), &'static str> {
-        let is_built_in = matches!(source, Source::BuiltIn(_));
-        if self.sweep && !is_built_in && self.max_rate.is_none() {
-            Err(
-                "a sweep of your own targets needs a ceiling, because it can overload them\n  \
-                 help: add --max-rate with the highest number of probes per second that they may \
-                 receive",
-            )
-        } else if !self.sweep && matches!(source, Source::Url(_)) && !self.given.contains("rate") {
-            Err(
-                "a URL needs an explicit rate, because the maximum rate can overload the origin\n  \
-                 help: add --rate with a number of probes per second, or --rate max",
-            )
-        } else if !self.sweep && self.threads.len() > 1 {
-            Err("--threads has several values\n  help: specify one number, or add --sweep")
-        } else if !self.sweep && self.rate == BenchRate::Max && self.interval.is_some() {
-            Err("checks have no interval at the maximum rate\n  \
-                 help: add --sweep or a numeric --rate, or remove --interval")
-        } else if !is_built_in && self.origin_threads.is_some() {
-            Err(
-                "--origin-threads applies only to the built-in test origins\n  \
-                 help: pass --threads to `watchfire bench origins` instead",
-            )
-        } else {
-            Ok(())
-        }
-    }
-
     /// Returns the duration of the measurement, or of each step of a sweep.
     pub(super) fn duration(&self) -> Duration {
         if self.sweep && !self.given.contains("duration") {
@@ -210,4 +180,8 @@ fn parse_time(text: &str, min: Duration, max: Duration) -> Result<Duration, Stri
         let [min, max] = [min, max].map(humantime::format_duration);
         format!("specify a time from {min} to {max}, such as 2s")
     })
+}
+
+pub(super) fn parse_threads() -> RangedI64ValueParser<u16> {
+    value_parser!(u16).range(1..=THREADS_MAX as i64)
 }

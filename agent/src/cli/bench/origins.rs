@@ -8,17 +8,15 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::builder::RangedI64ValueParser;
-use clap::{Args, ValueEnum, value_parser};
+use clap::{Args, ValueEnum};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
-use watchfire_origin::limits::THREADS_MAX;
 use watchfire_origin::{
     Farm, FarmEndpoint, FarmOptions, FarmTls, KernelCounts, Listen, OriginKind,
 };
 
 use super::limit::percent;
-use super::options::GivenOptions;
+use super::options::{GivenOptions, parse_threads};
 use super::origins_load::OriginsSample;
 use super::output_file::OutputFile;
 use super::signals::catch_stop_signals;
@@ -84,10 +82,6 @@ impl FarmProtocol {
             Self::Http | Self::Https => farm.counts().requests,
         }
     }
-}
-
-pub(super) fn parse_threads() -> RangedI64ValueParser<u16> {
-    value_parser!(u16).range(1..=THREADS_MAX as i64)
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {

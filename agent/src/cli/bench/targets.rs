@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use watchfire_origin::FarmTls;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::{CheckDraft, KIND_KEYS};
+use watchfire_probe::BenchRate;
 
 use super::options::BenchProbeOptions;
 use crate::cli::output::Failure;
@@ -29,6 +30,36 @@ impl Source {
             (None, Ok(count)) => Self::BuiltIn(count),
             (None, Err(_)) if targets.contains("://") => Self::Url(targets.clone()),
             (None, Err(_)) => Self::File(targets.into()),
+        }
+    }
+
+    /// Rejects options that contradict each other, or that could flood an origin by accident.
+    pub(super) fn validate(&self, options: &BenchProbeOptions) -> Result<(), &'static str> {
+        let is_built_in = matches!(self, Self::BuiltIn(_));
+        if options.sweep && !is_built_in && options.max_rate.is_none() {
+            Err(
+                "a sweep of your own targets needs a ceiling, because it can overload them\n  \
+                 help: add --max-rate with the highest number of probes per second that they may \
+                 receive",
+            )
+        } else if !options.sweep && matches!(self, Self::Url(_)) && !options.given.contains("rate")
+        {
+            Err(
+                "a URL needs an explicit rate, because the maximum rate can overload the origin\n  \
+                 help: add --rate with a number of probes per second, or --rate max",
+            )
+        } else if !options.sweep && options.threads.len() > 1 {
+            Err("--threads has several values\n  help: specify one number, or add --sweep")
+        } else if !options.sweep && options.rate == BenchRate::Max && options.interval.is_some() {
+            Err("checks have no interval at the maximum rate\n  \
+                 help: add --sweep or a numeric --rate, or remove --interval")
+        } else if !is_built_in && options.origin_threads.is_some() {
+            Err(
+                "--origin-threads applies only to the built-in test origins\n  \
+                 help: pass --threads to `watchfire bench origins` instead",
+            )
+        } else {
+            Ok(())
         }
     }
 

@@ -3,8 +3,8 @@
 use watchfire_api::Status;
 use watchfire_daemon::explanation::format_certificate_expiry;
 
-use crate::cli::history::format_timestamp;
 use crate::cli::text::{count_with_noun, format_age};
+use crate::cli::time::format_timestamp;
 
 pub(super) fn describe(status: &Status) -> Vec<String> {
     let mut lines = Vec::new();

@@ -6,10 +6,10 @@ use super::{
     HistoryLimits, format_field, format_runbook_field, format_span, format_spans,
     format_timeout_advice, format_transitions, op_display_name, owner_or_none,
 };
-use crate::cli::history::format_timestamp;
 use crate::cli::probe_history;
 use crate::cli::span_events::{describe_state, format_length};
 use crate::cli::text::{format_expiry_suffix, format_reason_suffix};
+use crate::cli::time::format_timestamp;
 
 /// Returns the lines that explain the verdict that the origin had at the Unix time `at_ms`.
 pub(super) fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<String> {

@@ -4,7 +4,8 @@ use watchfire_probe::{HostFault, KIND_KEYS};
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::Page;
-use crate::metrics::writer::{EncodeResult, FamilyWriter, LabelledHistogram, us_to_seconds};
+use crate::metrics::native::us_to_seconds;
+use crate::metrics::writer::{EncodeResult, FamilyWriter, LabelledHistogram};
 
 impl Page {
     pub(super) fn encode_probe_stats(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {

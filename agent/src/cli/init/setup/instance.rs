@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use watchfire_convert::Program;
 
 use super::invocation::{Arguments, NginxBuild, find_default_vcl_path, has_name_of, read_file};
-use super::package::describe_package;
+use super::packaged::describe_package;
 use super::process::{Process, is_same_file};
 
 #[derive(Clone, Debug)]

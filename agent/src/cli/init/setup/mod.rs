@@ -8,12 +8,14 @@
 //! doubt, the setup records a [`Gap`], and the steps list only the lines to add.
 
 mod comparison;
+mod executable;
 mod gap;
 mod identity;
 mod instance;
 mod invocation;
 mod mounts;
 mod package;
+mod packaged;
 mod process;
 mod program;
 mod unit;

@@ -4,17 +4,17 @@
 //! `make install` renames it, and a deployment can change a symlink or the unit. A module fits only one of them.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::geteuid;
 use watchfire_convert::Program;
 
+use super::executable::{identify, search};
 use super::gap::Gap;
 use super::instance::Instance;
-use super::invocation::has_name_of;
-use super::process::{Process, is_same_file};
+use super::process::is_same_file;
 use super::unit::Unit;
 
 /// Returns the executable that both runs now and will start next. HAProxy has no module, and a reload
@@ -66,28 +66,6 @@ pub(super) fn find_next(instance: &Instance, unit: Option<&Unit>) -> Result<Path
     Ok(own)
 }
 
-/// Returns the proxy's `path` without symlinks, unless it is another program than the proxy. A script can
-/// start the proxy under its own name.
-pub(super) fn identify(instance: &Instance, path: &Path) -> Option<PathBuf> {
-    let path = instance.process.canonicalize(path);
-    let file = instance.process.enter(&path);
-    let is_proxy = has_name_of(instance.proxy, path.file_name()?.to_str()?) && is_executable(&file);
-    (is_proxy || !file.exists()).then_some(path)
-}
-
-/// Returns the first program with this `name` in the `directories` of `process`.
-pub(super) fn search<'a>(
-    process: &Process,
-    directories: impl Iterator<Item = &'a str>,
-    name: &Path,
-) -> Option<PathBuf> {
-    let mut paths = directories.map(|directory| process.resolve(&Path::new(directory).join(name)));
-    paths.find(|path| {
-        let file = process.enter(path).metadata();
-        file.is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0)
-    })
-}
-
 /// Returns the path for which the first word of the command line stands, if that is known.
 fn find_by_name(instance: &Instance) -> Option<PathBuf> {
     let (name, process) = (Path::new(instance.arguments.program()), &instance.process);
@@ -103,14 +81,6 @@ fn find_by_name(instance: &Instance) -> Option<PathBuf> {
     // The process may have changed its directory, and nginx overwrites its environment.
     candidates.push(process.program()?.with_file_name(name.file_name()?));
     (candidates.into_iter()).find(|path| process.enter(path).is_file())
-}
-
-/// Returns whether `path` is a regular file in the ELF format.
-fn is_executable(path: &Path) -> bool {
-    let mut magic = [0; 4];
-    path.is_file()
-        && File::open(path).is_ok_and(|mut file| file.read_exact(&mut magic).is_ok())
-        && magic == *b"\x7fELF"
 }
 
 /// Returns whether two regular files are equal, as they are after a package was installed again.

@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 
 use watchfire_convert::Program;
 
+use super::executable::{identify, search};
 use super::gap::Gap;
 use super::instance::Instance;
 use super::invocation::{Arguments, has_name_of, is_name_of};
 use super::process::{Process, is_same_file};
-use super::program::{identify, search};
 
 /// The directory that exists if systemd runs this server, as in sd_booted(3).
 const SYSTEMD_DIR: &str = "/run/systemd/system";

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use openssl::x509::X509;
 
-use super::handshake::TlsLibrary;
 use super::validity::Validity;
 use crate::limits::{TLS_PARSED_INTERMEDIATES, TLS_VERIFIED_CHAINS};
 use crate::thread_cell::ThreadCell;
@@ -132,6 +131,15 @@ impl<V, const CAPACITY: usize> DigestMap<V, CAPACITY> {
         }
         self.entries.insert(key, value);
     }
+}
+
+/// The TLS library that a session uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TlsLibrary {
+    /// The rustls library, which is tried first.
+    Rustls,
+    /// The OpenSSL library, which is the fallback.
+    Openssl,
 }
 
 #[cfg(test)]

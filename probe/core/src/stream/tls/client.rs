@@ -4,16 +4,16 @@ use core::hash::Hash;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use rustls::ClientConfig;
 use watchfire_wire::{Time, Unmeasured};
 
-use super::cache::{ChainCache, Digest};
-use super::handshake::{HandshakeStart, TlsLibrary};
+use super::cache::{ChainCache, Digest, TlsLibrary};
+use super::handshake::HandshakeStart;
 use super::memory::TlsMemory;
 use super::options::TlsOptions;
+use super::profile::Profile;
 use super::spec::TlsSpec;
 use super::trust::TrustStore;
-use super::{Connection, Session, TlsContext, openssl_backend, rustls_backend};
+use super::{Connection, Session, TlsContext, rustls_backend};
 use crate::outcome::Outcome;
 
 /// Starts the TLS handshakes of one probe thread. If the trusted roots change, this value is
@@ -27,18 +27,6 @@ pub(crate) struct TlsClient {
     /// The TLS configurations that checks share, keyed by the `verify` setting and the digest of
     /// the TLS options.
     profiles: Registry<(bool, Option<[u8; 16]>), Profile>,
-}
-
-/// The configuration of all checks that have the same TLS options.
-#[derive(Debug)]
-pub(super) struct Profile {
-    /// The trusted certificates, or `None` if certificates are not verified.
-    pub(super) trust: Option<Arc<TrustStore>>,
-    pub(super) chains: Arc<ChainCache>,
-    /// The rustls configuration, or `None` if rustls does not support the options.
-    pub(super) rustls: Option<ClientConfig>,
-    /// The client certificate, which is parsed for the first OpenSSL handshake.
-    pub(super) identity: OnceLock<Option<openssl_backend::Identity>>,
 }
 
 impl TlsClient {

@@ -18,15 +18,6 @@ pub(super) struct HandshakeStart<'a> {
     pub(super) wall_s: u64,
 }
 
-/// The TLS library that a session uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TlsLibrary {
-    /// The rustls library, which is tried first.
-    Rustls,
-    /// The OpenSSL library, which is the fallback.
-    Openssl,
-}
-
 /// The state of a TLS stream after it has processed received bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamState {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use watchfire_wire::{CheckId, Reason, Time};
 
-use super::client::Profile;
-use super::handshake::TlsLibrary;
+use super::cache::TlsLibrary;
+use super::profile::Profile;
 use super::{openssl_backend, rustls_backend};
 use crate::limits::{TLS_FULL_EVERY, TLS_FULL_SPREAD, TLS_OPENSSL_FALLBACK_PERIOD};
 use crate::outcome::Outcome;

@@ -22,6 +22,7 @@ mod memory;
 mod openssl_backend;
 mod opportunistic;
 mod options;
+mod profile;
 mod rustls_backend;
 mod session_info;
 mod spec;
@@ -39,8 +40,9 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use watchfire_wire::Unmeasured;
 
+pub(crate) use self::cache::TlsLibrary;
 pub(crate) use self::client::TlsClient;
-pub(crate) use self::handshake::{StreamState, TlsLibrary};
+pub(crate) use self::handshake::StreamState;
 pub(crate) use self::memory::TlsMemory;
 pub use self::openssl_backend::{ResumableSession, Resume};
 pub(crate) use self::opportunistic::OpportunisticTls;

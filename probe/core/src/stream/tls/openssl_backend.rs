@@ -1,26 +1,24 @@
 //! The OpenSSL backend. It uses the system's defaults, so it accepts the same origins as HAProxy
 //! and nginx on this host.
 
-use core::fmt;
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use openssl::error::ErrorStack;
 use openssl::ex_data::Index;
-use openssl::pkey::{PKey, Private};
 use openssl::ssl::{
     ErrorCode, ShutdownState, Ssl, SslContext, SslContextBuilder, SslContextRef, SslMethod,
     SslMode, SslRef, SslSession, SslSessionCacheMode, SslSessionRef, SslStream, SslVerifyMode,
     SslVersion,
 };
-use openssl::x509::{X509, X509VerifyResult};
+use openssl::x509::X509VerifyResult;
 use watchfire_wire::{Reason, Unmeasured};
 
-use super::client::Profile;
 use super::errors;
 use super::handshake::{HandshakeStart, StreamState};
-use super::options::{ClientIdentity, MinVersion, alpn_offer};
+use super::options::{MinVersion, alpn_offer};
+use super::profile::{Identity, Profile};
 use super::session_info::{Certificate, SessionInfo};
 use super::trust::{Rules, TrustStore};
 use super::validity::not_after_s;
@@ -72,28 +70,6 @@ pub(super) struct OpensslState {
     last: Option<Arc<SessionCell>>,
     /// The cell for a chain that fails verification, or `None` unless the probe is being displayed.
     rejected_chain: Option<Arc<ThreadCell<Vec<Certificate>>>>,
-}
-
-/// A parsed client certificate chain and its private key.
-pub(super) struct Identity {
-    chain: Vec<X509>,
-    key: PKey<Private>,
-}
-
-impl fmt::Debug for Identity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Identity").finish_non_exhaustive()
-    }
-}
-
-impl Identity {
-    fn parse(client: &ClientIdentity) -> Result<Self, ErrorStack> {
-        let chain = client.chain.iter().map(|der| X509::from_der(der));
-        Ok(Self {
-            chain: chain.collect::<Result<_, _>>()?,
-            key: PKey::private_key_from_pem(client.key_pem())?,
-        })
-    }
 }
 
 impl OpensslContext {

@@ -19,9 +19,9 @@ use rustls::{
 };
 use watchfire_wire::{Reason, Unmeasured};
 
-use super::cache::{ChainCache, Inputs};
+use super::cache::{ChainCache, Inputs, TlsLibrary};
 use super::errors;
-use super::handshake::{HandshakeStart, StreamState, TlsLibrary};
+use super::handshake::{HandshakeStart, StreamState};
 use super::options::{DEFAULT_ALPN, MinVersion, TlsOptions, alpn_offer};
 use super::session_info::{Certificate, SessionInfo};
 use super::trust::{TrustStore, WallClock};

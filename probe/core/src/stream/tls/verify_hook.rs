@@ -7,8 +7,7 @@ use openssl::ssl::{Ssl, SslContextBuilder, SslRef};
 use openssl::stack::StackRef;
 use openssl::x509::{X509, X509Ref, X509StoreContext, X509StoreContextRef};
 
-use super::cache::{ChainCache, Inputs};
-use super::handshake::TlsLibrary;
+use super::cache::{ChainCache, Inputs, TlsLibrary};
 use super::trust::TrustStore;
 use super::validity::Validity;
 
