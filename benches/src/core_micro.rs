@@ -81,7 +81,7 @@ fn remembered_ns(touched: usize) -> f64 {
         for n in first..first + TOGETHER {
             let place = n * 7_919 % TRACED;
             probed.push(black_box(EndedProbe {
-                place,
+                check_index: place,
                 check: checks[place as usize],
                 at,
                 outcome: Outcome::Pass,
@@ -90,7 +90,7 @@ fn remembered_ns(touched: usize) -> f64 {
                     total_us: 400 + n % 900,
                     ..Phases::default()
                 },
-                turned: None,
+                transition: None,
             }));
         }
         at += Duration::from_micros(200);

@@ -44,7 +44,8 @@ pub struct MemberVote {
     pub node: String,
     /// The vote: `pass`, `fail` or `silent`. A vote is `silent` if the member could not probe the
     /// origin or did not reply in time.
-    pub said: String,
+    #[serde(rename = "said")]
+    pub vote: String,
 }
 
 impl Record {
@@ -59,7 +60,7 @@ impl Record {
 
 /// An origin whose verdict changed more than once in the requested period.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Flapper {
+pub struct FlappingOrigin {
     /// The origin's name.
     pub origin: String,
     /// The number of verdict changes in the requested period.

@@ -33,7 +33,8 @@ pub struct HostDiagnosis {
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 pub struct HostFinding {
     /// The subject of the test, such as `open files`.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub subject: String,
     /// The severity: `ok`, `advice` or `wrong`.
     pub weight: String,
     /// A description of the observed state.

@@ -26,7 +26,7 @@ mod why;
 
 pub use client::{AdminError, call_agent, fetch_host_diagnosis, fetch_outages, fetch_route};
 pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
-pub use events::{Flapper, MemberVote, Record};
+pub use events::{FlappingOrigin, MemberVote, Record};
 pub use explanation::{Explanation, Fact};
 pub use gossip::GossipFault;
 pub use history::{HistoryQuery, HistorySpan, RecordedPeriod, ServerHistory, SpanKind};

@@ -20,7 +20,8 @@ pub struct OverrideRequest {
     /// 0. If the field is omitted, the operation does not expire.
     pub for_ms: Option<u64>,
     /// The operator's reason for the request, as free text.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }
 
 /// The result of an accepted override request.
@@ -57,9 +58,11 @@ pub struct OverrideStatus {
     /// True if the named origin is configured on this agent. The value is always true for a freeze.
     pub known_here: bool,
     /// The user who made the request and the member that received it, as `USER@MEMBER`.
-    pub who: String,
+    #[serde(rename = "who")]
+    pub operator: String,
     /// The reason that the operator gave for the request.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
     /// The time of the request, in Unix milliseconds.
     pub at_ms: u64,
     /// The time at which the operation expires, in Unix milliseconds, or null if it does not

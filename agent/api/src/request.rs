@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::events::{Flapper, Record};
+use crate::events::{FlappingOrigin, Record};
 use crate::origins::NewOrigin;
 use crate::overrides::OverrideRequest;
 use crate::screen::ScreenQuery;
@@ -130,7 +130,7 @@ pub struct EventsAnswer {
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 pub struct FlappingAnswer {
     /// The flapping origins, sorted by their number of transitions in descending order.
-    pub origins: Vec<Flapper>,
+    pub origins: Vec<FlappingOrigin>,
 }
 
 /// The confirmation of a successful request.
@@ -138,5 +138,6 @@ pub struct FlappingAnswer {
 #[schema(as = Sentence)]
 pub struct ConfirmationResponse {
     /// A human-readable description of what the agent did.
-    pub done: String,
+    #[serde(rename = "done")]
+    pub message: String,
 }

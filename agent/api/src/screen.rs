@@ -14,8 +14,8 @@ use crate::status::{Braked, Latency, MemberStatus};
 #[serde(default, deny_unknown_fields)]
 pub struct ScreenQuery {
     /// The `life` field of the previous response. Omit this parameter in the first request.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub life: Option<String>,
+    #[serde(rename = "life", skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
     /// The `version` field of the previous response.
     pub version: u64,
     /// The `last` field of the previous response.
@@ -29,22 +29,26 @@ pub struct ScreenQuery {
 pub struct Screen {
     /// An identifier that changes when the agent restarts. Two `version` values are comparable only
     /// if they have the same identifier.
-    pub life: String,
+    #[serde(rename = "life")]
+    pub instance: String,
     /// The version of the origin list. Pass this value in the next request to receive only later
     /// changes.
     pub version: u64,
     /// True if `origins` contains the full list, and false if it contains only the changes since
     /// the requested version.
-    pub whole: bool,
+    #[serde(rename = "whole")]
+    pub is_complete: bool,
     /// The new or changed origins, in no particular order.
     pub origins: Rows,
     /// The names of the origins that were removed since the requested version.
-    pub gone: Vec<String>,
+    #[serde(rename = "gone")]
+    pub removed: Vec<String>,
     /// The number of origins that were omitted because the response is limited in size. Origins
     /// that are Up are omitted first.
     pub left_out: usize,
     /// True if the agent is still updating the heartbeat of its shared-memory table.
-    pub fresh: bool,
+    #[serde(rename = "fresh")]
+    pub is_table_fresh: bool,
     /// The most recent transitions after the requested `last` sequence number, oldest first.
     pub events: Vec<Record>,
     /// The sequence number of the latest transition. Pass this value in the next request.
@@ -154,7 +158,8 @@ pub struct AgentSummary {
     pub overrides: OverridesStatus,
     /// The most recent active overrides of origins, up to 200. The counts in `overrides` include
     /// all active overrides.
-    pub given: Vec<OverrideStatus>,
+    #[serde(rename = "given")]
+    pub recent_overrides: Vec<OverrideStatus>,
     /// This server's own view of the origins, where it differs from the POP's.
     #[serde(default)]
     pub local: crate::LocalStatus,

@@ -254,7 +254,8 @@ pub struct HeldStatus {
     /// The path of the origins file, or the URL of the control plane.
     pub file: String,
     /// The error message that explains why the agent has not applied the content.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub error: String,
     /// The time at which the problem began, in Unix milliseconds.
     pub since_ms: u64,
     /// True if the agent continues to use the last valid content of this file or control plane.

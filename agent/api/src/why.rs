@@ -16,7 +16,7 @@ pub struct Why {
     /// The origin's check. If the origin has several checks, this is the one that determines the
     /// combined verdict.
     #[serde(flatten)]
-    pub decides: CheckWhy,
+    pub deciding_check: CheckWhy,
     /// The number of the origin's checks that must pass, such as `all`, `any` or `at least 2`. The
     /// value is null if the origin has only one check.
     #[serde(default)]
@@ -51,8 +51,8 @@ pub struct Why {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
 pub struct CheckWhy {
     /// The check's name within the origin, or null if the origin has only one check.
-    #[serde(default)]
-    pub called: Option<String>,
+    #[serde(rename = "called", default)]
+    pub check_name: Option<String>,
     /// The check's ID, as 32 hexadecimal digits.
     pub check: String,
     /// A human-readable summary of the check's definition.
@@ -62,7 +62,8 @@ pub struct CheckWhy {
     /// The reason key for the verdict, such as `connect_refused`.
     pub reason: String,
     /// A human-readable description of the reason for the verdict.
-    pub because: String,
+    #[serde(rename = "because")]
+    pub explanation: String,
     /// The time at which the verdict last changed, in Unix milliseconds.
     pub since_ms: u64,
     /// The name of the member that decided the verdict, or an empty string if no member has
@@ -220,7 +221,8 @@ pub struct AnswerRecord {
     /// The reason key for the verdict, such as `bad_status`.
     pub reason: String,
     /// A human-readable description of the reason for the verdict.
-    pub because: String,
+    #[serde(rename = "because")]
+    pub explanation: String,
     /// The TLS library's error message if the probe failed in TLS, and otherwise null.
     pub tls: Option<String>,
     /// The beginning of the origin's response, with secrets removed and unprintable bytes escaped.
@@ -263,7 +265,8 @@ pub struct MemberProbeResult {
     /// The reason key for the outcome, or null if the member did not reply in time.
     pub reason: Option<String>,
     /// A human-readable description of the probe's result.
-    pub because: String,
+    #[serde(rename = "because")]
+    pub explanation: String,
     /// The response's status code, or null if the probe received none.
     pub status: Option<u16>,
     /// True if the probe passed but matched one of the check's `degraded_*` conditions.
@@ -278,7 +281,8 @@ pub struct MemberProbeResult {
     /// The total duration of the probe, in microseconds.
     pub total_us: Option<u32>,
     /// True if this member owns the check, so that its probes determine the POP's verdict.
-    pub decides: bool,
+    #[serde(rename = "decides")]
+    pub is_owner: bool,
 }
 
 /// The complete response of `GET /v1/why`.

@@ -351,9 +351,9 @@ impl AgentConfig {
         let source = Source::read(&self.file)?;
         let config = Self::parse(&source, Some(self), self.gossip.preferred_version())?;
         if source.is_unterminated() && config.lacks_sources_of(self) {
-            let what = "the file ends in the middle of a line and would lose a source of origins, so it may be truncated";
+            let message = "the file ends in the middle of a line and would lose a source of origins, so it may be truncated";
             let hint = "if the file is complete, end it with a newline";
-            return Err(ConfigError::for_file(&self.file, what, hint).into());
+            return Err(ConfigError::for_file(&self.file, message, hint).into());
         }
         if config.host_errors.is_empty() {
             Ok(config)

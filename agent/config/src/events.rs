@@ -214,20 +214,20 @@ fn parse_webhook_config(
     raw: &RawWebhook,
 ) -> Result<WebhookConfig, ConfigError> {
     let url = HttpUrl::parse(raw.url.get_ref()).map_err(|error| {
-        let what = format!("events.webhook.url is not a valid HTTP URL: {error}");
+        let message = format!("events.webhook.url is not a valid HTTP URL: {error}");
         source.error(
             raw.url.span(),
-            what,
+            message,
             error.hint("https://events.example/watchfire"),
         )
     })?;
     let mut headers = HeaderMap::new();
     if let Some(file) = &raw.headers_file {
         let lines = read_headers_file(&base.join(file.get_ref()));
-        let lines = lines.map_err(|error| source.error(file.span(), error.what, error.hint))?;
+        let lines = lines.map_err(|error| source.error(file.span(), error.message, error.hint))?;
         let hint = "write one \"Name: value\" header per line";
-        headers =
-            to_sensitive_headers(lines).map_err(|what| source.error(file.span(), what, hint))?;
+        headers = to_sensitive_headers(lines)
+            .map_err(|message| source.error(file.span(), message, hint))?;
     }
     Ok(WebhookConfig {
         url,
@@ -320,7 +320,7 @@ mod tests {
             "secrets are not shown"
         );
         assert_eq!(read("").unwrap(), EventsConfig::default());
-        for (text, line, what) in [
+        for (text, line, message) in [
             (
                 "[webhook]\nurl = \"ftp://key@x/\"\n",
                 ":2",
@@ -357,7 +357,7 @@ mod tests {
             ),
         ] {
             let error = read(text).unwrap_err();
-            assert!(error.contains(line) && error.contains(what), "{error}");
+            assert!(error.contains(line) && error.contains(message), "{error}");
             assert!(!error.contains("key@"), "{error}");
         }
     }

@@ -191,20 +191,20 @@ pub(crate) fn parse_followed(
             let is_valid = path.get_ref().starts_with('/')
                 && path.get_ref().bytes().all(|byte| byte.is_ascii_graphic());
             if raw.kind != Proxy::Nginx || !is_valid {
-                let what = "origins.follow.health_path applies only to nginx, and must be a path without spaces";
+                let message = "origins.follow.health_path applies only to nginx, and must be a path without spaces";
                 return Err(source.error(
                     path.span(),
-                    what,
+                    message,
                     "use a path such as \"/health\", or remove it",
                 ));
             }
             proxy.health_path = Some(path.get_ref().clone());
         }
         if let Some((inner, outer)) = raw.mounts.iter().find(|it| !it.0.starts_with('/')) {
-            let what =
+            let message =
                 format!("the key {inner:?} in origins.follow.mounts is not an absolute path");
             let hint = "use the path in the proxy as the key, and the agent's path as the value";
-            return Err(source.error(outer.span(), what, hint));
+            return Err(source.error(outer.span(), message, hint));
         }
         let locate = |outer: &Spanned<PathBuf>| {
             let outer = base.join(outer.get_ref());
@@ -215,7 +215,7 @@ pub(crate) fn parse_followed(
             .iter()
             .map(|(inner, outer)| (inner.into(), locate(outer))))
         .collect();
-        let error = |what: &str, hint| Err(source.error(raw.files.span(), what, hint));
+        let error = |message: &str, hint| Err(source.error(raw.files.span(), message, hint));
         if files.is_empty() || files.len() > 1 && raw.kind != Proxy::Haproxy {
             return error(
                 "origins.follow.files must have one path, or several for HAProxy",
@@ -229,8 +229,9 @@ pub(crate) fn parse_followed(
             );
         }
         if all.len() == PROXY_SOURCES {
-            let what = format!("there are more than {PROXY_SOURCES} [[origins.follow]] sections");
-            return error(&what, "remove some of the sections");
+            let message =
+                format!("there are more than {PROXY_SOURCES} [[origins.follow]] sections");
+            return error(&message, "remove some of the sections");
         }
         all.push(Followed {
             proxy,

@@ -311,7 +311,7 @@ impl RawGossip {
             }
             Some(text) => Some(
                 Selector::parse(text.get_ref())
-                    .map_err(|(what, hint)| source.error(text.span(), what, hint))?,
+                    .map_err(|(message, hint)| source.error(text.span(), message, hint))?,
             ),
         };
         Ok(Some(Detection {
@@ -337,9 +337,9 @@ impl RawGossip {
             )
         });
         let selected = addresses.and_then(|addresses| detection.select(&addresses));
-        selected.map_err(|(what, hint)| match &self.interface {
-            Some(text) => source.error(text.span(), what, hint),
-            None => ConfigError::for_file(source.path(), what, hint),
+        selected.map_err(|(message, hint)| match &self.interface {
+            Some(text) => source.error(text.span(), message, hint),
+            None => ConfigError::for_file(source.path(), message, hint),
         })
     }
 
@@ -381,7 +381,7 @@ impl RawGossip {
         if self.key_file.is_some() || self.insecure || bind.ip().is_loopback() {
             return Ok(());
         }
-        let what = |subject: &str| {
+        let message = |subject: &str| {
             format!(
                 "{subject} needs a key; without a key, any host that can reach this address \
                  could forge verdicts"
@@ -390,8 +390,10 @@ impl RawGossip {
         let hint = "create a key with `watchfire key new FILE` and set key_file = \"FILE\", or \
                     set insecure = true to run without a key";
         Err(match &self.bind {
-            Some(text) => source.error(text.span(), what(&format!("gossip on {bind}")), hint),
-            None => ConfigError::for_file(source.path(), what("gossip on a network address"), hint),
+            Some(text) => source.error(text.span(), message(&format!("gossip on {bind}")), hint),
+            None => {
+                ConfigError::for_file(source.path(), message("gossip on a network address"), hint)
+            }
         })
     }
 }

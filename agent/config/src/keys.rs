@@ -225,9 +225,9 @@ pub(super) struct Layers<'a> {
     /// The path of `agent.toml`, if the agent's defaults come from a file.
     agent_file: Option<&'a Path>,
     /// The byte range of the check's table in the origins file.
-    place: Range<usize>,
+    span: Range<usize>,
     /// The name of the named check that this check uses, if any.
-    called: Option<&'a str>,
+    check_name: Option<&'a str>,
     taken: ConsumedKeys,
     /// Returns the fallback value for a key that no layer sets.
     fallback: fn(&str) -> Option<KeyValue>,
@@ -247,7 +247,7 @@ impl<'a> Layers<'a> {
     ) -> Result<Self, ConfigError> {
         let own = &origin.get_ref().keys;
         let mut tables = Vec::with_capacity(4);
-        let mut called = None;
+        let mut check_name = None;
         let level = match check {
             None => KeyLevel::Check,
             Some(check) => {
@@ -255,7 +255,7 @@ impl<'a> Layers<'a> {
                 if let Some((name, used)) =
                     inherited.named.resolve_use_key(source, check.get_ref())?
                 {
-                    called = Some(name);
+                    check_name = Some(name);
                     tables.push((KeyLevel::Check, used));
                 }
                 KeyLevel::Origin
@@ -263,7 +263,7 @@ impl<'a> Layers<'a> {
         };
         tables.push((level, own));
         if let Some((name, used)) = inherited.named.resolve_use_key(source, own)? {
-            called.get_or_insert(name);
+            check_name.get_or_insert(name);
             tables.push((level, used));
         }
         tables.extend([
@@ -276,8 +276,8 @@ impl<'a> Layers<'a> {
             bits: tables.iter().fold(0, |bits, it| bits | it.1.bloom_bits()),
             tables,
             agent_file: inherited.agent.by.as_deref(),
-            place: check.map_or_else(|| origin.span(), Spanned::span),
-            called,
+            span: check.map_or_else(|| origin.span(), Spanned::span),
+            check_name,
             taken: ConsumedKeys::default(),
             fallback: |_| None,
             failed: None,
@@ -317,7 +317,7 @@ impl<'a> Layers<'a> {
 
     /// Returns the name of the named check that this check uses, if any.
     pub(super) const fn named_check_name(&self) -> Option<&'a str> {
-        self.called
+        self.check_name
     }
 
     /// Returns the error for the missing required `key`. If the origin has an unknown key, reports
@@ -338,17 +338,17 @@ impl<'a> Layers<'a> {
             let Some(url) = table.get(URL) else { continue };
             let written = table.keys().map(|key| key.get_ref().as_str());
             url_key::validate(url.get_ref(), written).map_err(|error| {
-                let what = format!("origin \"{}\": {}", self.name(), error.what);
-                self.source.error(url.span(), what, error.hint)
+                let message = format!("origin \"{}\": {}", self.name(), error.message);
+                self.source.error(url.span(), message, error.hint)
             })?;
         }
         Ok(())
     }
 
     /// Creates an error that points at the check's table and not at a single key.
-    pub(super) fn check_error(&self, what: &str, hint: &str) -> ConfigError {
-        let what = format!("origin \"{}\": {what}", self.name());
-        self.source.error(self.place.clone(), what, hint)
+    pub(super) fn check_error(&self, message: &str, hint: &str) -> ConfigError {
+        let message = format!("origin \"{}\": {message}", self.name());
+        self.source.error(self.span.clone(), message, hint)
     }
 
     /// Returns the index of the first layer that sets any of `keys`. A lower index has a higher
@@ -439,9 +439,10 @@ impl<'a> Layers<'a> {
                     return Err(unknown_key_error(self.source, key.span(), name));
                 }
                 if kinds.contains(&kind) && name == "connection" {
-                    let what = format!("checks of kind \"{kind}\" do not inherit the key {name}");
+                    let message =
+                        format!("checks of kind \"{kind}\" do not inherit the key {name}");
                     let hint = "set it in each [[origin.check]], or in a named check";
-                    return Err(self.source.error(key.span(), what, hint));
+                    return Err(self.source.error(key.span(), message, hint));
                 }
                 return Err(self.source.error(
                     key.span(),
@@ -465,7 +466,7 @@ impl<'a> Layers<'a> {
     /// reports that failure instead, because it is the root cause.
     pub(super) fn error(&self, error: &KeyError) -> ConfigError {
         let error = self.failed.as_ref().unwrap_or(error);
-        let what = format!("origin \"{}\": {}", self.name(), error.what);
+        let message = format!("origin \"{}\": {}", self.name(), error.message);
         // If `server_name` is not set, it is derived from `host`, so the error points at that key.
         let key = match error.key {
             "server_name" if self.first_layer_with(&["server_name"]).is_none() => "host",
@@ -480,7 +481,7 @@ impl<'a> Layers<'a> {
             None => (self.name_span(), ""),
         };
         self.source
-            .error(span, format!("{what}{from}"), error.hint.as_str())
+            .error(span, format!("{message}{from}"), error.hint.as_str())
     }
 
     /// Returns the value of `key` that has the highest precedence, and the level that sets it.
@@ -501,7 +502,7 @@ impl<'a> Layers<'a> {
 
     fn name_span(&self) -> Range<usize> {
         if !self.origin.get_ref().checks.is_empty() {
-            return self.place.clone();
+            return self.span.clone();
         }
         let name = self.origin.get_ref().keys.get("name");
         name.map_or_else(|| self.origin.span(), Spanned::span)

@@ -36,8 +36,9 @@ pub(super) fn read_referenced_value(
 /// A headers file or a private key is rejected if its group or other users have any access to it.
 /// If `by` belongs to a tenant, such a file is also rejected unless it has the same owner as `by`.
 fn read_referenced_text(key: &'static str, path: &Path, by: &Path) -> Result<String, KeyError> {
-    let error =
-        |what: String, hint: &str| KeyError::new(key, format!("{}: {what}", path.display()), hint);
+    let error = |message: String, hint: &str| {
+        KeyError::new(key, format!("{}: {message}", path.display()), hint)
+    };
     let is_secret = key == HEADERS_FILE || key == CLIENT_KEY;
     let (most, holds) = match key {
         HEADERS_FILE => (

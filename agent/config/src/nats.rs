@@ -89,7 +89,7 @@ impl NatsConfig {
         let Some(file) = &self.nkey_file else {
             return Ok(None);
         };
-        let text = read_secret_file(file).map_err(|error| error.what)?;
+        let text = read_secret_file(file).map_err(|error| error.message)?;
         let is_seed = |line: &&str| line.starts_with("SU") && line.len() == SEED_CHARS;
         let seed = text.lines().map(str::trim).find(is_seed);
         let seed = seed.ok_or_else(|| format!("{} contains no user seed", file.display()))?;
@@ -101,11 +101,11 @@ impl NatsIdentity {
     /// Reads the certificate chain and the key, and verifies that they belong together.
     pub fn read(&self) -> Result<CertifiedKey, String> {
         let (cert_file, key_file) = (self.cert_file.display(), self.key_file.display());
-        let chain = read_pem_file(&self.cert_file).map_err(|error| error.what)?;
+        let chain = read_pem_file(&self.cert_file).map_err(|error| error.message)?;
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
         let chain = chain.ok_or_else(|| format!("{cert_file} contains no PEM certificate"))?;
-        let key = read_secret_file(&self.key_file).map_err(|error| error.what)?;
+        let key = read_secret_file(&self.key_file).map_err(|error| error.message)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
         let key = key.map_err(|_| format!("{key_file} contains no unencrypted PEM private key"))?;
         #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
@@ -215,9 +215,9 @@ pub(super) fn parse(
     };
     if let Some(file) = &raw.nkey_file {
         if raw.credentials_file.is_some() {
-            let what = "events.nats has both nkey_file and credentials_file";
+            let message = "events.nats has both nkey_file and credentials_file";
             let hint = "remove nkey_file, because a credentials file contains its own seed";
-            return Err(source.error(file.span(), what, hint));
+            return Err(source.error(file.span(), message, hint));
         }
         config.read_nkey().map_err(|cause| {
             let hint =
@@ -279,8 +279,8 @@ fn parse_servers(
             let server = parse_server(text).map_err(|cause| {
                 let number = servers.len() + 1;
                 // The error identifies the URL by its number, because the URL may contain a secret.
-                let what = format!("URL {number} of events.nats.servers is invalid: {cause}");
-                source.error(entry.span(), what, HINT)
+                let message = format!("URL {number} of events.nats.servers is invalid: {cause}");
+                source.error(entry.span(), message, HINT)
             })?;
             servers.push(server);
         }

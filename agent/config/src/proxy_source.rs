@@ -282,10 +282,10 @@ pub(crate) fn parse_pool_templates(
     let section = if is_partial { "follow" } else { "proxy" };
     let template = |table: &Spanned<Table>| {
         let template = parse_pool_template(table.get_ref().clone(), base, &file, is_partial);
-        template.map_err(|(what, hint)| {
+        template.map_err(|(message, hint)| {
             source.error(
                 table.span(),
-                format!("origins.{section}.pool: {what}"),
+                format!("origins.{section}.pool: {message}"),
                 hint,
             )
         })
@@ -314,7 +314,7 @@ fn parse_pool_template(
     file: &GeneratedFile<'_>,
     is_partial: bool,
 ) -> Result<PoolTemplate, (String, String)> {
-    let error = |what: &str, hint: &str| (what.to_owned(), hint.to_owned());
+    let error = |message: &str, hint: &str| (message.to_owned(), hint.to_owned());
     let patterns = match keys.remove("match") {
         Some(Value::Array(patterns)) => patterns,
         pattern => Vec::from_iter(pattern),
@@ -357,7 +357,7 @@ fn parse_pool_template(
         let may_apply = is_partial && !template.sets_kind() && error.is_inapplicable_key();
         let key = error.key.filter(|_| may_apply);
         if key.and_then(|it| template.keys.remove(&it)).is_none() {
-            return Err((error.what, error.hint));
+            return Err((error.message, error.hint));
         }
     }
     map_paths(&mut keys, &|path| {

@@ -95,10 +95,10 @@ pub(super) fn parse_remote_config(
     tls_roots: Option<PathBuf>,
 ) -> Result<Remote, ConfigError> {
     let url = HttpUrl::parse(raw.url.get_ref()).map_err(|error| {
-        let what = format!("origins.remote.url is not a valid HTTP URL: {error}");
+        let message = format!("origins.remote.url is not a valid HTTP URL: {error}");
         source.error(
             raw.url.span(),
-            what,
+            message,
             error.hint("https://control.example/origins"),
         )
     })?;

@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(written.nameservers[0].to_string(), "192.0.2.53:53");
         assert_eq!(written.nameservers[1].to_string(), "[2001:db8::53]:5353");
         assert_eq!(written.cache.times.missing_after, Duration::from_secs(2));
-        for (text, what) in [
+        for (text, message) in [
             (
                 "nameservers = [\"ns.example\"]",
                 "not a valid name server address",
@@ -307,7 +307,7 @@ mod tests {
             ("ttl_mim = \"1s\"", "ttl_mim"),
         ] {
             let error = parse_section_text(text).unwrap_err();
-            assert!(error.contains(what), "{text}: {error}");
+            assert!(error.contains(message), "{text}: {error}");
         }
     }
 }

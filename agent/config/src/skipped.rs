@@ -31,7 +31,7 @@ pub struct Skipped {
     /// The path that the pattern matched.
     pub path: PathBuf,
     /// The reason for skipping the path, as a short phrase for the log.
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 /// Returns the reason for skipping the matched `path`, or `None` if it should be read. A device is
@@ -64,7 +64,7 @@ pub fn format_skipped_line(skipped: &[Skipped]) -> Option<String> {
         return None;
     }
     let named = skipped.iter().take(LOGGED_PATHS_MAX);
-    let named = named.map(|s| format!("{} ({})", s.path.display(), s.why));
+    let named = named.map(|s| format!("{} ({})", s.path.display(), s.reason));
     let mut line = named.collect::<Vec<_>>().join(", ");
     if let Some(more @ 1..) = skipped.len().checked_sub(LOGGED_PATHS_MAX) {
         line.push_str(&format!(" and {more} more"));
@@ -100,7 +100,7 @@ mod tests {
         let many = |count: usize| {
             let one = Skipped {
                 path: "d/x".into(),
-                why: "a FIFO",
+                reason: "a FIFO",
             };
             format_skipped_line(&vec![one; count])
         };

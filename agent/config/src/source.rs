@@ -27,19 +27,19 @@ pub struct ConfigError {
     /// The line of the error, counted from 1, or `None` if the error concerns the whole file.
     pub line: Option<usize>,
     /// The cause of the error.
-    pub what: String,
+    pub message: String,
     /// The remedy, which is displayed after `help:`.
     pub hint: String,
 }
 
 impl ConfigError {
     /// Creates an error that concerns all of `file` and has no line number. The values of any query
-    /// that `what` or `hint` quotes are hidden.
-    pub fn for_file(file: &Path, what: impl Into<String>, hint: impl Into<String>) -> Self {
+    /// that `message` or `hint` quotes are hidden.
+    pub fn for_file(file: &Path, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             file: file.to_owned(),
             line: None,
-            what: Redacted(&what.into()).to_string(),
+            message: Redacted(&message.into()).to_string(),
             hint: Redacted(&hint.into()).to_string(),
         }
     }
@@ -60,7 +60,7 @@ impl fmt::Display for ConfigError {
         write!(
             f,
             ": {}\n  help: {}",
-            escape_for_terminal(&self.what),
+            escape_for_terminal(&self.message),
             self.hint
         )
     }
@@ -135,7 +135,7 @@ impl Source {
     ///
     /// The file is missing, unreadable, not a regular file, too large or not UTF-8.
     pub(crate) fn read_text(path: &Path) -> Result<String, ConfigError> {
-        let error = |what: String, hint: &str| ConfigError::for_file(path, what, hint);
+        let error = |message: String, hint: &str| ConfigError::for_file(path, message, hint);
         let (meta, bytes) = read_regular_file(path, FILE_BYTES).map_err(|unread| match unread {
             ReadError::Failed(e) => {
                 let hint = if e.kind() == std::io::ErrorKind::NotFound {
@@ -165,9 +165,9 @@ impl Source {
         }
         let (text, is_malformed) = crate::decode_text(&bytes);
         if is_malformed && let Some(offset) = text.find(char::REPLACEMENT_CHARACTER) {
-            let what = "the file is not valid UTF-8".into();
+            let message = "the file is not valid UTF-8".into();
             let line = line_number_at(text.as_bytes(), offset);
-            return Err(error(what, "save the file as UTF-8").at_line(line));
+            return Err(error(message, "save the file as UTF-8").at_line(line));
         }
         Ok(text.into_owned())
     }
@@ -226,18 +226,18 @@ impl Source {
     /// another type.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
         toml::from_str(&self.text).map_err(|e| {
-            let what = e.message().trim_end().to_owned();
+            let message = e.message().trim_end().to_owned();
             let is_in_last_line = e.span().is_some_and(|span| {
                 let rest = self.text.get(span.start..).unwrap_or_default();
                 !rest.trim_end().contains('\n')
             });
-            let hint = if what.starts_with("unknown field") {
+            let hint = if message.starts_with("unknown field") {
                 "remove the setting, or correct its spelling"
-            } else if what.starts_with("missing field") {
+            } else if message.starts_with("missing field") {
                 "add the missing key or section"
-            } else if what.starts_with("invalid type: map, expected a sequence") {
+            } else if message.starts_with("invalid type: map, expected a sequence") {
                 "use double brackets for a list of tables, such as [[origin]]"
-            } else if what.starts_with("duplicate key") {
+            } else if message.starts_with("duplicate key") {
                 "remove one of the two definitions"
             } else if self.is_unterminated && is_in_last_line {
                 "correct the line; the file ends in the middle of it, and may be incomplete"
@@ -245,10 +245,10 @@ impl Source {
                 "correct the line; agent-toml.md and origin-keys.md in \
                  /usr/share/doc/watchfire/reference/ describe every key"
             };
-            let what = strip_url_credentials(&simplify_serde_message(&what));
+            let message = strip_url_credentials(&simplify_serde_message(&message));
             match e.span() {
-                Some(span) => self.error(span, what, hint),
-                None => ConfigError::for_file(&self.path, what, hint),
+                Some(span) => self.error(span, message, hint),
+                None => ConfigError::for_file(&self.path, message, hint),
             }
         })
     }
@@ -257,10 +257,10 @@ impl Source {
     pub fn error(
         &self,
         span: Range<usize>,
-        what: impl Into<String>,
+        message: impl Into<String>,
         hint: impl Into<String>,
     ) -> ConfigError {
-        ConfigError::for_file(&self.path, what, hint).at_line(self.line(span))
+        ConfigError::for_file(&self.path, message, hint).at_line(self.line(span))
     }
 
     /// Returns the number of the line that contains the start of the byte range `span`, counted
@@ -373,9 +373,9 @@ pub(super) fn is_operator(account: Uid) -> bool {
     account.is_root() || account == nix::unistd::geteuid()
 }
 
-/// Replaces Rust and serde terms in the parser's error message `what` with terms that operators
+/// Replaces Rust and serde terms in the parser's error message `message` with terms that operators
 /// know.
-fn simplify_serde_message(what: &str) -> String {
+fn simplify_serde_message(message: &str) -> String {
     let words = [
         ("a sequence", "a list"),
         ("invalid type: map", "invalid type: a table"),
@@ -392,16 +392,18 @@ fn simplify_serde_message(what: &str) -> String {
     ];
     words
         .iter()
-        .fold(what.to_owned(), |what, (from, to)| what.replace(from, to))
+        .fold(message.to_owned(), |message, (from, to)| {
+            message.replace(from, to)
+        })
 }
 
 /// Removes the credentials from URLs that the parser quotes in a type error.
-fn strip_url_credentials(what: &str) -> String {
-    let around = what.split_once("://").and_then(|(before, rest)| {
+fn strip_url_credentials(message: &str) -> String {
+    let around = message.split_once("://").and_then(|(before, rest)| {
         let (_, after) = rest.rsplit_once('@')?;
         Some(format!("{before}://{after}"))
     });
-    around.unwrap_or_else(|| what.to_owned())
+    around.unwrap_or_else(|| message.to_owned())
 }
 
 fn line_number_at(text: &[u8], offset: usize) -> usize {
@@ -466,15 +468,15 @@ mod tests {
             .parse::<Shape>()
             .unwrap_err();
         assert_eq!(error.line, Some(3));
-        assert!(error.what.contains("unknwon"), "{error}");
+        assert!(error.message.contains("unknwon"), "{error}");
     }
 
     #[test]
     fn types_are_named_in_plain_words() {
-        let what = |text: &str| source_from_text(text).parse::<Shape>().unwrap_err().what;
-        let error = what("known = \"x\"\n");
+        let message = |text: &str| source_from_text(text).parse::<Shape>().unwrap_err().message;
+        let error = message("known = \"x\"\n");
         assert!(error.contains("an integer from 0 to 255"), "{error}");
-        let error = what("known = 300\n");
+        let error = message("known = 300\n");
         assert!(error.contains("an integer from 0 to 255"), "{error}");
     }
 
@@ -482,7 +484,7 @@ mod tests {
     fn a_type_error_does_not_quote_the_credentials_of_a_url() {
         let text = "known = \"nats://user:secret@a,nats://token@b\"\n";
         let error = source_from_text(text).parse::<Shape>().unwrap_err();
-        assert!(error.what.contains("\"nats://b\""), "{error}");
+        assert!(error.message.contains("\"nats://b\""), "{error}");
     }
 
     #[test]
@@ -510,7 +512,7 @@ mod tests {
         std::os::unix::fs::symlink("/dev/zero", &endless).unwrap();
         for path in [&fifo, &endless, &dir.path().to_owned()] {
             let error = Source::read(path).err().unwrap();
-            assert!(error.what.contains("not a regular file"), "{error}");
+            assert!(error.message.contains("not a regular file"), "{error}");
         }
     }
 
@@ -519,6 +521,6 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(FILE_BYTES + 1).unwrap();
         let error = Source::read(file.path()).err().unwrap();
-        assert!(error.what.contains("more than"), "{error}");
+        assert!(error.message.contains("more than"), "{error}");
     }
 }

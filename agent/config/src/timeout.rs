@@ -9,7 +9,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default timeout of each tenant, which its `timeout_max` limits.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct DefaultTimeouts {
-    usual: Duration,
+    standard: Duration,
     /// Only the tenants that differ from `usual`, because a change here makes a reload parse all files.
     by_tenant: BTreeMap<String, Duration>,
 }
@@ -22,7 +22,7 @@ impl Default for DefaultTimeouts {
 
 impl DefaultTimeouts {
     pub(super) const UNLIMITED: Self = Self {
-        usual: DEFAULT_TIMEOUT,
+        standard: DEFAULT_TIMEOUT,
         by_tenant: BTreeMap::new(),
     };
 
@@ -37,12 +37,12 @@ impl DefaultTimeouts {
         let usual = within(usual_limit);
         let timeouts = limits.map(|(tenant, limit)| (tenant.clone(), within(limit)));
         Self {
-            usual,
+            standard: usual,
             by_tenant: timeouts.filter(|(_, timeout)| *timeout != usual).collect(),
         }
     }
 
     pub(super) fn of(&self, tenant: &str) -> Duration {
-        self.by_tenant.get(tenant).copied().unwrap_or(self.usual)
+        self.by_tenant.get(tenant).copied().unwrap_or(self.standard)
     }
 }

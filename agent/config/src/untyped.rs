@@ -48,7 +48,7 @@ pub fn table_from_json(keys: serde_json::Map<String, Json>) -> Result<Table, Str
     for (key, value) in keys {
         let value = match value {
             Json::String(text) => Some(typed_value_from_text(&key, text)),
-            other => json_value_to_toml(other).map_err(|what| format!("{key} {what}"))?,
+            other => json_value_to_toml(other).map_err(|message| format!("{key} {message}"))?,
         };
         table.extend(value.map(|value| (key, value)));
     }

@@ -51,7 +51,7 @@ impl<'a> CheckUrl<'a> {
 /// Splits `url` into the origin keys that it implies, such as `kind` and `address`. Errors never
 /// quote the URL, which may contain a password.
 pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyError> {
-    let error = |what: &str, hint: &str| KeyError::new(URL, what, hint);
+    let error = |message: &str, hint: &str| KeyError::new(URL, message, hint);
     let form = "use the form \"https://app.example/health\" or \"tcp://192.0.2.10:5432\"";
     let Some(text) = url.as_str().filter(|url| url.contains("://")) else {
         return Err(error("url is not a string of the form KIND://HOST", form));
@@ -75,8 +75,8 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
         Some(0) => authority.trim_matches(['[', ']']).to_owned(),
         Some(port) => format!("{authority}:{port}"),
         None => {
-            let what = format!("url has no port, and the kind \"{kind}\" has no standard port");
-            return Err(error(&what, form));
+            let message = format!("url has no port, and the kind \"{kind}\" has no standard port");
+            return Err(error(&message, form));
         }
     };
     let mut keys = vec![("kind", kind.to_owned()), ("address", address)];
@@ -86,8 +86,8 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
         _ if relative.is_empty() => {}
         Some(key) => keys.push((key, relative.to_owned())),
         None => {
-            let what = format!("url has a path, but checks of kind \"{kind}\" do not send one");
-            return Err(error(&what, "remove the path, or use http or https"));
+            let message = format!("url has a path, but checks of kind \"{kind}\" do not send one");
+            return Err(error(&message, "remove the path, or use http or https"));
         }
     }
     Ok(keys)

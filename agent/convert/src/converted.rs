@@ -129,8 +129,8 @@ pub struct ConvertedOrigin {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<KeyValues>,
     /// The reason why the origin is commented out in the origins file, or `None` if it is active.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub off: Option<String>,
+    #[serde(rename = "off", skip_serializing_if = "Option::is_none")]
+    pub disabled_reason: Option<String>,
     /// The server that the proxy's integration must match to this origin.
     #[serde(skip)]
     pub server: super::proxy_server::ProxyServer,
@@ -155,12 +155,17 @@ impl Converted {
         self.findings.iter().map(|remark| remark.severity).max()
     }
 
-    pub(super) fn remark(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
-        self.findings.push(Remark::new(line, what, help));
+    pub(super) fn remark(
+        &mut self,
+        line: usize,
+        message: impl Into<String>,
+        help: impl Into<String>,
+    ) {
+        self.findings.push(Remark::new(line, message, help));
     }
 
-    pub(super) fn note(&mut self, line: usize, what: String, help: &str) {
-        let note = Remark::new(line, what, help).with_severity(Severity::Note);
+    pub(super) fn note(&mut self, line: usize, message: String, help: &str) {
+        let note = Remark::new(line, message, help).with_severity(Severity::Note);
         self.findings.push(note);
     }
 
@@ -181,10 +186,11 @@ impl Converted {
         self.own_checks.push(OwnCheck { origin, cause });
     }
 
-    /// Returns whether `line` has a remark that contains `what` and has a help text.
+    /// Returns whether `line` has a remark that contains `message` and has a help text.
     #[cfg(test)]
-    pub(super) fn has_remark_with_help(&self, line: usize, what: &str) -> bool {
-        let is_it = |it: &Remark| it.line == line && it.what.contains(what) && !it.help.is_empty();
+    pub(super) fn has_remark_with_help(&self, line: usize, message: &str) -> bool {
+        let is_it =
+            |it: &Remark| it.line == line && it.message.contains(message) && !it.help.is_empty();
         self.findings.iter().any(is_it)
     }
 

@@ -12,26 +12,26 @@ pub(crate) struct Findings {
 
 impl Findings {
     /// Records a remark about an inexact conversion that does not require commenting out origins.
-    pub(crate) fn remark(&mut self, line: usize, what: impl Into<String>, help: &str) {
-        self.remarks.push(Remark::new(line, what, help));
+    pub(crate) fn remark(&mut self, line: usize, message: impl Into<String>, help: &str) {
+        self.remarks.push(Remark::new(line, message, help));
     }
 
-    pub(crate) fn note(&mut self, line: usize, what: String, help: &str) {
-        let note = Remark::new(line, what, help).with_severity(Severity::Note);
+    pub(crate) fn note(&mut self, line: usize, message: String, help: &str) {
+        let note = Remark::new(line, message, help).with_severity(Severity::Note);
         self.remarks.push(note);
     }
 
     /// Records a remark about an inexact conversion that can cause wrong verdicts. The affected
     /// origins are commented out.
-    pub(crate) fn disable(&mut self, line: usize, what: impl Into<String>, help: &str) {
-        self.block(Remark::new(line, what, help));
+    pub(crate) fn disable(&mut self, line: usize, message: impl Into<String>, help: &str) {
+        self.block(Remark::new(line, message, help));
     }
 
     /// Records `remark` as a reason to comment out the affected origins.
     pub(crate) fn block(&mut self, mut remark: Remark) {
-        self.disabled.get_or_insert_with(|| remark.what.clone());
+        self.disabled.get_or_insert_with(|| remark.message.clone());
         remark
-            .what
+            .message
             .push_str("; the affected origins are commented out");
         self.remarks.push(remark);
     }

@@ -51,11 +51,11 @@ pub(super) fn finish(
     validate(&mut converted, program, path)?;
     if converted.origins.is_empty() && converted.findings.is_empty() {
         let unexplained = converted.uncovered.first().map(|it| {
-            let what = format!(
+            let message = format!(
                 "no origin was created for {}, because {}",
                 it.server, it.cause
             );
-            Remark::new(1, what, "define the origins by hand")
+            Remark::new(1, message, "define the origins by hand")
         });
         converted.findings.extend(unexplained);
     }
@@ -63,7 +63,7 @@ pub(super) fn finish(
     converted.findings.retain(|it| seen.insert(it.clone()));
     converted.findings.sort_by_key(|remark| remark.line);
     for remark in &mut converted.findings {
-        remark.what = printable(&remark.what);
+        remark.message = printable(&remark.message);
         remark.help = printable(&remark.help);
     }
     if converted.origins.is_empty() && converted.uncovered.is_empty() {
@@ -73,24 +73,24 @@ pub(super) fn finish(
 }
 
 fn nothing_converted(remarks: &[Remark], program: Program, path: &Path) -> ConfigError {
-    let mut what = format!("found no {} health check to convert", program.name());
+    let mut message = format!("found no {} health check to convert", program.name());
     let Some((first, rest)) = remarks.split_first() else {
         let hint = format!(
             "check that this is the {} configuration that defines the servers and their checks",
             program.name()
         );
-        return ConfigError::for_file(path, what, hint);
+        return ConfigError::for_file(path, message, hint);
     };
-    what = format!("{what}: {}", first.what);
+    message = format!("{message}: {}", first.message);
     let mut hint = vec![first.help.clone()];
     let listed = rest.iter().take(REMARKS_LISTED);
-    hint.extend(listed.map(|it| format!("  line {}: {}", it.line, it.what)));
+    hint.extend(listed.map(|it| format!("  line {}: {}", it.line, it.message)));
     if rest.len() > REMARKS_LISTED {
         hint.push(format!("  and {} more", rest.len() - REMARKS_LISTED));
     }
     ConfigError {
         line: Some(first.line),
-        ..ConfigError::for_file(path, what, hint.join("\n"))
+        ..ConfigError::for_file(path, message, hint.join("\n"))
     }
 }
 
@@ -186,9 +186,9 @@ fn comment_out_undecodable(converted: &mut Converted) {
             false => origin.key_sets().find_map(KeyValues::undecodable),
         };
         if let Some(key) = key {
-            let what = format!("the value of {key} is not valid UTF-8");
+            let message = format!("the value of {key} is not valid UTF-8");
             let help = "save the configuration as UTF-8, or correct the value";
-            let remark = comment_out(origin, &what, help);
+            let remark = comment_out(origin, &message, help);
             let location = converted.locations.get(&index);
             converted.findings.push(locate(remark, location));
         }
@@ -198,25 +198,25 @@ fn comment_out_undecodable(converted: &mut Converted) {
 /// Returns the origins that are not commented out, with their indexes.
 fn active(origins: &mut [ConvertedOrigin]) -> impl Iterator<Item = (usize, &mut ConvertedOrigin)> {
     let all = origins.iter_mut().enumerate();
-    all.filter(|(_, origin)| origin.off.is_none())
+    all.filter(|(_, origin)| origin.disabled_reason.is_none())
 }
 
 /// Prefixes the message of `remark` with `location`, the `FILE:LINE` in an included file, if given.
 fn locate(mut remark: Remark, location: Option<&String>) -> Remark {
     if let Some(location) = location {
-        remark.what = format!("{location}: {}", remark.what);
+        remark.message = format!("{location}: {}", remark.message);
     }
     remark
 }
 
-fn comment_out(origin: &mut ConvertedOrigin, what: &str, help: &str) -> Remark {
-    let what = printable(what);
+fn comment_out(origin: &mut ConvertedOrigin, message: &str, help: &str) -> Remark {
+    let message = printable(message);
     let remark = Remark::new(
         origin.line,
-        format!("{what}; the origin is commented out"),
+        format!("{message}; the origin is commented out"),
         format!("{help}, then uncomment the origin"),
     );
-    origin.off = Some(what);
+    origin.disabled_reason = Some(message);
     remark
 }
 
@@ -233,7 +233,7 @@ fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<
         let text = write::file(converted, program, path);
         match text.len() as u64 > FILE_BYTES {
             true => Err(format!("it is larger than {} MiB", FILE_BYTES >> 20)),
-            false => parse(text).map_err(|error: ConfigError| error.what),
+            false => parse(text).map_err(|error: ConfigError| error.message),
         }
     };
     if parse_file(converted).is_ok() {
@@ -256,15 +256,15 @@ fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<
             Some(error)
         });
         if let Some(error) = error {
-            let remark = comment_out(origin, &error.what, &error.hint);
+            let remark = comment_out(origin, &error.message, &error.hint);
             let location = converted.locations.get(&index);
             converted.findings.push(locate(remark, location));
         }
     }
-    parse_file(converted).map_err(|what| {
+    parse_file(converted).map_err(|message| {
         ConfigError::for_file(
             path,
-            format!("the agent would reject the converted file: {what}"),
+            format!("the agent would reject the converted file: {message}"),
             "split the configuration, and convert each part",
         )
     })

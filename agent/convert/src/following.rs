@@ -30,7 +30,7 @@ impl Converted {
     /// Removes the advice that applies only to a snapshot from the remarks.
     pub fn reword_for_following(&mut self) {
         for remark in &mut self.findings {
-            reword(&mut remark.what);
+            reword(&mut remark.message);
             reword(&mut remark.help);
         }
     }

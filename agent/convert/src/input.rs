@@ -77,7 +77,7 @@ impl Input {
                 dependency.error = errors
                     .iter()
                     .find(|error| error.file == dependency.path)
-                    .map(|error| error.what.clone());
+                    .map(|error| error.message.clone());
                 match dependency.error {
                     Some(_) => positions.dependencies.push(dependency),
                     None => text.push_str(&positions.read_file(dependency)?.0),
@@ -196,12 +196,15 @@ impl Positions {
         for remark in &mut converted.findings {
             let (path, line) = self.locate(remark.line);
             (remark.file, remark.line) = (Some(path.to_owned()), line);
-            remark.what = self.locate_in_text(&remark.what);
+            remark.message = self.locate_in_text(&remark.message);
         }
         for (index, origin) in converted.origins.iter_mut().enumerate() {
             let (path, line) = self.locate(origin.line);
             origin.line = line;
-            origin.off = origin.off.as_deref().map(|it| self.locate_in_text(it));
+            origin.disabled_reason = origin
+                .disabled_reason
+                .as_deref()
+                .map(|it| self.locate_in_text(it));
             (converted.locations).insert(index, format!("{}:{line}", path.display()));
         }
     }
@@ -234,8 +237,8 @@ fn list_files(
 }
 
 fn read_error(path: &Path, error: &std::io::Error) -> ConfigError {
-    let what = format!("failed to read the configuration: {error}");
-    ConfigError::for_file(path, what, "check the path and the file's permissions")
+    let message = format!("failed to read the configuration: {error}");
+    ConfigError::for_file(path, message, "check the path and the file's permissions")
 }
 
 /// Returns the decoded text of the file or pipe at `path`, or of standard input if `path` is `-`.

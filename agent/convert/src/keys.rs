@@ -191,9 +191,9 @@ impl KeyValues {
     }
 
     /// Sets the interval and timeout keys from `pace`. A value that is out of range is clamped, and
-    /// a remark about `line` is appended to `said`.
-    pub(super) fn set_pace(&mut self, pace: &Timing, line: usize, said: &mut Vec<Remark>) {
-        let timeout = limit_timeout(pace.timeout, line, said);
+    /// a remark about `line` is appended to `remarks`.
+    pub(super) fn set_pace(&mut self, pace: &Timing, line: usize, remarks: &mut Vec<Remark>) {
+        let timeout = limit_timeout(pace.timeout, line, remarks);
         // `interval` is set first, so that it precedes `timeout` in the origins file.
         self.set("interval", span(pace.interval));
         self.set("timeout", span(timeout));
@@ -209,7 +209,7 @@ impl KeyValues {
             let Some(wanted) = wanted else { continue };
             let given = wanted.clamp(INTERVAL_MIN, INTERVAL_MAX);
             if given != wanted {
-                said.push(Remark::new(
+                remarks.push(Remark::new(
                     line,
                     format!(
                         "the interval of {} is out of range and was changed to {key} = \"{}\"",
@@ -228,10 +228,10 @@ impl KeyValues {
     }
 
     /// Sets `proxy_protocol` to version 2 if `v2` is true, and to version 1 otherwise. A `tcp`
-    /// check sends no data, so it gets a remark in `said` instead. `kind` must already be set.
-    pub(super) fn set_proxy(&mut self, v2: bool, line: usize, said: &mut Vec<Remark>) {
+    /// check sends no data, so it gets a remark in `remarks` instead. `kind` must already be set.
+    pub(super) fn set_proxy(&mut self, v2: bool, line: usize, remarks: &mut Vec<Remark>) {
         if self.get("kind").and_then(Toml::as_str) == Some("tcp") {
-            said.push(Remark::new(
+            remarks.push(Remark::new(
                 line,
                 "the PROXY protocol header is not converted, because a tcp check sends no \
                  data",
@@ -243,12 +243,18 @@ impl KeyValues {
     }
 
     /// Sets `rise` and `fall`, the numbers of consecutive outcomes that change the verdict. A value
-    /// that is out of range is clamped, and a remark about `line` is appended to `said`.
-    pub(super) fn set_counts(&mut self, rise: u64, fall: u64, line: usize, said: &mut Vec<Remark>) {
+    /// that is out of range is clamped, and a remark about `line` is appended to `remarks`.
+    pub(super) fn set_counts(
+        &mut self,
+        rise: u64,
+        fall: u64,
+        line: usize,
+        remarks: &mut Vec<Remark>,
+    ) {
         for (key, wanted) in [("rise", rise), ("fall", fall)] {
             let given = wanted.clamp(1, RISE_FALL_MAX.into());
             if given != wanted {
-                said.push(Remark::new(
+                remarks.push(Remark::new(
                     line,
                     format!("{key} {wanted} is out of range and was changed to {given}"),
                     format!("{key} must be from 1 to {RISE_FALL_MAX}"),
@@ -336,7 +342,7 @@ pub(super) fn statuses(holds: impl Fn(u16) -> bool) -> String {
 }
 
 /// Escapes the metacharacters in `text`, so that a regular expression matches it literally.
-pub(super) fn literally(text: &str) -> String {
+pub(super) fn escape_regex(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         if "\\.+*?()|[]{}^$#&-~".contains(c) {

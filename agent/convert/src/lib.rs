@@ -117,8 +117,9 @@ fn convert_text(
     );
     // Every proxy rejects this result of concatenating files, and it would hide a keyword.
     if let Some((before, _)) = text.split_once("\n\u{feff}") {
-        let what = "the line begins with a byte order mark";
-        let error = ConfigError::for_file(path, what, "save each file without a byte order mark");
+        let message = "the line begins with a byte order mark";
+        let error =
+            ConfigError::for_file(path, message, "save each file without a byte order mark");
         return Err(error.at_line(before.matches('\n').count() + 2));
     }
     let look_up = |name: &str| {
@@ -138,7 +139,7 @@ fn convert_text(
     let mut converted = read.map_err(|error| ConfigError {
         file: path.to_owned(),
         line: Some(error.line),
-        what: remark::printable(&error.what),
+        message: remark::printable(&error.message),
         hint: remark::printable(&error.hint),
     })?;
     let mut variables = used.take();

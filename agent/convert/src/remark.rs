@@ -53,7 +53,8 @@ pub struct Remark {
     /// The line of the setting in the proxy's configuration, counted from 1.
     pub line: usize,
     /// The description of the setting that was not converted exactly.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub message: String,
     /// The action that the operator should take.
     pub help: String,
     /// The kind of remark, which decides its label and a command's exit status.
@@ -63,11 +64,11 @@ pub struct Remark {
 
 impl Remark {
     /// Creates a warning.
-    pub(super) fn new(line: usize, what: impl Into<String>, help: impl Into<String>) -> Self {
+    pub(super) fn new(line: usize, message: impl Into<String>, help: impl Into<String>) -> Self {
         Self {
             file: None,
             line,
-            what: shortened(Redacted(&what.into()).to_string()),
+            message: shortened(Redacted(&message.into()).to_string()),
             help: Redacted(&help.into()).to_string(),
             severity: Severity::Warning,
         }
@@ -83,15 +84,15 @@ impl Remark {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ConvertError {
     pub(super) line: usize,
-    pub(super) what: String,
+    pub(super) message: String,
     pub(super) hint: String,
 }
 
 impl ConvertError {
-    pub(super) fn new(line: usize, what: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(super) fn new(line: usize, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             line,
-            what: what.into(),
+            message: message.into(),
             hint: hint.into(),
         }
     }

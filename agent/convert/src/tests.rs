@@ -68,14 +68,14 @@ fn what_our_own_reader_refuses_is_written_as_comments() {
     );
     assert_eq!(names(&text), ["b/t"]);
     assert!(text.contains("# name = \"b/s\"\n"), "{text}");
-    let what: Vec<&str> = converted
+    let message: Vec<&str> = converted
         .findings
         .iter()
-        .map(|remark| remark.what.as_str())
+        .map(|remark| remark.message.as_str())
         .collect();
     assert!(
-        what[0].contains("label of 0 bytes") && what[1].contains("/none.pem"),
-        "{what:?}"
+        message[0].contains("label of 0 bytes") && message[1].contains("/none.pem"),
+        "{message:?}"
     );
 }
 
@@ -184,7 +184,11 @@ fn only_options_is_converted_with_the_asterisk_target() {
             let converted = crate::convert(program, &source).unwrap();
             let origin = &converted.origins[0];
             assert_eq!(origin.keys.shown(&["path"]), r#"path="*""#, "{text}");
-            assert_eq!(origin.off.is_none(), method == "OPTIONS", "{converted:?}");
+            assert_eq!(
+                origin.disabled_reason.is_none(),
+                method == "OPTIONS",
+                "{converted:?}"
+            );
         }
     }
 }

@@ -13,11 +13,11 @@ pub(super) fn value(value: &Toml) -> String {
             format!("[{}]", members.join(", "))
         }
         Toml::Table(table) => {
-            let member = |(key, said): (&String, &Toml)| {
+            let member = |(key, remarks): (&String, &Toml)| {
                 let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
                 let bare = !key.is_empty() && key.bytes().all(plain);
                 let key = if bare { key.clone() } else { quoted(key) };
-                format!("{key} = {}", self::value(said))
+                format!("{key} = {}", self::value(remarks))
             };
             let members: Vec<String> = table.iter().map(member).collect();
             format!("{{ {} }}", members.join(", "))

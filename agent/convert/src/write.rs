@@ -44,7 +44,7 @@ pub fn file(converted: &Converted, program: Program, from: &Path) -> String {
         };
         text.push('\n');
         let block = table(origin, &common, &named);
-        let Some(why) = &origin.off else {
+        let Some(why) = &origin.disabled_reason else {
             let (head, rest) = block.split_once('\n').unwrap_or((&block, ""));
             let _ = write!(text, "{head}  # {location}\n{rest}");
             continue;

@@ -57,26 +57,26 @@ impl Bridges {
         self.0.is_empty()
     }
 
-    pub fn contain(&self, ip: IpAddr) -> bool {
+    pub fn contains(&self, ip: IpAddr) -> bool {
         self.0
             .iter()
             .any(|network| network.contains(ip.to_canonical()))
     }
 
     /// Returns whether `text` is an IP address on a bridge, with or without a port.
-    pub(crate) fn contain_address(&self, text: &str) -> bool {
+    pub(crate) fn contains_address(&self, text: &str) -> bool {
         let ip = || {
             text.parse()
                 .or_else(|_| text.parse().map(|it: SocketAddr| it.ip()))
         };
-        !self.is_empty() && ip().is_ok_and(|ip| self.contain(ip))
+        !self.is_empty() && ip().is_ok_and(|ip| self.contains(ip))
     }
 
     /// Returns the names of the `origins` that probe a fixed address on a bridge.
     pub fn find_origins<'a>(&self, origins: &'a Origins) -> Vec<&'a str> {
         let is_on_bridge = |id| {
             let spec = origins.checks.get(id);
-            spec.is_some_and(|spec| spec.name.is_none() && self.contain(spec.target.ip()))
+            spec.is_some_and(|spec| spec.name.is_none() && self.contains(spec.target.ip()))
         };
         let names = origins.names.iter();
         let found = names.filter(|(_, checks)| checks.ids().iter().any(is_on_bridge));
@@ -96,7 +96,7 @@ impl Bridges {
         let on_bridge: HashSet<_> = entries
             .iter()
             .filter_map(|(name, _)| EntryName::parse(name))
-            .filter(|entry| self.contain(entry.address.ip()))
+            .filter(|entry| self.contains(entry.address.ip()))
             .map(|entry| entry.origin)
             .collect();
         let names = origins.names.keys().map(|name| &**name);

@@ -26,7 +26,7 @@ pub(crate) fn explain_details(details: &WhyDetails) -> Explanation {
 /// Explains the current verdict of the origin in `why`, without its probes, transitions and disputes.
 pub fn explain_verdict(why: &Why) -> Explanation {
     let mut facts = describe_exceptions(why);
-    let decides = &why.decides;
+    let decides = &why.deciding_check;
     let since = match decides.since_ms {
         0 => "no verdict yet".to_owned(),
         since_ms => format!("{} ago", format_age(since_ms)),
@@ -78,21 +78,21 @@ pub fn explain_verdict(why: &Why) -> Explanation {
 
 /// Returns the sentence that states the origin's verdict on this server.
 fn format_headline(why: &Why) -> String {
-    let (origin, decides) = (&why.origin, &why.decides);
+    let (origin, decides) = (&why.origin, &why.deciding_check);
     match &why.operator {
         Some(it) => format!(
             "{origin} is {}: override set by {} {} ago{}{}",
             op_display_name(&it.op),
-            it.who,
+            it.operator,
             format_age(it.at_ms),
             format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
+            format_reason_suffix(&it.reason)
         ),
         None if !why.local.down.is_empty() => format!(
             "{origin} is {} in the POP, but a check of it is down on this server",
             decides.verdict
         ),
-        None => format!("{origin} is {}: {}", decides.verdict, decides.because),
+        None => format!("{origin} is {}: {}", decides.verdict, decides.explanation),
     }
 }
 
@@ -100,7 +100,7 @@ fn format_headline(why: &Why) -> String {
 /// override, a local Down or the brake.
 fn describe_exceptions(why: &Why) -> Vec<Fact> {
     let mut facts = Vec::new();
-    let decides = &why.decides;
+    let decides = &why.deciding_check;
     if let Some(it) = &why.operator {
         if it.name != why.origin {
             let scope = format!("applies to all addresses of {}", it.name);
@@ -108,7 +108,7 @@ fn describe_exceptions(why: &Why) -> Vec<Fact> {
         }
         facts.push(Fact::new(
             "measured",
-            &format!("{}: {}", decides.verdict, decides.because),
+            &format!("{}: {}", decides.verdict, decides.explanation),
         ));
     }
     let local = describe_local_view(&why.local, usize::MAX).into_iter();
@@ -117,10 +117,10 @@ fn describe_exceptions(why: &Why) -> Vec<Fact> {
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} {} ago{}{}: probe results do not change the tables",
-            it.who,
+            it.operator,
             format_age(it.at_ms),
             format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
+            format_reason_suffix(&it.reason)
         );
         facts.push(Fact::new("FROZEN", &by));
     }
@@ -136,17 +136,17 @@ fn describe_exceptions(why: &Why) -> Vec<Fact> {
 /// verdict with `*`.
 fn describe_check_list(why: &Why, combine: &str) -> Fact {
     let rows = why.checks.iter().map(|it| {
-        let decides = it.check == why.decides.check;
+        let decides = it.check == why.deciding_check.check;
         vec![
             if decides { "   *" } else { "    " }.to_owned(),
-            it.called.clone().unwrap_or_default(),
+            it.check_name.clone().unwrap_or_default(),
             it.verdict.clone(),
             match it.since_ms {
                 0 => String::new(),
                 since_ms => format!("for {}", format_age(since_ms)),
             },
             owner_or_none(&it.owner).to_owned(),
-            it.because.clone(),
+            it.explanation.clone(),
         ]
     });
     let table = format_columns(&rows.collect::<Vec<_>>());
@@ -200,10 +200,10 @@ fn select_runbook_section(why: &Why) -> &str {
         (why.local.cut_off, "WatchfireServerCutOff"),
         (!why.local.unreachable.is_empty(), NO_ORIGIN_REACHABLE),
         (!why.local.unmeasured.is_empty(), UNMEASURED_LOCALLY),
-        (why.decides.held, "WatchfireBraked"),
+        (why.deciding_check.held, "WatchfireBraked"),
     ];
     let state = states.into_iter().find(|it| it.0);
-    state.map_or(&why.decides.reason, |it| it.1)
+    state.map_or(&why.deciding_check.reason, |it| it.1)
 }
 
 /// Returns the facts that describe a check's host name: its resolved addresses, how long they have

@@ -86,7 +86,7 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
     options.list.reject()?;
     let mut converted = input.convert(program).map_err(|mut error| {
         if TargetList::is_in(&input) {
-            error.what = format!(
+            error.message = format!(
                 "the file is a list of targets, and no configuration of {}",
                 program.name()
             );
@@ -166,7 +166,7 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
     let mut indices = HashMap::new();
     for remark in remarks {
         let index = *indices
-            .entry((&remark.file, &remark.what, &remark.help))
+            .entry((&remark.file, &remark.message, &remark.help))
             .or_insert(distinct.len());
         if index == distinct.len() {
             distinct.push((remark, Vec::new()));
@@ -189,7 +189,7 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
         };
         errln!(
             "{file}:{lines}{more}: {label}{}\n  help: {}",
-            remark.what,
+            remark.message,
             remark.help
         );
     }

@@ -49,14 +49,14 @@ fn format_result_row(seen: &MemberProbeResult) -> Vec<String> {
     let total = seen.total_us.map_or_else(String::new, |us| {
         format!("{:.3} ms", f64::from(us) / 1_000.0)
     });
-    let mut because = seen.because.clone();
+    let mut because = seen.explanation.clone();
     if let Some(status) = seen.status {
         because.push_str(&format!(" (status {status})"));
     }
-    if seen.decides {
+    if seen.is_owner {
         because.push_str("; this member is the owner");
     }
     let who = [Some(seen.member.clone()), seen.check.clone()];
-    let what = [outcome.to_owned(), total, because];
-    who.into_iter().flatten().chain(what).collect()
+    let message = [outcome.to_owned(), total, because];
+    who.into_iter().flatten().chain(message).collect()
 }

@@ -322,7 +322,7 @@ pub(super) fn format_transition(event: &Record, detail: Option<&str>, with_name:
     }
     if !event.opinions.is_empty() {
         let each = event.opinions.iter();
-        let opinions: Vec<_> = each.map(|it| format!("{}: {}", it.node, it.said)).collect();
+        let opinions: Vec<_> = each.map(|it| format!("{}: {}", it.node, it.vote)).collect();
         text.push_str(&format!("  (second opinions: {})", opinions.join(", ")));
     }
     text

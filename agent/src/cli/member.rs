@@ -113,8 +113,8 @@ fn list_members(options: &ListMembers) -> Result<(), Failure> {
             state,
             since,
             until,
-            it.who,
-            it.why,
+            it.operator,
+            it.reason,
         ]);
     }
     outln!("{}", format_columns(&rows).trim_end());

@@ -198,18 +198,18 @@ fn override_origins(
     decision: &ConfirmOptions,
 ) -> Result<(), Failure> {
     let names = expand_name_patterns(op, patterns, &decision.attribution.client)?;
-    let what = describe_override(op, names.len(), lasts);
+    let message = describe_override(op, names.len(), lasts);
     let json = decision.attribution.client.format.json;
     if decision.dry_run {
         if json {
             return print_json(&json!({ "dry_run": true, "op": op, "names": names }));
         }
-        outln!("dry run: would {what}:");
+        outln!("dry run: would {message}:");
         print_names(&names, usize::MAX);
         return Ok(());
     }
     if names.len() > 1 && !decision.yes {
-        prompt_for_confirmation(&what, &names)?;
+        prompt_for_confirmation(&message, &names)?;
     }
     let mut done: Vec<OverrideResponse> = Vec::new();
     for part in names.chunks(NAMES_PER_DECISION) {
@@ -301,7 +301,7 @@ fn list_overrides(options: &ListOverrides) -> Result<(), Failure> {
         let until = it
             .until_ms
             .map_or_else(|| "-".to_owned(), format_expiry_time);
-        rows.push(vec![name, op, since, until, it.who, it.why]);
+        rows.push(vec![name, op, since, until, it.operator, it.reason]);
     }
     outln!("{}", format_columns(&rows).trim_end());
     Ok(())
@@ -382,21 +382,21 @@ pub(super) fn send_override(
         op: op.to_owned(),
         names: names.to_vec(),
         for_ms,
-        why: attribution.why.clone(),
+        reason: attribution.why.clone(),
     });
     attribution.client.fetch(&call)
 }
 
-fn prompt_for_confirmation(what: &str, names: &[String]) -> Result<(), Failure> {
+fn prompt_for_confirmation(message: &str, names: &[String]) -> Result<(), Failure> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         return Err(Failure::Error(format!(
-            "confirmation is required to {what}, but standard input is not a terminal\n  \
+            "confirmation is required to {message}, but standard input is not a terminal\n  \
              help: preview the affected origins with --dry-run, then confirm with --yes"
         )));
     }
     print_names(names, MAX_PROMPT_NAMES);
-    write!(std::io::stderr(), "This will {what}. Continue? [y/N] ")?;
+    write!(std::io::stderr(), "This will {message}. Continue? [y/N] ")?;
     let mut line = String::new();
     stdin.lock().read_line(&mut line)?;
     match line.trim() {

@@ -53,7 +53,11 @@ pub(super) fn format_probe_history(why: &CheckWhy, limit: usize) -> Vec<String> 
 fn format_responses(why: &CheckWhy) -> Vec<String> {
     let mut lines = Vec::new();
     for answer in why.answers.iter().rev() {
-        let (to, at, because) = (&answer.to, format_timestamp(answer.at_ms), &answer.because);
+        let (to, at, because) = (
+            &answer.to,
+            format_timestamp(answer.at_ms),
+            &answer.explanation,
+        );
         lines.push(String::new());
         lines.push(format!(
             "response when the probe result changed to {to} at {at}: {because}"

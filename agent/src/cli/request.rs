@@ -74,7 +74,7 @@ pub(super) fn send_and_print_result(
     client: &ClientOptions,
     call: &AdminCall,
 ) -> Result<(), Failure> {
-    let ConfirmationResponse { done } = client.fetch(call)?;
+    let ConfirmationResponse { message: done } = client.fetch(call)?;
     print_result(client, &done)
 }
 

@@ -44,7 +44,7 @@ pub(super) fn parse_check_kind(
     target: &SocketAddr,
     server: Option<&str>,
 ) -> Result<(Kind, Option<TlsSpec>), String> {
-    let help = |error: KeyError| format!("{}\n  help: {}", error.what, error.hint);
+    let help = |error: KeyError| format!("{}\n  help: {}", error.message, error.hint);
     let mut keys = CommandLineKeys(keys);
     let read = Kind::read(name, &mut keys, target);
     let read = read.ok_or_else(|| format!("unknown check kind \"{name}\""))?;

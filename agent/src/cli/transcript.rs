@@ -117,12 +117,12 @@ pub(super) fn print_transcript(tape: &Transcript, kind: &Kind) {
             }
         }
     }
-    for (what, cut, direction) in [
+    for (message, cut, direction) in [
         ("sent", &tape.sent, Direction::Sent),
         ("received", &tape.received, Direction::Received),
     ] {
         if cut.bytes > 0 {
-            outln!("  {what} {}:", count_with_noun(cut.bytes, "byte"));
+            outln!("  {message} {}:", count_with_noun(cut.bytes, "byte"));
             for line in format_captured_bytes(cut, kind, direction) {
                 outln!("    | {line}");
             }

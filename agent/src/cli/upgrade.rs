@@ -20,7 +20,8 @@ const LAST_RELEASE: &str = "0.7.0";
 pub(super) struct Change {
     /// The stable name of this kind of change.
     key: &'static str,
-    what: String,
+    #[serde(rename = "what")]
+    message: String,
     help: &'static str,
 }
 
@@ -45,8 +46,8 @@ pub(super) fn print(changes: &[Change]) {
             "an upgrade from {LAST_RELEASE} changes the following; the changelog has the steps:"
         );
     }
-    for Change { what, help, .. } in changes {
-        outln!("- {what}\n  help: {help}");
+    for Change { message, help, .. } in changes {
+        outln!("- {message}\n  help: {help}");
     }
 }
 
@@ -71,7 +72,7 @@ fn find_default_timeouts(read: &Read) -> Option<Change> {
     let names = read.origins.with_new_timeout.iter().map(|name| &**name);
     Some(Change {
         key: "default_timeout",
-        what: format!(
+        message: format!(
             "the default timeout grows from at most 500ms to 2s, or to the tenant's timeout_max, for {}; \
              until all agents are upgraded, these are probed twice",
             describe_origins(names)?
@@ -99,7 +100,7 @@ fn find_private_addresses(agent: &AgentConfig, read: &Read) -> Option<Change> {
     let names = read.origins.names_of_tenants.iter().map(|name| &**name);
     Some(Change {
         key: "private_addresses",
-        what: format!(
+        message: format!(
             "private addresses are no longer probed for {}, in the files of other users than root and \
              the agent's user",
             describe_origins(names.filter(may_be_denied))?
@@ -113,7 +114,7 @@ fn find_changed_servers(briefing: &Briefing) -> Option<Change> {
     let servers = describe_origins(briefing.list_changed_servers().map(|(_, server)| server))?;
     Some(Change {
         key: "outdated_snapshot",
-        what: format!(
+        message: format!(
             "{}: the proxy's own check takes over for {servers}, because that check has changed since \
              the snapshot",
             file.display()
@@ -131,7 +132,7 @@ fn find_verified_servers(followed: &Followed) -> Option<Change> {
         (converted.origins.iter()).filter(|origin| origin.keys.get("verify_as").is_some());
     Some(Change {
         key: "nginx_certificates",
-        what: format!(
+        message: format!(
             "the agent verifies the certificates of {}, as nginx does",
             describe_origins(verified.map(|origin| origin.name.as_str()))?
         ),
@@ -150,7 +151,7 @@ fn find_renamed_targets(read: &Read) -> impl Iterator<Item = Change> {
     let names = read.origins.origins.names.keys().map(|name| &**name);
     names.filter(is_renamed).map(|name| Change {
         key: "target_name",
-        what: format!(
+        message: format!(
             "a discovered URL with a query is renamed to {:?}",
             name_url(name)
         ),
@@ -166,7 +167,7 @@ fn find_control_plane_changes(agent: &AgentConfig) -> Vec<Change> {
     if url.is_tls() {
         changes.push(Change {
             key: "redirect_to_http",
-            what: format!("a redirect from {url} to http is no longer followed"),
+            message: format!("a redirect from {url} to http is no longer followed"),
             help: "if the control plane sends such a redirect, set origins.remote.url to the final URL, \
                    with https",
         });
@@ -175,7 +176,7 @@ fn find_control_plane_changes(agent: &AgentConfig) -> Vec<Change> {
         let is_public = (agent.file.metadata()).is_ok_and(|file| file.mode() & 0o004 != 0);
         changes.push(Change {
             key: "query_values",
-            what: format!("the values in the query of {url} are no longer logged or displayed"),
+            message: format!("the values in the query of {url} are no longer logged or displayed"),
             help: if is_public {
                 "if one is a token, replace it, because earlier logs have it, and run `chmod o-r` on \
                  agent.toml"

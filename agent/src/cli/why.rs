@@ -62,9 +62,9 @@ impl HistoryLimits {
 
 pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
     if let Some(at_ms) = options.at.filter(|at_ms| *at_ms > clock::wall_ms()) {
-        let what = format!("the time {} is in the future", format_timestamp(at_ms));
+        let message = format!("the time {} is in the future", format_timestamp(at_ms));
         return Err(Failure::Error(format!(
-            "{what}\n  help: omit --at to see the current verdict"
+            "{message}\n  help: omit --at to see the current verdict"
         )));
     }
     let call = AdminCall::Why(WhyQuery {
@@ -77,7 +77,7 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
     let is_covered = details.coverage.as_deref() != Some("none");
     let has_span = |at_ms| details.spans.iter().any(|it| it.contains(at_ms));
     let has_record = (options.at)
-        .is_none_or(|at_ms| is_covered && (why.decides.since_ms > 0 || has_span(at_ms)));
+        .is_none_or(|at_ms| is_covered && (why.deciding_check.since_ms > 0 || has_span(at_ms)));
     if options.client.format.json {
         print_json(&answer)?;
     } else {
@@ -121,7 +121,7 @@ pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec
         lines.extend(format_fact(fact).split('\n').map(str::to_owned));
     }
     lines.extend(probe_history::format_probe_history(
-        &why.decides,
+        &why.deciding_check,
         limits.probes,
     ));
     lines.extend(format_transitions(
@@ -149,8 +149,8 @@ fn format_fact(fact: &Fact) -> String {
     format_field(&fact.label, &fact.text)
 }
 
-fn format_field(what: &str, value: &str) -> String {
-    format!("  {what:<13} {value}")
+fn format_field(message: &str, value: &str) -> String {
+    format!("  {message:<13} {value}")
 }
 
 /// Returns the lines that list the last `max_count` transitions in `history`, newest first.

@@ -313,7 +313,7 @@ impl Scenario {
                 origin: hit.origin,
                 at_us: hit.at_us,
                 ended_us: hit.ended_us,
-                agent_id: hit.who,
+                agent_id: hit.user_agent,
             })
             .collect();
         FarmLog::new(self.options.origins, &probes)
@@ -331,7 +331,7 @@ impl Scenario {
                     "{name},{:.6},{:.3},{}",
                     (probe.at_us as f64 - killed_us as f64) / 1e6,
                     us_to_ms(probe.ended_us.saturating_sub(probe.at_us)),
-                    self.farm.who(probe.agent_id)
+                    self.farm.user_agent(probe.agent_id)
                 )?;
             }
         }
@@ -440,7 +440,7 @@ impl Scenario {
         let agent = user_agent(USER_AGENT_OF_NODE, node);
         log.agent_ids()
             .into_iter()
-            .find(|who| self.farm.who(*who) == agent)
+            .find(|who| self.farm.user_agent(*who) == agent)
     }
 
     fn sleep_interruptibly(&self, duration: Duration) -> Result<(), DemoError> {

@@ -178,7 +178,7 @@ fn a_pattern_in_an_absent_directory_includes_nothing() {
     let remarks = piped.unwrap().findings;
     let failures = remarks
         .iter()
-        .filter(|it| it.what.contains("failed to include"));
+        .filter(|it| it.message.contains("failed to include"));
     assert_eq!(failures.count(), 4, "{remarks:?}");
 }
 

@@ -56,7 +56,7 @@ fn nginx_on_another_server_stops_using_an_origin_that_fails() {
 
     let mut hits = Vec::new();
     farm.take_hits(&mut hits);
-    let from_client = |hit: &Hit| farm.who(hit.who) == CLIENT;
+    let from_client = |hit: &Hit| farm.user_agent(hit.user_agent) == CLIENT;
     let mut elsewhere = 0;
     for origin in 0..FAILING {
         let hits: Vec<_> = hits.iter().filter(|hit| hit.origin == origin).collect();
@@ -64,7 +64,7 @@ fn nginx_on_another_server_stops_using_an_origin_that_fails() {
             .iter()
             .filter(|hit| !from_client(hit) && hit.at_us >= failed_us);
         let first = probes.next().expect("it was probed");
-        elsewhere += usize::from(!farm.who(first.who).contains("(node-0)"));
+        elsewhere += usize::from(!farm.user_agent(first.user_agent).contains("(node-0)"));
         let fatal_us = probes.nth(FALL - 2).expect("it was probed").ended_us;
         let before = hits
             .iter()

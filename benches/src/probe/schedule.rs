@@ -195,7 +195,7 @@ fn count_starts(over: &AtomicBool) -> std::io::Result<Vec<f64>> {
         let now = (Instant::now(), KernelCounts::read()?);
         // The thread may wake up late, so use the bucket's actual duration.
         let lasted = now.0.duration_since(before.0).as_secs_f64();
-        buckets.push(now.1.since(before.1).asked as f64 / lasted);
+        buckets.push(now.1.since(before.1).connection_attempts as f64 / lasted);
         before = now;
     }
     Ok(buckets)

@@ -94,7 +94,8 @@ impl Egress {
     }
 
     fn validate_source(&self, source: IpAddr, target: Option<&SocketAddr>) -> Result<(), KeyError> {
-        let error = |what: String, hint: &str| Err(KeyError::new("source_address", what, hint));
+        let error =
+            |message: String, hint: &str| Err(KeyError::new("source_address", message, hint));
         if let Some(target) = target
             && source.is_ipv4() != target.is_ipv4()
         {

@@ -129,7 +129,7 @@ impl Health {
     /// Returns the number of consecutive outcomes that contradict the verdict, or 0 while the
     /// verdict is Unknown.
     #[must_use]
-    pub const fn contrary(&self) -> u8 {
+    pub const fn contradicting_outcomes(&self) -> u8 {
         match (self.verdict, self.passing) {
             (Verdict::Up, false) | (Verdict::Down, true) => self.run,
             _ => 0,
@@ -140,7 +140,7 @@ impl Health {
     /// interval applies in this state.
     #[must_use]
     pub(crate) const fn in_doubt(&self) -> bool {
-        matches!(self.verdict, Verdict::Unknown) || self.contrary() > 0
+        matches!(self.verdict, Verdict::Unknown) || self.contradicting_outcomes() > 0
     }
 
     /// Returns `true` if the last outcome is a failure that counts towards `fall`.
@@ -253,11 +253,17 @@ mod tests {
         assert_eq!(record_outcomes(&mut health, "+"), [up]);
         assert!(!health.in_doubt());
         assert!(record_outcomes(&mut health, "--+--").is_empty());
-        assert_eq!((health.verdict(), health.contrary()), (Verdict::Up, 2));
+        assert_eq!(
+            (health.verdict(), health.contradicting_outcomes()),
+            (Verdict::Up, 2)
+        );
         assert_eq!(record_outcomes(&mut health, "-").len(), 1);
-        assert_eq!((health.verdict(), health.contrary()), (Verdict::Down, 0));
+        assert_eq!(
+            (health.verdict(), health.contradicting_outcomes()),
+            (Verdict::Down, 0)
+        );
         assert!(record_outcomes(&mut health, "+-+").is_empty());
-        assert_eq!(health.contrary(), 1);
+        assert_eq!(health.contradicting_outcomes(), 1);
         assert_eq!(record_outcomes(&mut health, "+")[0].to, Verdict::Up);
     }
 

@@ -31,7 +31,7 @@ impl KeyValue {
             Self::Number(_) => "a number",
             Self::List(_) => "a list",
             Self::Table(_) => "a table",
-            Self::Other(what) => what,
+            Self::Other(message) => message,
         }
     }
 }
@@ -44,29 +44,29 @@ pub trait Keys {
 
 /// A configuration error that names the invalid key, the problem and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what}; {hint}")]
+#[error("{message}; {hint}")]
 pub struct KeyError {
     /// The key that the operator must change.
     pub key: &'static str,
     /// The description of the problem.
-    pub what: String,
+    pub message: String,
     /// The suggested remedy.
     pub hint: String,
 }
 
 impl KeyError {
-    /// Creates an error for `key` from the problem `what` and the remedy `hint`.
-    pub fn new(key: &'static str, what: impl Into<String>, hint: impl Into<String>) -> Self {
+    /// Creates an error for `key` from the problem `message` and the remedy `hint`.
+    pub fn new(key: &'static str, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             key,
-            what: what.into(),
+            message: message.into(),
             hint: hint.into(),
         }
     }
 
     fn wrong_type(key: &'static str, value: &KeyValue, wanted: &str) -> Self {
-        let what = format!("{key} is {}, but must be {wanted}", value.type_name());
-        Self::new(key, what, format!("set the key to {wanted}"))
+        let message = format!("{key} is {}, but must be {wanted}", value.type_name());
+        Self::new(key, message, format!("set the key to {wanted}"))
     }
 }
 

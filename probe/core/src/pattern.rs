@@ -62,8 +62,8 @@ impl Pattern {
                     }
                     _ => hint,
                 };
-                let what = format!("invalid regular expression {text:?}: {cause}");
-                KeyError::new(key, what, hint)
+                let message = format!("invalid regular expression {text:?}: {cause}");
+                KeyError::new(key, message, hint)
             })
     }
 

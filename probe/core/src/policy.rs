@@ -153,7 +153,7 @@ pub enum Denial {
     /// The target is in a network that is denied by default.
     Default {
         /// The description of the network, such as "loopback".
-        what: &'static str,
+        range_name: &'static str,
         /// The denied network.
         network: Network,
     },
@@ -193,11 +193,14 @@ impl fmt::Display for Denial {
                  neither root nor the agent's user; to probe it, run `chown root` on the file, or set \
                  [probe] allow = [\"{network}\"]"
             ),
-            Self::Default { what, network } => write!(
+            Self::Default {
+                range_name,
+                network,
+            } => write!(
                 f,
-                "{network} ({what}) is denied by default; to probe it, set [probe] allow \
+                "{network} ({range_name}) is denied by default; to probe it, set [probe] allow \
                  = [\"{network}\"]{}",
-                match *what {
+                match *range_name {
                     "loopback" | "link-local" | "this host" =>
                         ", but only for a single agent, because one server's result would decide \
                          for the whole POP",
@@ -342,7 +345,10 @@ impl Policy {
             .iter()
             .filter(|(_, network)| network.contains(addr));
         match (defaults.next(), tenant_uid) {
-            (Some(&(what, network)), _) => Err(Denial::Default { what, network }),
+            (Some(&(range_name, network)), _) => Err(Denial::Default {
+                range_name,
+                network,
+            }),
             (None, Some(uid)) if PRIVATE.iter().any(|network| network.contains(addr)) => {
                 // Allowing the whole range would also allow the metadata services in it.
                 let network = Network::new(addr, if addr.is_ipv4() { 24 } else { 64 });

@@ -36,7 +36,7 @@ pub(crate) struct Behaviour {
     /// The length of the response head in `bytes`. A `HEAD` request receives only this part.
     pub(crate) head_len: usize,
     /// The action on the connection after the response has been sent.
-    pub(crate) then: AfterResponse,
+    pub(crate) after_response: AfterResponse,
     /// The number of responses after which the connection is closed. Zero means no limit.
     pub(crate) responses_max: u32,
 }
@@ -53,13 +53,13 @@ impl Behaviour {
         match fault {
             OriginFault::Refuse | OriginFault::Blackhole => healthy,
             OriginFault::Hang => Self {
-                then: AfterResponse::Hang,
+                after_response: AfterResponse::Hang,
                 ..Self::silent()
             },
-            OriginFault::Reset(phase) => healthy.cut(phase, AfterResponse::Reset),
-            OriginFault::Close(phase) => healthy.cut(phase, AfterResponse::Close),
+            OriginFault::Reset(phase) => healthy.truncate_at(phase, AfterResponse::Reset),
+            OriginFault::Close(phase) => healthy.truncate_at(phase, AfterResponse::Close),
             OriginFault::HalfClose => Self {
-                then: AfterResponse::HalfClose,
+                after_response: AfterResponse::HalfClose,
                 ..Self::silent()
             },
             OriginFault::SlowFirstByte(ms) => Self {
@@ -78,7 +78,7 @@ impl Behaviour {
                 Self::answering(status_head(200, body.len()), &body)
             }
             OriginFault::Junk => Self {
-                then: AfterResponse::Close,
+                after_response: AfterResponse::Close,
                 ..Self::answering(JUNK.to_vec(), b"")
             },
             OriginFault::Informational => {
@@ -91,7 +91,7 @@ impl Behaviour {
                 b"2\r\nok\r\n1;x=y\r\n\n\r\n0\r\n\r\n",
             ),
             OriginFault::BadChunked => Self {
-                then: AfterResponse::Close,
+                after_response: AfterResponse::Close,
                 ..Self::answering(CHUNKED_HEAD.to_vec(), b"2\r\nok\r\nzz\r\n\r\n0\r\n\r\n")
             },
             OriginFault::CloseAfter(requests) => Self {
@@ -111,7 +111,7 @@ impl Behaviour {
             every_ms: 0,
             bytes,
             head_len,
-            then: AfterResponse::Keep,
+            after_response: AfterResponse::Keep,
             responses_max: 0,
         }
     }
@@ -121,7 +121,7 @@ impl Behaviour {
     }
 
     /// Truncates the response at `phase`, and sets `then` as the action that follows it.
-    fn cut(mut self, phase: ExchangeStage, then: AfterResponse) -> Self {
+    fn truncate_at(mut self, phase: ExchangeStage, then: AfterResponse) -> Self {
         let keep = match phase {
             ExchangeStage::Accept => {
                 self.at_accept = Some(then);
@@ -133,7 +133,7 @@ impl Behaviour {
         };
         self.bytes.truncate(keep);
         self.head_len = self.head_len.min(keep);
-        self.then = then;
+        self.after_response = then;
         self
     }
 }
@@ -255,7 +255,7 @@ mod tests {
         let body = Behaviour::of(Some(OriginFault::Close(ExchangeStage::Body)));
         assert!(body.bytes.len() > whole.head_len && body.bytes.len() < whole.bytes.len());
         assert_eq!(
-            (head.then, body.then),
+            (head.after_response, body.after_response),
             (AfterResponse::Reset, AfterResponse::Close)
         );
     }

@@ -14,7 +14,7 @@ use crate::behaviour::{AfterResponse, Behaviour, Behaviours};
 use crate::counts::Counters;
 use crate::hits::{AgentCache, Hit, NOBODY, UserAgents, now_us};
 use crate::limits::REQUEST_BYTES_MAX;
-use crate::listen::deafen;
+use crate::listen::drop_packets;
 use crate::options::OriginKind;
 use crate::request::RequestHead;
 use crate::stream::Stream;
@@ -58,7 +58,7 @@ pub(crate) struct Connection {
     hit: Option<(u64, u32)>,
     /// Received bytes that have not yet been parsed as a request.
     input: Vec<u8>,
-    doing: ConnectionPhase,
+    phase: ConnectionPhase,
 }
 
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl Connection {
             served: 0,
             hit: Some((seen_us, NOBODY)),
             input: Vec::new(),
-            doing: match around.kind {
+            phase: match around.kind {
                 OriginKind::Http => ConnectionPhase::Reading,
                 OriginKind::Tcp => ConnectionPhase::Parked,
             },
@@ -115,7 +115,7 @@ impl Connection {
 
     /// Returns the time at which a delayed response continues, or `None` if no delay is pending.
     pub(crate) const fn due_us(&self) -> Option<u64> {
-        match self.doing {
+        match self.phase {
             ConnectionPhase::Answering { due_us, .. } if due_us > 0 => Some(due_us),
             _ => None,
         }
@@ -134,7 +134,7 @@ impl Connection {
     pub(crate) fn set_deaf(&self, deaf: bool) -> io::Result<()> {
         let socket = SockRef::from(&self.socket.tcp);
         if deaf {
-            deafen(&socket)
+            drop_packets(&socket)
         } else {
             socket.detach_filter()
         }
@@ -147,7 +147,7 @@ impl Connection {
         scratch: &mut [u8],
     ) -> ConnectionStatus {
         loop {
-            let step = match &self.doing {
+            let step = match &self.phase {
                 ConnectionPhase::Reading => self.read_request(around, scratch),
                 ConnectionPhase::Answering { due_us, .. } if *due_us > around.now_us => {
                     self.wait(scratch)
@@ -221,7 +221,7 @@ impl Connection {
         self.input.extend_from_slice(&bytes[request.len..]);
         around.counters.requests.add(1);
         let behaviour = Arc::clone(around.behaviours.get(self.origin));
-        self.doing = ConnectionPhase::Answering {
+        self.phase = ConnectionPhase::Answering {
             len: if request.is_head {
                 behaviour.head_len
             } else {
@@ -244,7 +244,7 @@ impl Connection {
             sent,
             last,
             due_us,
-        } = &mut self.doing
+        } = &mut self.phase
         else {
             return Advance::Again;
         };
@@ -267,7 +267,7 @@ impl Connection {
         if let Err(error) = self.socket.flush() {
             return blocked_or_over(&error);
         }
-        let then = match behaviour.then {
+        let then = match behaviour.after_response {
             AfterResponse::Keep if *last || self.served + 1 == behaviour.responses_max => {
                 AfterResponse::Close
             }
@@ -277,7 +277,7 @@ impl Connection {
         match then {
             AfterResponse::Keep => {
                 self.end_hit(around);
-                self.doing = ConnectionPhase::Reading;
+                self.phase = ConnectionPhase::Reading;
                 Advance::Again
             }
             AfterResponse::Close => Advance::Over,
@@ -286,14 +286,14 @@ impl Connection {
                 Advance::Over
             }
             AfterResponse::HalfClose => {
-                self.doing = ConnectionPhase::Parked;
+                self.phase = ConnectionPhase::Parked;
                 match self.socket.tcp.shutdown(Shutdown::Write) {
                     Ok(()) => Advance::Again,
                     Err(_) => Advance::Over,
                 }
             }
             AfterResponse::Hang => {
-                self.doing = ConnectionPhase::Parked;
+                self.phase = ConnectionPhase::Parked;
                 Advance::Again
             }
         }
@@ -320,14 +320,14 @@ impl Connection {
     }
 
     fn end_hit(&mut self, around: &mut WorkerContext) {
-        if let Some((at_us, who)) = self.hit.take()
+        if let Some((at_us, user_agent)) = self.hit.take()
             && around.record
         {
             around.hits.push(Hit {
                 origin: self.origin,
                 at_us,
                 ended_us: now_us(),
-                who,
+                user_agent,
             });
         }
     }

@@ -184,9 +184,9 @@ impl Farm {
         self.log.take(into);
     }
 
-    /// Returns the user agent for the index in `Hit::who`, or `-` if the client sent none.
+    /// Returns the user agent for the index in `Hit::user_agent`, or `-` if the client sent none.
     #[must_use]
-    pub fn who(&self, who: u32) -> String {
+    pub fn user_agent(&self, who: u32) -> String {
         self.agents.name(who).unwrap_or_else(|| "-".to_owned())
     }
 
@@ -216,10 +216,10 @@ impl Farm {
     ) -> io::Result<()> {
         let poll = Poll::new()?;
         let waker = Waker::new(poll.registry(), WAKE)?;
-        let (orders, receiver) = channel();
+        let (commands, receiver) = channel();
         let counters = Arc::new(Counters::default());
         self.counters.push(Arc::clone(&counters));
-        let around = WorkerContext {
+        let context = WorkerContext {
             registry: poll.registry().try_clone()?,
             behaviours: Arc::clone(&self.current()),
             counters,
@@ -234,8 +234,8 @@ impl Farm {
         let mut worker = FarmWorker {
             poll,
             listeners,
-            around,
-            orders: receiver,
+            context,
+            commands: receiver,
             log: Arc::clone(&self.log),
             first: self.first,
             count: self.count,
@@ -256,7 +256,7 @@ impl Farm {
                 worker.run();
             })?;
         self.threads.push(Thread {
-            orders,
+            commands,
             waker,
             handle: Some(handle),
         });
@@ -288,7 +288,10 @@ impl Farm {
         let (done, results) = sync_channel(self.threads.len());
         for thread in &self.threads {
             let order = WorkerOrder::Behave(Arc::clone(&next), done.clone());
-            thread.orders.send(order).map_err(|_| FarmError::Stopped)?;
+            thread
+                .commands
+                .send(order)
+                .map_err(|_| FarmError::Stopped)?;
             thread.waker.wake()?;
         }
         drop(done);
@@ -312,7 +315,7 @@ impl Drop for Farm {
     fn drop(&mut self) {
         for thread in &self.threads {
             // A thread that has already exited needs no notification, so errors are ignored.
-            let _ = thread.orders.send(WorkerOrder::Stop);
+            let _ = thread.commands.send(WorkerOrder::Stop);
             let _ = thread.waker.wake();
         }
         for thread in &mut self.threads {
@@ -325,7 +328,7 @@ impl Drop for Farm {
 
 #[derive(Debug)]
 struct Thread {
-    orders: Sender<WorkerOrder>,
+    commands: Sender<WorkerOrder>,
     waker: Waker,
     handle: Option<JoinHandle<()>>,
 }

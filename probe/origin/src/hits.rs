@@ -23,9 +23,9 @@ pub struct Hit {
     /// The time at which the response was sent or the connection ended, in microseconds of
     /// `CLOCK_MONOTONIC`.
     pub ended_us: u64,
-    /// The index of the client's user agent, which [`Farm::who`](crate::Farm::who) converts to
+    /// The index of the client's user agent, which [`Farm::user_agent`](crate::Farm::user_agent) converts to
     /// text.
-    pub who: u32,
+    pub user_agent: u32,
 }
 
 /// Returns the current time in microseconds of `CLOCK_MONOTONIC`, the clock that [`Hit`] uses.
@@ -160,7 +160,7 @@ mod tests {
             origin: 1,
             at_us: 2,
             ended_us: 3,
-            who: NOBODY,
+            user_agent: NOBODY,
         };
         log.append(&mut vec![hit; HITS_MAX - 1]);
         log.append(&mut vec![hit; 3]);

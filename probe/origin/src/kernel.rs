@@ -14,7 +14,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 pub struct KernelCounts {
     /// The number of outgoing connection attempts (`Tcp ActiveOpens`), excluding retransmitted
     /// SYNs.
-    pub asked: u64,
+    #[serde(rename = "asked")]
+    pub connection_attempts: u64,
     /// The number of incoming connections that completed the handshake (`Tcp PassiveOpens`).
     pub completed: u64,
     /// The number of incoming connections that were reset after the SYN-ACK (`TcpExt
@@ -48,7 +49,9 @@ impl KernelCounts {
     #[must_use]
     pub const fn since(self, earlier: Self) -> Self {
         Self {
-            asked: self.asked.wrapping_sub(earlier.asked),
+            connection_attempts: self
+                .connection_attempts
+                .wrapping_sub(earlier.connection_attempts),
             completed: self.completed.wrapping_sub(earlier.completed),
             half_open: self.half_open.wrapping_sub(earlier.half_open),
             failed: self.failed.wrapping_sub(earlier.failed),
@@ -65,7 +68,7 @@ impl KernelCounts {
 
     fn parse(snmp: &str, netstat: &str) -> Option<Self> {
         Some(Self {
-            asked: field(snmp, "Tcp:", "ActiveOpens")?,
+            connection_attempts: field(snmp, "Tcp:", "ActiveOpens")?,
             completed: field(snmp, "Tcp:", "PassiveOpens")?,
             half_open: field(netstat, "TcpExt:", "EmbryonicRsts")?,
             failed: field(snmp, "Tcp:", "AttemptFails")?,
@@ -109,7 +112,10 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let since = KernelCounts::read().unwrap().since(earlier);
-        assert!(since.asked >= 1 && since.completed >= 1, "{since:?}");
+        assert!(
+            since.connection_attempts >= 1 && since.completed >= 1,
+            "{since:?}"
+        );
     }
 
     #[test]

@@ -78,7 +78,7 @@ impl Listener {
     }
 
     /// Applies `fault` to a single origin's listener by closing, reopening or filtering its socket.
-    pub(crate) fn suit(&mut self, fault: Option<OriginFault>) -> io::Result<Changed> {
+    pub(crate) fn apply_fault(&mut self, fault: Option<OriginFault>) -> io::Result<Changed> {
         if fault == Some(OriginFault::Refuse) {
             self.socket = None;
             self.drops = false;
@@ -118,7 +118,7 @@ impl Listener {
 }
 
 /// Attaches a filter that drops all incoming packets of `socket`, to simulate packet loss.
-pub(crate) fn deafen(socket: &SockRef<'_>) -> io::Result<()> {
+pub(crate) fn drop_packets(socket: &SockRef<'_>) -> io::Result<()> {
     socket.attach_filter(&[DROP_ALL])
 }
 

@@ -141,12 +141,12 @@ fn run(options: Options) -> io::Result<()> {
     // The threads that read commands are not joined. They end with the process.
     let (of_stdin, stopped) = (Arc::clone(&farm), Arc::clone(&stop));
     let json = options.json;
-    std::thread::spawn(move || obey(&of_stdin, &stopped, json, io::stdin(), io::stdout()));
+    std::thread::spawn(move || run_commands(&of_stdin, &stopped, json, io::stdin(), io::stdout()));
     if let Some(listener) = listener {
         let (of_socket, stopped) = (Arc::clone(&farm), Arc::clone(&stop));
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                obey(&of_socket, &stopped, json, &stream, &stream);
+                run_commands(&of_socket, &stopped, json, &stream, &stream);
             }
         });
     }
@@ -163,7 +163,7 @@ fn run(options: Options) -> io::Result<()> {
         if let Some(log) = &mut log {
             farm.take_hits(&mut hits);
             for hit in hits.drain(..) {
-                let who = farm.who(hit.who);
+                let who = farm.user_agent(hit.user_agent);
                 write_hit(log, hit, &who, options.json)?;
             }
             log.flush()?;
@@ -197,7 +197,7 @@ fn announce(farm: &Farm, json: bool) {
 
 /// Executes each line of `from` as a control command and writes a one-line reply to `to`. The end
 /// of the input does not stop the farm.
-fn obey(farm: &Farm, stop: &AtomicBool, json: bool, from: impl Read, mut to: impl Write) {
+fn run_commands(farm: &Farm, stop: &AtomicBool, json: bool, from: impl Read, mut to: impl Write) {
     let mut from = BufReader::new(from);
     let mut line = String::new();
     loop {

@@ -36,8 +36,8 @@ pub(crate) const WAKE: Token = Token(usize::MAX - 1);
 pub(crate) struct FarmWorker {
     pub(crate) poll: Poll,
     pub(crate) listeners: Vec<Listener>,
-    pub(crate) around: WorkerContext,
-    pub(crate) orders: Receiver<WorkerOrder>,
+    pub(crate) context: WorkerContext,
+    pub(crate) commands: Receiver<WorkerOrder>,
     pub(crate) log: Arc<HitLog>,
     pub(crate) first: Ipv4Addr,
     pub(crate) count: u32,
@@ -77,7 +77,7 @@ impl FarmWorker {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(_) => return,
             }
-            self.around.now_us = now_us();
+            self.context.now_us = now_us();
             for event in &events {
                 self.take_event(event);
             }
@@ -85,12 +85,12 @@ impl FarmWorker {
                 self.accept(index);
             }
             self.fire_timers();
-            if !self.around.hits.is_empty() {
-                self.log.append(&mut self.around.hits);
+            if !self.context.hits.is_empty() {
+                self.log.append(&mut self.context.hits);
             }
             // Commands are executed last, so that a change applies to everything that arrives after
             // its confirmation.
-            if !self.obey() {
+            if !self.run_commands() {
                 return;
             }
         }
@@ -133,13 +133,13 @@ impl FarmWorker {
                 Ok((stream, origin))
             });
             match accepted {
-                Ok((stream, Some(origin))) => self.welcome(stream, origin),
+                Ok((stream, Some(origin))) => self.add_connection(stream, origin),
                 // No origin has this destination address.
-                Ok((_, None)) => self.around.counters.turned_away.add(1),
+                Ok((_, None)) => self.context.counters.turned_away.add(1),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if gone_before_accept(&error) => {}
                 Err(_) => {
-                    self.around.counters.accept_errors.add(1);
+                    self.context.counters.accept_errors.add(1);
                     self.starved = true;
                     break;
                 }
@@ -156,30 +156,30 @@ impl FarmWorker {
         (origin < self.count).then_some(origin)
     }
 
-    fn welcome(&mut self, stream: mio::net::TcpStream, origin: u32) {
-        let Ok(stream) = Stream::new(stream, self.around.tls.as_ref()) else {
-            self.around.counters.turned_away.add(1);
+    fn add_connection(&mut self, stream: mio::net::TcpStream, origin: u32) {
+        let Ok(stream) = Stream::new(stream, self.context.tls.as_ref()) else {
+            self.context.counters.turned_away.add(1);
             return;
         };
         let Some(slot) = self.connections.vacant() else {
-            self.around.counters.turned_away.add(1);
+            self.context.counters.turned_away.add(1);
             return;
         };
-        self.around.counters.connections.add(1);
+        self.context.counters.connections.add(1);
         let token = Token(self.listeners.len() + slot);
-        let connection = Connection::new(stream, token, origin, &self.around);
-        let at_accept = match self.around.behaviours.fault(origin) {
+        let connection = Connection::new(stream, token, origin, &self.context);
+        let at_accept = match self.context.behaviours.fault(origin) {
             // The kernel accepted this connection just before the fault was set.
             Some(OriginFault::Refuse) => Some(AfterResponse::Reset),
             Some(OriginFault::Blackhole) => connection
                 .set_deaf(true)
                 .err()
                 .map(|_| AfterResponse::Reset),
-            Some(_) => self.around.behaviours.get(origin).at_accept,
+            Some(_) => self.context.behaviours.get(origin).at_accept,
             None => None,
         };
         if let Some(how) = at_accept {
-            connection.end(how, &mut self.around);
+            connection.end(how, &mut self.context);
             self.connections.free.push(slot);
             return;
         }
@@ -193,7 +193,7 @@ impl FarmWorker {
             return;
         };
         let before = connection.due_us();
-        match connection.advance(&mut self.around, &mut self.scratch) {
+        match connection.advance(&mut self.context, &mut self.scratch) {
             ConnectionStatus::Closed => {
                 self.connections.slots[slot] = None;
                 self.connections.free.push(slot);
@@ -224,7 +224,7 @@ impl FarmWorker {
     /// harmless, whether its slot is empty or has been reused.
     fn fire_timers(&mut self) {
         while let Some(&Reverse((due_us, slot))) = self.timers.peek() {
-            if due_us > self.around.now_us {
+            if due_us > self.context.now_us {
                 return;
             }
             self.timers.pop();
@@ -233,11 +233,11 @@ impl FarmWorker {
     }
 
     /// Executes all pending commands from the farm. Returns `false` if the thread must exit.
-    fn obey(&mut self) -> bool {
+    fn run_commands(&mut self) -> bool {
         loop {
-            match self.orders.try_recv() {
+            match self.commands.try_recv() {
                 Ok(WorkerOrder::Behave(behaviours, done)) => {
-                    let result = self.behave(behaviours);
+                    let result = self.set_behaviours(behaviours);
                     // The farm may have stopped waiting for the result.
                     let _ = done.send(result);
                 }
@@ -247,8 +247,8 @@ impl FarmWorker {
         }
     }
 
-    fn behave(&mut self, behaviours: Arc<Behaviours>) -> io::Result<()> {
-        let before = core::mem::replace(&mut self.around.behaviours, behaviours);
+    fn set_behaviours(&mut self, behaviours: Arc<Behaviours>) -> io::Result<()> {
+        let before = core::mem::replace(&mut self.context.behaviours, behaviours);
         let mut result = Ok(());
         for index in 0..self.listeners.len() {
             result = result.and(self.suit_listener(index));
@@ -263,13 +263,13 @@ impl FarmWorker {
         let listener = &mut self.listeners[index];
         match listener.origin {
             Some(origin) => {
-                if listener.suit(self.around.behaviours.fault(origin))? == Changed::Opened {
+                if listener.apply_fault(self.context.behaviours.fault(origin))? == Changed::Opened {
                     self.register(index)?;
                 }
                 Ok(())
             }
             None => {
-                let dropped = self.around.behaviours.runs_of(OriginFault::Blackhole);
+                let dropped = self.context.behaviours.runs_of(OriginFault::Blackhole);
                 let first = self.first.to_bits();
                 let dropped: Vec<_> = dropped
                     .iter()
@@ -287,7 +287,7 @@ impl FarmWorker {
             return Ok(());
         };
         let was = before.fault(connection.origin());
-        let is = self.around.behaviours.fault(connection.origin());
+        let is = self.context.behaviours.fault(connection.origin());
         if was == is {
             return Ok(());
         }
@@ -300,7 +300,7 @@ impl FarmWorker {
                 let gone = self.connections.slots[slot]
                     .take()
                     .expect("it was there just now");
-                gone.end(AfterResponse::Reset, &mut self.around);
+                gone.end(AfterResponse::Reset, &mut self.context);
                 self.connections.free.push(slot);
             }
             _ => {}
@@ -310,10 +310,11 @@ impl FarmWorker {
 
     fn register(&mut self, index: usize) -> io::Result<()> {
         match &mut self.listeners[index].socket {
-            Some(socket) => self
-                .around
-                .registry
-                .register(socket, Token(index), Interest::READABLE),
+            Some(socket) => {
+                self.context
+                    .registry
+                    .register(socket, Token(index), Interest::READABLE)
+            }
             None => Ok(()),
         }
     }

@@ -33,17 +33,21 @@ fn spec(addr: SocketAddr, tls: bool, reuse: bool, proxy: Option<ProxyHeader>) ->
 }
 
 /// What passes with each header, and not without one.
-fn judge(what: &str, addr: SocketAddr, tls: bool) {
+fn judge(message: &str, addr: SocketAddr, tls: bool) {
     for backend in backends() {
         let mut bench = Bench::new(options(backend));
         for proxy in [ProxyHeader::V1, ProxyHeader::V2] {
             for reuse in [false, true] {
                 let (outcome, _) = bench.ask(&spec(addr, tls, reuse, Some(proxy)));
-                assert_eq!(outcome, Outcome::Pass, "{backend}: {what} {proxy:?}");
+                assert_eq!(outcome, Outcome::Pass, "{backend}: {message} {proxy:?}");
             }
         }
         let (outcome, _) = bench.ask(&spec(addr, tls, false, None));
-        std::assert_matches!(outcome, Outcome::Fail(_), "{backend}: {what}: {outcome:?}");
+        std::assert_matches!(
+            outcome,
+            Outcome::Fail(_),
+            "{backend}: {message}: {outcome:?}"
+        );
         bench.settle();
     }
 }

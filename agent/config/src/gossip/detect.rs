@@ -335,7 +335,7 @@ mod tests {
         let selected = detection.select(&parse_host_addresses(entries));
         selected
             .map(|ip| ip.to_string())
-            .map_err(|(what, hint)| format!("{what}\n{hint}"))
+            .map_err(|(message, hint)| format!("{message}\n{hint}"))
     }
 
     #[test]

@@ -83,7 +83,7 @@ fn parse_name(text: &str, default_port: u16) -> Result<JoinName, String> {
             _ => return Err(format!("\"{port}\" is not a port from 1 to 65535")),
         },
     };
-    let host = HostName::parse(host).map_err(|error| error.what)?;
+    let host = HostName::parse(host).map_err(|error| error.message)?;
     Ok(JoinName {
         host: host.with_trust(true),
         port,

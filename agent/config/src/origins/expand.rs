@@ -47,7 +47,7 @@ pub fn expand(
             })?;
             let kind = std::fs::metadata(&path).ok().map(|meta| meta.file_type());
             match skipped::skip_reason(&path, is_hidden(&full, &path), kind) {
-                Some(why) => skipped_paths.push(Skipped { path, why }),
+                Some(why) => skipped_paths.push(Skipped { path, reason: why }),
                 None => paths.push(path),
             }
         }

@@ -69,7 +69,7 @@ pub struct InvalidOrigin {
     /// The key that caused the error, if there is one.
     pub key: Option<String>,
     /// The cause of the error.
-    pub what: String,
+    pub message: String,
     /// The remedy for the error.
     pub hint: String,
 }
@@ -78,7 +78,7 @@ impl InvalidOrigin {
     /// Returns whether the error is a key that only other kinds of check accept.
     pub fn is_inapplicable_key(&self) -> bool {
         let message = |key| format!("the key {key} does not apply");
-        (self.key.as_ref()).is_some_and(|key| self.what.starts_with(&message(key)))
+        (self.key.as_ref()).is_some_and(|key| self.message.starts_with(&message(key)))
     }
 }
 
@@ -179,7 +179,10 @@ impl<'a> GeneratedFile<'a> {
             });
             Arc::new(InvalidOrigin {
                 key: key.map(|it| it.0.clone()),
-                what: error.what.trim_start_matches("origin \"-\": ").to_owned(),
+                message: error
+                    .message
+                    .trim_start_matches("origin \"-\": ")
+                    .to_owned(),
                 hint: error.hint,
             })
         });

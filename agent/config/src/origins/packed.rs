@@ -35,7 +35,7 @@ pub(crate) struct PackedOrigins {
 impl PackedOrigins {
     /// Packs `file`. Files that use the same `packer` share the settings of their checks.
     pub(crate) fn new(file: &FileOrigins, packer: &mut CheckPacker) -> Self {
-        let (mut templates, mut tenants) = (Distinct::default(), Distinct::default());
+        let (mut templates, mut tenants) = (InternedList::default(), InternedList::default());
         let mut combinations = Vec::new();
         let (mut out, mut previous_line) = (Vec::new(), 0);
         for origin in &file.origins {
@@ -121,12 +121,12 @@ impl PackedOrigins {
 }
 
 /// A deduplicated list of values, in which each distinct key maps to the index of one value.
-struct Distinct<K, V> {
+struct InternedList<K, V> {
     indices: HashMap<K, usize>,
     values: Vec<V>,
 }
 
-impl<K, V> Default for Distinct<K, V> {
+impl<K, V> Default for InternedList<K, V> {
     fn default() -> Self {
         Self {
             indices: HashMap::new(),
@@ -135,7 +135,7 @@ impl<K, V> Default for Distinct<K, V> {
     }
 }
 
-impl<K: Hash + Eq, V: Clone> Distinct<K, V> {
+impl<K: Hash + Eq, V: Clone> InternedList<K, V> {
     /// Returns the index of the value for `key`. Appends `value` if `key` is new.
     fn index_of(&mut self, key: K, value: &V) -> usize {
         *self.indices.entry(key).or_insert_with(|| {

@@ -29,7 +29,7 @@ pub(super) fn host_of(address: &str) -> &str {
 }
 
 /// The servers that an origin's name matches as `POOL/NAME/ADDRESS` or `POOL/NAME`.
-pub(super) struct Reach<'a> {
+pub(super) struct MatchedServers<'a> {
     /// The pool, if the name has one.
     pub(super) pool: Option<&'a str>,
     /// The address in the name, or else the hosts that the origin probes.
@@ -38,7 +38,7 @@ pub(super) struct Reach<'a> {
     is_any_address: bool,
 }
 
-impl<'a> Reach<'a> {
+impl<'a> MatchedServers<'a> {
     pub(super) fn of(origin: &'a FileOrigin) -> Self {
         let pool_of = |name: &'a str| Some(name.rsplit_once('/')?.0);
         if let Some((stem, address)) = split_address(&origin.name) {
@@ -122,7 +122,7 @@ impl<'a> Matches<'a> {
     fn find_preceded_by<'b>(
         &'b self,
         origin: &FileOrigin,
-        reach: &'b Reach<'_>,
+        reach: &'b MatchedServers<'_>,
     ) -> Option<Definition<'b>> {
         let mut sets = Vec::from_iter(reach.targets.iter().map(|target| Servers::At("", target)));
         if let Some(pool) = reach.pool {
@@ -203,7 +203,7 @@ fn find_tenant_conflict(
         let members = members
             .flatten()
             .filter_map(|member| names.get(member.as_str()));
-        let reach = Reach::of(origin);
+        let reach = MatchedServers::of(origin);
         let other = (parent.into_iter().chain(members))
             .find(|other| other.origin.tenant_uid() != origin.tenant_uid())
             .copied()
@@ -220,7 +220,7 @@ pub(super) fn build_conflict(
     cause: &str,
 ) -> Conflict {
     let error = |here: Definition<'_>, there: Definition<'_>| {
-        let what = format!(
+        let message = format!(
             "origin \"{}\" conflicts with origin \"{}\" in {}:{}, because {cause}",
             here.origin.name,
             there.origin.name,
@@ -228,7 +228,7 @@ pub(super) fn build_conflict(
             there.origin.line
         );
         let hint = "rename one of the two origins; a name of the form POOL/NAME with another pool does not conflict";
-        ConfigError::for_file(&files[here.file].path, what, hint).at_line(here.origin.line)
+        ConfigError::for_file(&files[here.file].path, message, hint).at_line(here.origin.line)
     };
     Conflict {
         files: both.map(|definition| definition.file),

@@ -12,7 +12,7 @@ use watchfire_wire::CheckId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::parsed::FileOrigin;
-use super::reserved::{Reach, host_of, split_address};
+use super::reserved::{MatchedServers, host_of, split_address};
 use super::stored::StoredOrigins;
 use crate::limits::ORIGINS;
 
@@ -38,7 +38,7 @@ impl KeyList {
             let hosts = origin.specs.iter().filter_map(|it| it.name.as_ref());
             keys.extend(hosts.map(|it| name_key(it.as_str())));
             if origin.is_in_tenant_file() {
-                let reach = Reach::of(origin);
+                let reach = MatchedServers::of(origin);
                 keys.extend(reach.pool.map(name_key));
                 keys.extend(reach.targets.iter().map(|target| name_key(target)));
             }

@@ -230,10 +230,10 @@ impl ParsedAddress {
                 zone: None,
             });
         }
-        let error = |what: &str| {
+        let error = |message: &str| {
             KeyError::new(
                 "address",
-                format!("\"{text}\" {what}"),
+                format!("\"{text}\" {message}"),
                 "use the form \"192.0.2.10:8080\", \"[2001:db8::10]:8080\" or \"app.example:8080\"",
             )
         };
@@ -296,7 +296,7 @@ fn apply_zone_to_egress(
         _ => {
             egress.interface = Some(zone);
             let named = egress.validate(None);
-            named.map_err(|error| KeyError::new("address", error.what, error.hint))?;
+            named.map_err(|error| KeyError::new("address", error.message, error.hint))?;
             Ok(Some(egress))
         }
     }
@@ -437,7 +437,7 @@ fn parse_duration_key(
     let hint = "use a duration with a unit, such as \"500ms\" or \"1s\"";
     duration::parse(&text)
         .map(Some)
-        .map_err(|what| KeyError::new(key, what, hint))
+        .map_err(|message| KeyError::new(key, message, hint))
 }
 
 /// Returns two keys at whose line `error` can be reported. The second key is used if the

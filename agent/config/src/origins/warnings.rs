@@ -21,7 +21,8 @@ pub struct ConfigWarning {
     line: usize,
     /// The number of origins in the file that the warning applies to.
     origins: usize,
-    what: String,
+    #[serde(rename = "what")]
+    message: String,
     help: &'static str,
 }
 
@@ -37,8 +38,8 @@ impl ConfigWarning {
 
 impl fmt::Display for ConfigWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (file, line, what, help) = (&self.file, self.line, &self.what, self.help);
-        write!(f, "warning: {file}:{line}: {what}\n  help: {help}")
+        let (file, line, message, help) = (&self.file, self.line, &self.message, self.help);
+        write!(f, "warning: {file}:{line}: {message}\n  help: {help}")
     }
 }
 
@@ -72,7 +73,7 @@ pub(super) fn flags_of(spec: &CheckSpec, layers: &Layers<'_>) -> WarningFlags {
 
 /// Returns one warning for each cause that applies to an origin of `file`.
 pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning> {
-    let warning = |flag, key, what: fmt::Arguments<'_>, help| {
+    let warning = |flag, key, message: fmt::Arguments<'_>, help| {
         let mut affected = file.origins.iter().filter(|it| it.warnings & flag != 0);
         let (first, others) = (affected.next()?, affected.count());
         let name = Redacted(&first.name);
@@ -81,9 +82,9 @@ pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning>
             file: file.path.display().to_string(),
             line: first.line,
             origins: others + 1,
-            what: match others {
-                0 => format!("origin \"{name}\" has {what}"),
-                _ => format!("origin \"{name}\" and {others} more in this file have {what}"),
+            message: match others {
+                0 => format!("origin \"{name}\" has {message}"),
+                _ => format!("origin \"{name}\" and {others} more in this file have {message}"),
             },
             help,
         })

@@ -106,7 +106,7 @@ struct Cluster<'a> {
     /// only the configuration.
     has_live_status: bool,
     /// The reason to comment out all origins of the cluster.
-    off: Option<String>,
+    disabled_reason: Option<String>,
     budget: &'a Rc<Budget>,
 }
 
@@ -121,8 +121,8 @@ pub(super) fn convert(
     let (general, probing) = (Scope::new(budget), Scope::new(budget));
     let field = cluster.within(&general);
     let Some(name) = field.text("name") else {
-        let what = "the cluster has no name, so no origin was created";
-        out.remark(field.line, what, "add a name, which Envoy also requires");
+        let message = "the cluster has no name, so no origin was created";
+        out.remark(field.line, message, "add a name, which Envoy also requires");
         return Ok(());
     };
     let checks = field.list("health_checks");
@@ -176,10 +176,10 @@ pub(super) fn convert(
         family: read_family(cluster),
         has_one_endpoint: members.len() == 1,
         has_live_status: resources.is_dump && inline.is_none(),
-        off: None,
+        disabled_reason: None,
         budget,
     };
-    shared.off =
+    shared.disabled_reason =
         (probing.finish(Unknown::Disables, out)).or(general.finish(Unknown::IsReported, out));
     let first = out.origins.len();
     let weight_of = |member: Field<'_>| member.number("load_balancing_weight").unwrap_or(1);
@@ -385,7 +385,11 @@ impl Cluster<'_> {
             }
             return Ok(());
         };
-        origin.off = self.off.clone().or(origin.off).or(off);
+        origin.disabled_reason = self
+            .disabled_reason
+            .clone()
+            .or(origin.disabled_reason)
+            .or(off);
         origin.server.is_unchecked = self.is_unchecked;
         out.add(origin)
     }
@@ -440,10 +444,10 @@ impl Cluster<'_> {
         let canonical = ip.map_or(host.into(), |it| it.to_string());
         let name = format!("{}/{}", self.name, join(&canonical, port));
         if let Some(field) = disabled {
-            let what =
+            let message =
                 format!("active health checks are disabled for {name}, so no origin was created");
             let help = "no action is needed if the endpoint should always count as healthy";
-            field.record(|findings| findings.note(field.line, what, help));
+            field.record(|findings| findings.note(field.line, message, help));
             return None;
         }
         let is_disabled = self.report_status(member, status, &name);
@@ -465,7 +469,7 @@ impl Cluster<'_> {
             line: member.line,
             keys: KeyValues::default(),
             checks: Vec::new(),
-            off: None,
+            disabled_reason: None,
             server: crate::ProxyServer::new(self.name, &server_name, host, Some(port)),
         };
         origin.server.needs_address_entries = ip.is_none() && self.checks_each_address;
@@ -493,7 +497,10 @@ impl Cluster<'_> {
             if let Some(host) = check_host.filter(|_| check.has_host()) {
                 keys.set("host", host);
             }
-            origin.off = origin.off.take().or_else(|| transport.off.clone());
+            origin.disabled_reason = origin
+                .disabled_reason
+                .take()
+                .or_else(|| transport.disabled_reason.clone());
             origin.checks.push(keys);
         }
         if let [only] = origin.checks.as_slice() {

@@ -81,16 +81,16 @@ impl Scope {
                 if !self.budget.spend(REMARK_WORK + key.len()) {
                     break;
                 }
-                let what = format!("the field {key} is not converted");
+                let message = format!("the field {key} is not converted");
                 let help = "check the field's spelling, and add an equivalent origin key if it \
                             affects the health check";
                 if known.contains(key) {
-                    let what = format!("{key} appears twice; Envoy uses the last value");
-                    findings.remark(*line, what, "remove one of the values");
+                    let message = format!("{key} appears twice; Envoy uses the last value");
+                    findings.remark(*line, message, "remove one of the values");
                 } else if unknown == Unknown::Disables {
-                    findings.disable(*line, what, help);
+                    findings.disable(*line, message, help);
                 } else {
-                    findings.remark(*line, what, help);
+                    findings.remark(*line, message, help);
                 }
             }
         }
@@ -132,14 +132,14 @@ impl<'a> Field<'a> {
     }
 
     /// Records a warning about a difference from Envoy that does not require commenting out origins.
-    pub(super) fn remark(self, what: impl Into<String>, help: &str) {
-        self.record(|findings| findings.remark(self.line, what, help));
+    pub(super) fn remark(self, message: impl Into<String>, help: &str) {
+        self.record(|findings| findings.remark(self.line, message, help));
     }
 
     /// Records a remark about a difference from Envoy that can cause wrong verdicts. The affected
     /// origins are commented out.
-    pub(super) fn disable(self, what: impl Into<String>, help: &str) {
-        self.record(|findings| findings.disable(self.line, what, help));
+    pub(super) fn disable(self, message: impl Into<String>, help: &str) {
+        self.record(|findings| findings.disable(self.line, message, help));
     }
 
     /// Reports the field `name` as not converted, if it is present.
@@ -159,8 +159,8 @@ impl<'a> Field<'a> {
     /// Returns `value`. If it is `None`, reports that the field is not `expected`.
     fn expect<T>(self, value: Option<T>, expected: &str) -> Option<T> {
         if value.is_none() {
-            let what = format!("{} is not {expected}", self.name);
-            self.disable(what, "correct the value, which Envoy also rejects");
+            let message = format!("{} is not {expected}", self.name);
+            self.disable(message, "correct the value, which Envoy also rejects");
         }
         value
     }
@@ -201,8 +201,8 @@ impl<'a> Field<'a> {
     pub(super) fn require(self, name: &'static str) -> Option<Self> {
         let field = self.get(name);
         if field.is_none() {
-            let what = format!("{} has no {name}", self.name);
-            self.disable(what, "add the field, which Envoy also requires");
+            let message = format!("{} has no {name}", self.name);
+            self.disable(message, "add the field, which Envoy also requires");
         }
         field
     }

@@ -8,7 +8,7 @@ use toml::{Table, Value as Toml};
 
 use super::field::Field;
 use super::protocol::Protocol;
-use crate::keys::{KeyValues, literally, statuses};
+use crate::keys::{KeyValues, escape_regex, statuses};
 
 const METHODS: &[&str] = &[
     "METHOD_UNSPECIFIED",
@@ -66,7 +66,7 @@ pub(super) fn read_http(http: Field<'_>, cluster: &str, keys: &mut KeyValues) ->
     // `service_name` and `use_http2` belong to the v2 API.
     let prefix = http
         .text("service_name")
-        .map(|it| format!("^{}", literally(it)));
+        .map(|it| format!("^{}", escape_regex(it)));
     if let Some(pattern) = http
         .get("service_name_matcher")
         .and_then(read_matcher)
@@ -108,15 +108,15 @@ fn read_host(check: Field<'_>, name: &'static str, cluster: &str, keys: &mut Key
         keys.set("host", host);
         return;
     }
-    let what = format!(
+    let message = format!(
         "{:?} is not a valid Host header",
         host.chars().take(80).collect::<String>()
     );
     let help = "if the origin requires a specific host, set host = \"...\"";
     match check.get(name).filter(|_| configured.is_some()) {
-        Some(field) => field.disable(what, help),
+        Some(field) => field.disable(message, help),
         None => check.remark(
-            format!("{what}, so the probe sends the origin's address"),
+            format!("{message}, so the probe sends the origin's address"),
             help,
         ),
     }
@@ -167,7 +167,7 @@ fn read_receive(http: Field<'_>, keys: &mut KeyValues) {
             let patterns = payloads.iter().map(|bytes| {
                 bytes.iter().fold(String::new(), |mut pattern, &byte| {
                     if byte.is_ascii_graphic() || byte == b' ' {
-                        pattern.push_str(&literally(&char::from(byte).to_string()));
+                        pattern.push_str(&escape_regex(&char::from(byte).to_string()));
                     } else {
                         let _ = write!(pattern, "\\x{byte:02x}");
                     }
@@ -281,7 +281,7 @@ fn read_matcher(matcher: Field<'_>) -> Option<String> {
         ("contains", "", ""),
     ];
     let pattern = forms.into_iter().find_map(|(name, start, end)| {
-        let text = literally(matcher.get(name)?.as_text()?);
+        let text = escape_regex(matcher.get(name)?.as_text()?);
         Some(format!("{case}{start}{text}{end}"))
     });
     if pattern.is_none() {

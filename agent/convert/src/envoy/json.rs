@@ -23,16 +23,16 @@ pub fn yaml_to_json(path: &Path, text: &str) -> Result<Json, ConfigError> {
             ..error
         })?;
         if let Some(trailing) = document.trailing {
-            let what = "the file continues after its first YAML document";
+            let message = "the file continues after its first YAML document";
             let hint = "merge the documents, or put each in its own file";
-            return Err(ConvertError::new(trailing.line, what, hint));
+            return Err(ConvertError::new(trailing.line, message, hint));
         }
         convert_node(&document.root, &budget)
     };
     convert().map_err(|error| ConfigError {
         file: path.to_owned(),
         line: Some(error.line),
-        what: printable(&error.what),
+        message: printable(&error.message),
         hint: error.hint,
     })
 }
@@ -61,9 +61,9 @@ fn convert_node(node: &Node, budget: &Budget) -> Result<Json, ConvertError> {
                 budget.spend(entry.key.len());
                 let value = convert_node(&entry.node, budget)?;
                 if fields.insert(entry.key.to_string(), value).is_some() {
-                    let what = format!("the key {:?} appears twice", entry.key);
+                    let message = format!("the key {:?} appears twice", entry.key);
                     let hint = "remove one, or begin a new item of the list with a dash";
-                    return Err(ConvertError::new(entry.line, what, hint));
+                    return Err(ConvertError::new(entry.line, message, hint));
                 }
             }
             Json::Object(fields)

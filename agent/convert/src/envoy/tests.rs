@@ -247,7 +247,7 @@ fn every_file_format_is_read() {
 #[test]
 fn a_harmless_difference_has_a_remark() {
     let ca = "trusted_ca: { filename: /ca.pem }";
-    for (text, line, what) in [
+    for (text, line, message) in [
         (
             cluster(&format!("{HTTP}, no_traffic_interval: 9s"), ""),
             CHECK_LINE,
@@ -289,11 +289,11 @@ fn a_harmless_difference_has_a_remark() {
     ] {
         let converted = convert(&text);
         assert!(
-            converted.has_remark_with_help(line, what),
+            converted.has_remark_with_help(line, message),
             "{text}: {:?}",
             converted.findings
         );
-        assert_eq!(converted.origins[0].off, None, "{text}");
+        assert_eq!(converted.origins[0].disabled_reason, None, "{text}");
     }
 }
 
@@ -301,7 +301,7 @@ fn a_harmless_difference_has_a_remark() {
 fn a_check_that_would_give_wrong_verdicts_is_commented_out() {
     let sds =
         "common_tls_context: { validation_context_sds_secret_config: { name: a, sds_config: {} } }";
-    for (text, line, what) in [
+    for (text, line, message) in [
         (http("expected_status: 204"), CHECK_LINE, "expected_status"),
         (http("expected_statuses: [204]"), CHECK_LINE, "is not a map"),
         (http("codec_client_type: HTTP3"), CHECK_LINE, "HTTP3"),
@@ -346,18 +346,18 @@ fn a_check_that_would_give_wrong_verdicts_is_commented_out() {
     ] {
         let converted = convert(&text);
         assert!(
-            converted.has_remark_with_help(line, what),
+            converted.has_remark_with_help(line, message),
             "{text}: {:?}",
             converted.findings
         );
-        assert!(converted.origins[0].off.is_some(), "{text}");
+        assert!(converted.origins[0].disabled_reason.is_some(), "{text}");
     }
 }
 
 #[test]
 fn a_missing_origin_has_a_remark() {
     let disabled = "endpoint: { health_check_config: { disable_active_health_check: true },";
-    for (text, line, what) in [
+    for (text, line, message) in [
         (
             http("").replace("health_checks", "metadata"),
             3,
@@ -378,7 +378,7 @@ fn a_missing_origin_has_a_remark() {
     ] {
         let converted = convert(&text);
         assert!(
-            converted.has_remark_with_help(line, what),
+            converted.has_remark_with_help(line, message),
             "{text}: {:?}",
             converted.findings
         );
@@ -391,7 +391,7 @@ fn an_unreadable_file_is_an_error_with_a_line() {
     let chain: String = (1..=101)
         .map(|at| format!("- &a{at} [*a{}]\n", at - 1))
         .collect();
-    for (text, line, what) in [
+    for (text, line, message) in [
         ("a: 1\n", 1, "no cluster"),
         ("a: 1\nb: [\n", 3, "neither YAML"),
         ("", 1, "is empty"),
@@ -400,7 +400,7 @@ fn an_unreadable_file_is_an_error_with_a_line() {
         (&format!("- &a0 x\n{chain}"), 102, "levels"),
     ] {
         let error = read(text, Checks::Required).unwrap_err();
-        assert!(error.what.contains(what), "{text}: {error:?}");
+        assert!(error.message.contains(message), "{text}: {error:?}");
         assert_eq!(error.line, line, "{text}: {error:?}");
     }
 }
@@ -421,7 +421,7 @@ fn alias_expansion_is_limited_only_where_it_is_read() {
     assert!(
         read(&text, Checks::Required)
             .unwrap_err()
-            .what
+            .message
             .contains("times its size")
     );
 }
@@ -489,7 +489,7 @@ proptest! {
             prop_assert!(converted.has_remark_with_help(line, &name), "{before}: {:?}", converted.findings);
             // Only the maps that group endpoints cannot change a verdict.
             let is_group = ["assignment: {", "endpoints: [{"].iter().any(|it| before.trim_end().ends_with(it));
-            prop_assert!(is_group || converted.origins[0].off.is_some(), "{before}");
+            prop_assert!(is_group || converted.origins[0].disabled_reason.is_some(), "{before}");
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Transport {
     tls: Option<Tls>,
     proxy_version: Option<&'static str>,
     /// The reason to comment out the origins that use this transport socket.
-    pub(super) off: Option<String>,
+    pub(super) disabled_reason: Option<String>,
 }
 
 impl Transports {
@@ -51,7 +51,7 @@ impl Transports {
             entry.ignore(&["name"]);
             let required = entry.get("match").map(Field::pairs).unwrap_or_default();
             let mut transport = Transport::read(entry.get("transport_socket"), &scope, resources);
-            transport.off = scope.finish(Unknown::Disables, out);
+            transport.disabled_reason = scope.finish(Unknown::Disables, out);
             matches.push((required, transport));
         }
         let mut default = Transport::read(cluster.get("transport_socket"), &scope, resources);
@@ -59,7 +59,7 @@ impl Transports {
         if let Some(context) = cluster.get("tls_context") {
             default.tls = Some(Tls::read(Some(context.within(&scope)), &scope, resources));
         }
-        default.off = scope.finish(Unknown::Disables, out);
+        default.disabled_reason = scope.finish(Unknown::Disables, out);
         Self {
             matches,
             default,

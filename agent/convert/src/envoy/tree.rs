@@ -207,8 +207,8 @@ impl<'a> Builder<'a> {
             },
             Event::Alias(anchor) => {
                 let node = self.anchors.get(&anchor).cloned().ok_or_else(|| {
-                    let what = "an alias refers to the value that contains it";
-                    ConvertError::new(line, what, "replace the alias with an explicit value")
+                    let message = "an alias refers to the value that contains it";
+                    ConvertError::new(line, message, "replace the alias with an explicit value")
                 })?;
                 self.attach(line, node);
                 return Ok(());
@@ -279,8 +279,8 @@ impl<'a> Builder<'a> {
         });
         for source in sources {
             let Value::Map(map) = &source.value else {
-                let what = "a merge key (<<) refers to a value that is not a map";
-                return Err(ConvertError::new(source.line, what, "merge only maps"));
+                let message = "a merge key (<<) refers to a value that is not a map";
+                return Err(ConvertError::new(source.line, message, "merge only maps"));
             };
             let keys: usize = map.iter().map(|entry| entry.key.len()).sum();
             self.budget.spend(1 + keys + 8 * map.len());
@@ -296,7 +296,7 @@ fn check_depth(depth: usize, line: usize) -> Result<(), ConvertError> {
     if depth <= DEPTH {
         return Ok(());
     }
-    let what = format!("the document is nested more than {DEPTH} levels deep");
+    let message = format!("the document is nested more than {DEPTH} levels deep");
     let hint = "check that the file is an Envoy configuration";
-    Err(ConvertError::new(line, what, hint))
+    Err(ConvertError::new(line, message, hint))
 }

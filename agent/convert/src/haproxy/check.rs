@@ -93,8 +93,8 @@ impl CheckedServer<'_> {
         let (server, settings) = (self.server, &self.server.settings);
         let no_origin = |why: &str, help: &str| {
             let name = format!("{}/{}", self.proxy.name, server.name);
-            let what = format!("no origin was created for {name}: {why}");
-            Remark::new(server.line, what, help)
+            let message = format!("no origin was created for {name}: {why}");
+            Remark::new(server.line, message, help)
         };
         let own = connect.addr.as_ref().or(settings.addr.as_ref());
         let target = own.unwrap_or(&server.address);

@@ -93,8 +93,8 @@ impl Blocks {
             _ => return Ok([".diag", ".notice", ".warning", ".alert"].contains(&directive)),
         }
         let Some(block) = self.0.last_mut() else {
-            let what = format!("{directive} has no matching .if");
-            return Err(ConvertError::new(line.number, what, "remove the line"));
+            let message = format!("{directive} has no matching .if");
+            return Err(ConvertError::new(line.number, message, "remove the line"));
         };
         let condition = match directive {
             ".if" | ".elif" => evaluate(line, variables),
@@ -114,8 +114,8 @@ impl Blocks {
 
     pub(super) fn finish(&self) -> Result<(), ConvertError> {
         self.0.last().map_or(Ok(()), |block| {
-            let what = ".if has no matching .endif";
-            Err(ConvertError::new(block.line, what, "add .endif"))
+            let message = ".if has no matching .endif";
+            Err(ConvertError::new(block.line, message, "add .endif"))
         })
     }
 }

@@ -110,8 +110,8 @@ impl Expect {
     pub(super) fn unsupported(&self, help: &str) -> Remark {
         let not = if self.is_negated { "! " } else { "" };
         let pattern = String::from_utf8_lossy(&self.pattern);
-        let what = format!("expect {not}{} {pattern} is not converted", self.kind);
-        Remark::new(self.line, what, help)
+        let message = format!("expect {not}{} {pattern} is not converted", self.kind);
+        Remark::new(self.line, message, help)
     }
 }
 

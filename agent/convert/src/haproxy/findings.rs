@@ -57,7 +57,7 @@ impl Findings {
     /// affected origins are commented out.
     pub(super) fn block(&mut self, mut remark: Remark) {
         self.blocker.get_or_insert_with(|| Rc::new(remark.clone()));
-        remark.what +=
+        remark.message +=
             "; the affected origins are commented out, so HAProxy keeps checking their servers";
         self.warn(remark);
     }
@@ -74,7 +74,7 @@ impl Findings {
             .extend(nodes.map_while(|node| node.remark.take()).map(|it| *it));
         out.findings[start..].reverse();
         let blocker = self.blocker()?;
-        Some(format!("{} (line {})", blocker.what, blocker.line))
+        Some(format!("{} (line {})", blocker.message, blocker.line))
     }
 
     /// Calls `reader` with the words of `line`, omitting the first `skip` words, and returns its
@@ -177,8 +177,8 @@ impl<'a> Words<'a> {
         self.line.number
     }
 
-    pub(super) fn remark(&self, what: impl Into<String>, help: impl Into<String>) -> Remark {
-        Remark::new(self.line.number, what, help)
+    pub(super) fn remark(&self, message: impl Into<String>, help: impl Into<String>) -> Remark {
+        Remark::new(self.line.number, message, help)
     }
 
     fn unset_error(&self, name: &str) -> Remark {
@@ -222,8 +222,8 @@ impl<'a> Words<'a> {
 
     fn next_word(&mut self, after: &str) -> Result<&'a Word, Remark> {
         if self.keyword().is_none() {
-            let what = format!("expected a value after {after}");
-            return Err(self.remark(what, "add the value, which HAProxy also requires"));
+            let message = format!("expected a value after {after}");
+            return Err(self.remark(message, "add the value, which HAProxy also requires"));
         }
         self.expanded(&self.line.words[self.at - 1])
     }
@@ -263,8 +263,8 @@ impl<'a> Words<'a> {
 
     fn limited(&self, text: &str, after: &str) -> Result<Rc<str>, Remark> {
         if text.len() > SETTING_BYTES {
-            let what = format!("the value after {after} is longer than {SETTING_BYTES} bytes");
-            return Err(self.remark(what, "use a shorter value"));
+            let message = format!("the value after {after} is longer than {SETTING_BYTES} bytes");
+            return Err(self.remark(message, "use a shorter value"));
         }
         Ok(text.into())
     }
@@ -275,16 +275,16 @@ impl<'a> Words<'a> {
         let number = leading_number(text.strip_prefix('+').unwrap_or(&text));
         let number = number.map(|(number, _)| number).filter(|it| *it > 0);
         number.ok_or_else(|| {
-            let what = format!("{after} {text}: the value is not a positive number");
-            self.remark(what, "use a positive integer")
+            let message = format!("{after} {text}: the value is not a positive number");
+            self.remark(message, "use a positive integer")
         })
     }
 
     pub(super) fn port(&mut self, after: &str) -> Result<u16, Remark> {
         let number = self.number(after)?;
         u16::try_from(number).map_err(|_| {
-            let what = format!("{number} is not a valid port");
-            self.remark(what, "use a port from 1 to 65535")
+            let message = format!("{number} is not a valid port");
+            self.remark(message, "use a port from 1 to 65535")
         })
     }
 

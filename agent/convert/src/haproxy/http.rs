@@ -6,7 +6,7 @@ use watchfire_probe_core::limits::HEADERS_SENT;
 use super::expect::{Comparison, Expect, NEGATED_HELP, from_pcre};
 use super::findings::{Findings, Words};
 use super::format::Formats;
-use crate::keys::{KeyValues, add_header, literally, statuses};
+use crate::keys::{KeyValues, add_header, escape_regex, statuses};
 use crate::remark::{Remark, Severity};
 
 /// The parts of a request that `option httpchk` or `http-check send` specifies.
@@ -46,16 +46,16 @@ impl Request {
         request.body = (!body.is_empty()).then(|| body.to_owned());
         for header in lines {
             let (name, value) = header.split_once(':').ok_or_else(|| {
-                let what = format!("the header \"{header}\" has no colon");
-                words.remark(what, "use http-check send hdr NAME VALUE")
+                let message = format!("the header \"{header}\" has no colon");
+                words.remark(message, "use http-check send hdr NAME VALUE")
             })?;
             let value = formats.require(value.trim(), words)?;
             // Unlike `http-check send`, this form sends the framing headers as they are written.
             if name.eq_ignore_ascii_case("transfer-encoding")
                 || name.eq_ignore_ascii_case("content-length") && value.parse() != Ok(body.len())
             {
-                let what = format!("the header \"{header}\" does not match a plain body");
-                return Err(words.remark(what, "remove the header"));
+                let message = format!("the header \"{header}\" does not match a plain body");
+                return Err(words.remark(message, "remove the header"));
             }
             request.headers.push((name.to_owned(), value));
         }
@@ -126,7 +126,7 @@ impl Request {
     /// Converts the request to origin keys. The `host` key is omitted if HAProxy sends no Host
     /// header.
     pub(super) fn into_keys(self, findings: &mut Findings) -> KeyValues {
-        let remark = |what: String, help: &str| Remark::new(self.line, what, help);
+        let remark = |message: String, help: &str| Remark::new(self.line, message, help);
         let mut keys = KeyValues::default();
         let method = self.method.as_deref().unwrap_or("OPTIONS");
         if method.bytes().any(|byte| byte.is_ascii_lowercase()) {
@@ -205,16 +205,16 @@ impl Request {
                 format!("/{}", path.strip_prefix('/').unwrap_or(path)),
             );
             keys.set("host", host);
-            let what =
+            let message =
                 format!("the absolute URI {target} was converted to a path and a Host header");
             // HTTP/2 sends both forms alike.
             if matches!(self.version.as_deref(), Some("HTTP/2" | "HTTP/2.0")) {
-                let remark = Remark::new(self.line, what, "no action is needed");
+                let remark = Remark::new(self.line, message, "no action is needed");
                 findings.warn(remark.with_severity(Severity::Note));
             } else {
                 findings.block(Remark::new(
                     self.line,
-                    what,
+                    message,
                     "uncomment the origins unless they are forward proxies",
                 ));
             }
@@ -300,7 +300,7 @@ fn add_expected_header(expect: &Expect, headers: &mut Table) -> Result<(), Remar
         "hdr" => ("(^|,)[ \\t]*", "[ \\t]*(,|$)"),
         _ => ("^", "$"),
     };
-    let plain = literally(text);
+    let plain = escape_regex(text);
     let regex = match method.as_str() {
         "str" => format!("{start}{plain}{end}"),
         "beg" => format!("{start}{plain}"),
@@ -329,7 +329,7 @@ fn add_expected_body(expect: &Expect, keys: &mut KeyValues) -> Result<(), Remark
             keys.set("expect_body", text);
             return Ok(());
         }
-        "string" => literally(text),
+        "string" => escape_regex(text),
         "rstring" => from_pcre(text),
         _ => return Err(expect.unsupported("use string or rstring in an HTTP check")),
     };

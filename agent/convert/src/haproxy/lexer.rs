@@ -219,8 +219,8 @@ impl Lexer<'_> {
         String::from_utf8_lossy(taken).into_owned()
     }
 
-    fn error(&self, what: &str, help: &str) -> Remark {
-        Remark::new(self.line.number, what, help)
+    fn error(&self, message: &str, help: &str) -> Remark {
+        Remark::new(self.line.number, message, help)
     }
 }
 
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_syntax_error_stays_with_its_line() {
-        for (line, what) in [
+        for (line, message) in [
             ("a 'b", "not closed"),
             ("a \"b", "not closed"),
             ("a \\x0", "two digits"),
@@ -298,7 +298,7 @@ mod tests {
         ] {
             let error = last_line(&format!("\n{line}")).error.unwrap();
             assert_eq!(error.line, 2, "{line}");
-            assert!(error.what.contains(what), "{line}: {}", error.what);
+            assert!(error.message.contains(message), "{line}: {}", error.message);
         }
     }
 
@@ -306,6 +306,6 @@ mod tests {
     fn a_variable_that_doubles_on_each_line_reaches_the_limit() {
         let text = format!("setenv A a\n{}", "setenv A \"$A$A\"\n".repeat(64));
         let error = read(&text, &|_| None, drop).err().unwrap();
-        assert!(error.what.contains("variables expand"), "{error:?}");
+        assert!(error.message.contains("variables expand"), "{error:?}");
     }
 }

@@ -123,7 +123,7 @@ impl Converter<'_> {
             .out
             .origins
             .iter()
-            .filter(|origin| origin.off.is_none())
+            .filter(|origin| origin.disabled_reason.is_none())
         {
             for name in &origin.server.guessed_variables {
                 lines.entry(name).or_insert(origin.line);
@@ -148,14 +148,14 @@ impl Converter<'_> {
 
     fn skip_unchecked(&mut self, proxy: &Proxy, server: &Server) {
         let name = full_name(proxy, &server.name);
-        let what = format!("{name} has no check, so no origin was created");
+        let message = format!("{name} has no check, so no origin was created");
         let help = "add `check` to the server and convert again, or follow the running proxy with \
                     [[origins.proxy]]; no action is needed if the server should always count as up";
         self.skip(proxy, server, "the server has no `check`");
         // The part that was not understood may have been meant to enable the check.
         let blocker = server.settings.findings.blocker();
         self.out.findings.extend(blocker.cloned());
-        self.out.note(server.line, what, help);
+        self.out.note(server.line, message, help);
     }
 
     fn add_checked(
@@ -287,7 +287,7 @@ impl Converter<'_> {
                         line: server.line,
                         keys: target.keys.clone(),
                         checks: target.checks.clone(),
-                        off: off.clone().or_else(|| target.off.clone()),
+                        disabled_reason: off.clone().or_else(|| target.disabled_reason.clone()),
                         // HAProxy copies the state that the integration sets for the target.
                         server: target.server.clone(),
                     })?;
@@ -427,7 +427,7 @@ fn origin(
     name: String,
     line: usize,
     mut checks: Vec<KeyValues>,
-    off: Option<String>,
+    disabled_reason: Option<String>,
     server: ProxyServer,
 ) -> ConvertedOrigin {
     let mut keys = checks[0].clone();
@@ -443,7 +443,7 @@ fn origin(
         line,
         keys,
         checks,
-        off,
+        disabled_reason,
         server,
     }
 }

@@ -230,9 +230,9 @@ impl ProxyBuilder {
 }
 
 impl Proxy {
-    fn block_for_http(&mut self, line: &Line, what: &str, help: &str) {
+    fn block_for_http(&mut self, line: &Line, message: &str, help: &str) {
         self.http_findings.read(line, 2, |words, findings| {
-            findings.block(words.remark(what, help));
+            findings.block(words.remark(message, help));
             Ok(())
         });
     }

@@ -36,7 +36,7 @@ fn is_equivalent(a: &Converted, b: &Converted) -> bool {
             address,
             &origin.keys,
             &origin.checks,
-            &origin.off,
+            &origin.disabled_reason,
         )
     }
     // The remarks distinguish a known value from an assumed one that has the same effect.

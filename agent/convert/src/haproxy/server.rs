@@ -47,8 +47,8 @@ impl Server {
                 settings,
             }),
             Err(error) => {
-                let what = format!("no origin was created for this server: {}", error.what);
-                unusable.warn(Remark::new(error.line, what, error.help));
+                let message = format!("no origin was created for this server: {}", error.message);
+                unusable.warn(Remark::new(error.line, message, error.help));
                 None
             }
         }
@@ -64,8 +64,8 @@ fn slots(words: &mut Words<'_>) -> Result<(u64, u64), Remark> {
         None => Some((1, first)),
     });
     range.filter(|(low, high)| low <= high).ok_or_else(|| {
-        let what = format!("{text} is neither a number of servers nor a range");
-        words.remark(what, "use a count such as 5, or a range such as 1-5")
+        let message = format!("{text} is neither a number of servers nor a range");
+        words.remark(message, "use a count such as 5, or a range such as 1-5")
     })
 }
 

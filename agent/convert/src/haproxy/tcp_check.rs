@@ -5,7 +5,7 @@ use toml::Value as Toml;
 use super::expect::{Expect, NEGATED_HELP, from_pcre};
 use super::findings::{Findings, Words};
 use super::format::Formats;
-use crate::keys::{KeyValues, hex, literally, step};
+use crate::keys::{KeyValues, escape_regex, hex, step};
 use crate::remark::Remark;
 
 /// The `send-expect` steps of one connection.
@@ -46,8 +46,8 @@ impl Steps {
         };
         if action.starts_with("send-binary") {
             bytes = hex(&bytes).ok_or_else(|| {
-                let what = format!("the data of {action} is not hexadecimal");
-                words.remark(what, "use pairs of hexadecimal digits")
+                let message = format!("the data of {action} is not hexadecimal");
+                words.remark(message, "use pairs of hexadecimal digits")
             })?;
         }
         if words.accept("comment") {
@@ -106,7 +106,7 @@ impl Steps {
             _ if expect.is_negated => Err(expect.unsupported(NEGATED_HELP)),
             "string" => Ok((
                 step("expect", &expect.pattern),
-                expect.text().ok().map(literally),
+                expect.text().ok().map(escape_regex),
             )),
             "binary" => {
                 let bytes = hex(&expect.pattern);

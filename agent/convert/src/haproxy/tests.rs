@@ -91,7 +91,11 @@ fn lines_become_keys_without_a_remark() {
         let names: Vec<_> = pairs.map(|(name, _)| name).collect();
         let actual = origin.keys.shown(&names).replace(' ', "");
         assert_eq!(actual, expected.replace(' ', ""), "{lines}");
-        assert_eq!((&*origin.name, &origin.off), ("b/s", &None), "{lines}");
+        assert_eq!(
+            (&*origin.name, &origin.disabled_reason),
+            ("b/s", &None),
+            "{lines}"
+        );
     }
 }
 
@@ -184,21 +188,28 @@ fn every_difference_has_a_remark_and_wrong_checks_are_commented_out() {
     for row in INEXACT.trim().lines() {
         let (lines, expected) = row.split_once(" => ").unwrap();
         let (state, remark) = expected.split_once(' ').unwrap();
-        let (line, what) = remark.split_once(' ').unwrap();
+        let (line, message) = remark.split_once(' ').unwrap();
         let converted = backend(lines);
-        let actual = match converted.origins.first().map(|it| it.off.is_some()) {
+        let actual = match converted
+            .origins
+            .first()
+            .map(|it| it.disabled_reason.is_some())
+        {
             None => "none",
             Some(true) => "off",
             Some(false) => "on",
         };
-        let has_remark = converted.has_remark_with_help(line.parse().unwrap(), what);
+        let has_remark = converted.has_remark_with_help(line.parse().unwrap(), message);
         assert!(actual == state && has_remark, "{row}: {converted:#?}");
     }
 }
 
 /// Returns the name and the keys `names` of each origin.
 fn summary(converted: &Converted, names: &[&str]) -> Vec<String> {
-    let origins = converted.origins.iter().filter(|it| it.off.is_none());
+    let origins = converted
+        .origins
+        .iter()
+        .filter(|it| it.disabled_reason.is_none());
     let lines = origins.map(|it| format!("{} {}", it.name, it.keys.shown(names)));
     lines.map(|line| line.replace('"', "")).collect()
 }
@@ -332,7 +343,7 @@ fn an_inherited_remark_is_reported_once() {
 
 #[test]
 fn only_the_structure_and_the_limits_fail_a_file() {
-    for (text, line, what) in [
+    for (text, line, message) in [
         ("backend b\n.if 1\n", 2, "no matching .endif"),
         ("backend b\n.else\n", 2, "no matching .if"),
         (
@@ -342,7 +353,7 @@ fn only_the_structure_and_the_limits_fail_a_file() {
         ),
     ] {
         let error = read(text, &|_| None).unwrap_err();
-        assert!(error.what.contains(what), "{text}: {error:?}");
+        assert!(error.message.contains(message), "{text}: {error:?}");
         assert_eq!(error.line, line, "{text}");
     }
 }
@@ -397,7 +408,7 @@ proptest! {
         let converted = convert(&format!("{before}{unknown}{after}").replace('|', ""));
         let line = before.matches('\n').count() + 1;
         prop_assert!(converted.has_remark_with_help(line, ""), "line {line}: {:?}", converted.findings);
-        prop_assert!(converted.origins.iter().any(|origin| origin.off.is_some()));
+        prop_assert!(converted.origins.iter().any(|origin| origin.disabled_reason.is_some()));
     }
 
     #[test]
@@ -500,7 +511,7 @@ fn a_default_that_affects_a_check_is_a_guess() {
         let warns = converted
             .findings
             .iter()
-            .any(|remark| remark.what.contains("assumes"));
+            .any(|remark| remark.message.contains("assumes"));
         assert_eq!(warns, is_guess, "{lines}");
     }
 }

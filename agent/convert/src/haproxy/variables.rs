@@ -48,7 +48,7 @@ pub(super) struct Variables<'a> {
     /// has no value, and holds the name of the unset variable that is the cause.
     changed: HashMap<String, Result<String, String>>,
     /// The variables that are changed under an `.if` condition whose result is uncertain.
-    doubts: HashMap<String, Uncertainty>,
+    uncertainties: HashMap<String, Uncertainty>,
     /// The variables whose original values a running HAProxy may no longer reveal.
     erased: HashSet<String>,
     /// Whether `resetenv` has removed the environment.
@@ -68,7 +68,7 @@ impl<'a> Variables<'a> {
         Self {
             env,
             changed: HashMap::new(),
-            doubts: HashMap::new(),
+            uncertainties: HashMap::new(),
             erased: HashSet::new(),
             is_reset: false,
             expanded_bytes: Cell::new(0),
@@ -149,7 +149,7 @@ impl<'a> Variables<'a> {
     }
 
     pub(super) fn uncertainty(&self, name: &str) -> Option<Uncertainty> {
-        self.doubts.get(name).copied()
+        self.uncertainties.get(name).copied()
     }
 
     pub(super) fn enter_section(&mut self, name: &str) {
@@ -193,7 +193,7 @@ impl<'a> Variables<'a> {
         let names = names.iter().map(|name| name.keyword().to_owned());
         self.record_erasure(directive, &Vec::from_iter(names.clone()));
         if let Some(uncertainty) = line.uncertainty {
-            self.doubts
+            self.uncertainties
                 .extend(names.clone().map(|name| (name, uncertainty)));
         }
         let of_words = line.words.iter().fold(0, |all, word| all | word.guesses);

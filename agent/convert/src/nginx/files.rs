@@ -292,9 +292,9 @@ impl Files {
             true => self.find_on_disk(name, line),
             false => self.find_in_dump(name),
         };
-        let limit_error = |what: String| {
+        let limit_error = |message: String| {
             let hint = "convert the files that contain the upstream blocks separately";
-            Err(ConvertError::new(line, what, hint))
+            Err(ConvertError::new(line, message, hint))
         };
         if self.include_paths > INCLUDE_PATHS_MAX {
             return limit_error(format!(
@@ -490,8 +490,8 @@ fn is_irrelevant(name: &str) -> bool {
 fn report_lua_checks(code: &str, line: usize, report: &mut Report) {
     let code = code.to_ascii_lowercase();
     if code.contains("require") && LUA_CHECK_MARKERS.iter().any(|it| code.contains(it)) {
-        let what = "health checks that are written in Lua are not converted";
-        report.warn(line, what, LUA_HELP);
+        let message = "health checks that are written in Lua are not converted";
+        report.warn(line, message, LUA_HELP);
     }
 }
 

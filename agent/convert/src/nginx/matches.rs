@@ -7,7 +7,7 @@ use super::check::text_step;
 use super::report::Report;
 use super::syntax::{Directive, parse_number};
 use super::tracking::Scope;
-use crate::keys::{KeyValues, hex, literally, statuses, step};
+use crate::keys::{KeyValues, escape_regex, hex, statuses, step};
 
 /// The converted response conditions of one NGINX Plus `match` block.
 #[derive(Default)]
@@ -46,8 +46,12 @@ pub(super) fn read(block: &Directive, is_stream: bool, report: &mut Report) -> M
 fn only<'a>(scope: &Scope<'a>, name: &str, report: &mut Report) -> Option<&'a Directive> {
     let (first, others) = scope.own(name).split_first()?;
     for directive in others {
-        let what = format!("only the first {name} directive of a match block is converted");
-        report.reject(directive.line, what, "combine the tests in the origin keys");
+        let message = format!("only the first {name} directive of a match block is converted");
+        report.reject(
+            directive.line,
+            message,
+            "combine the tests in the origin keys",
+        );
     }
     Some(first)
 }
@@ -93,7 +97,7 @@ fn read_headers(scope: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
                 continue;
             };
             let value = match operator.strip_prefix('!').unwrap_or(operator) {
-                "=" if text.starts_with('~') => Some(format!("~^{}$", literally(text))),
+                "=" if text.starts_with('~') => Some(format!("~^{}$", escape_regex(text))),
                 "=" => Some(text.to_owned()),
                 modifier => {
                     convert_regex(directive, modifier, text, report).map(|it| format!("~{it}"))

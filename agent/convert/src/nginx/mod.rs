@@ -57,17 +57,17 @@ pub(super) fn read(
         converted.layout.nginx = layout::describe(&directives, &files);
         Ok(converted)
     });
-    let locate = |line, what: String| match files.locate(line) {
-        (line, Some(position)) => (line, format!("{position}: {what}")),
-        (line, None) => (line, what),
+    let locate = |line, message: String| match files.locate(line) {
+        (line, Some(position)) => (line, format!("{position}: {message}")),
+        (line, None) => (line, message),
     };
     let mut converted = result.map_err(|error| {
-        let (line, what) = locate(error.line, error.what);
-        ConvertError::new(line, what, error.hint)
+        let (line, message) = locate(error.line, error.message);
+        ConvertError::new(line, message, error.hint)
     })?;
-    for (line, what, help, severity) in report.into_remarks() {
-        let (line, what) = locate(line, what);
-        let remark = Remark::new(line, what, help).with_severity(severity);
+    for (line, message, help, severity) in report.into_remarks() {
+        let (line, message) = locate(line, message);
+        let remark = Remark::new(line, message, help).with_severity(severity);
         converted.findings.push(remark);
     }
     for (index, origin) in converted.origins.iter_mut().enumerate() {
@@ -146,7 +146,8 @@ fn convert(
                 let next = converted.origins.len();
                 let index = *index_by_name.entry(origin.name.clone()).or_insert(next);
                 let is_duplicate = converted.origins.get(index).is_some_and(|it| {
-                    (&it.keys, &it.checks, &it.off) == (&origin.keys, &origin.checks, &origin.off)
+                    (&it.keys, &it.checks, &it.disabled_reason)
+                        == (&origin.keys, &origin.checks, &origin.disabled_reason)
                 });
                 if is_duplicate {
                     converted.origins[index].server.lacks_module |= lacks_module;

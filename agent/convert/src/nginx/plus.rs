@@ -163,9 +163,9 @@ impl<'a> HealthCheckReader<'a, '_> {
         let name = format!("{}_set_header", self.pass.module);
         let directives = self.scope.inherited(&name);
         if let Some(excess) = directives.get(HEADER_DIRECTIVES_MAX) {
-            let what = format!("more than {HEADER_DIRECTIVES_MAX} {name} directives apply");
+            let message = format!("more than {HEADER_DIRECTIVES_MAX} {name} directives apply");
             let help = "set the headers that the check needs";
-            self.report.reject(excess.line, what, help);
+            self.report.reject(excess.line, message, help);
         }
         let mut headers = Table::new();
         for directive in directives.iter().take(HEADER_DIRECTIVES_MAX) {
@@ -185,16 +185,16 @@ format!("the Host header {template:?} is empty in a health check, so the convert
                 (_, Ok(value)) if value.is_empty() => {}
                 (_, Ok(value)) => add_header(&mut headers, name.to_owned(), value),
                 (_, Err(variable)) => {
-                    let what = format!(
+                    let message = format!(
                         "the header {name:?} is not converted, because the value of ${variable} \
                          is unknown"
                     );
                     if is_informational(&lowercase) {
                         let help = "if the origin requires the header, add it to headers";
-                        self.report.warn(directive.line, what, help);
+                        self.report.warn(directive.line, message, help);
                     } else {
                         let help = "if the origin requires the header, set it in host or headers";
-                        self.report.reject(directive.line, what, help);
+                        self.report.reject(directive.line, message, help);
                     }
                 }
             }
@@ -240,8 +240,8 @@ format!("the Host header {template:?} is empty in a health check, so the convert
         }
         if self.value("protocol", parse_flag) == Some(true) {
             if is_udp {
-                let what = "the PROXY protocol header of a UDP check is not converted";
-                self.report.reject(line, what, SET_KEYS);
+                let message = "the PROXY protocol header of a UDP check is not converted";
+                self.report.reject(line, message, SET_KEYS);
             } else {
                 let mut remarks = Vec::new();
                 self.check.keys.set_proxy(false, line, &mut remarks);
@@ -318,14 +318,14 @@ format!("the Host header {template:?} is empty in a health check, so the convert
         let [template] = self.report.arguments(directive)?;
         let report_unknown = |variable| {
             let name = &directive.name;
-            let what =
+            let message =
                 format!("{name} is not converted, because the value of ${variable} is unknown");
-            (directive.line, what)
+            (directive.line, message)
         };
         match self.expand(template).map_err(report_unknown) {
             Ok(text) => Some(text),
-            Err((line, what)) => {
-                self.report.reject(line, what, SET_KEYS);
+            Err((line, message)) => {
+                self.report.reject(line, message, SET_KEYS);
                 None
             }
         }

@@ -25,27 +25,32 @@ pub(super) struct Report {
 
 impl Report {
     /// Records a remark about a difference from nginx that does not affect verdicts.
-    pub(super) fn warn(&mut self, line: usize, what: impl Into<String>, help: impl Into<String>) {
+    pub(super) fn warn(
+        &mut self,
+        line: usize,
+        message: impl Into<String>,
+        help: impl Into<String>,
+    ) {
         self.remarks
-            .insert((line, what.into(), help.into(), Severity::Warning));
+            .insert((line, message.into(), help.into(), Severity::Warning));
     }
 
     /// Records a remark about a difference from nginx that can change a verdict. The affected
     /// origins are commented out.
-    pub(super) fn reject(&mut self, line: usize, what: impl Into<String>, help: &str) {
-        let what = what.into();
+    pub(super) fn reject(&mut self, line: usize, message: impl Into<String>, help: &str) {
+        let message = message.into();
         self.warn(
             line,
-            format!("{what}; the affected origins are commented out"),
+            format!("{message}; the affected origins are commented out"),
             format!("{help}, then uncomment the origins"),
         );
-        self.defect.get_or_insert(what);
+        self.defect.get_or_insert(message);
     }
 
     /// Rejects a directive that the converter does not know.
     pub(super) fn reject_unknown(&mut self, directive: &Directive) {
-        let what = format!("the directive {:?} is not converted", directive.name);
-        self.reject(directive.line, what, SET_KEYS);
+        let message = format!("the directive {:?} is not converted", directive.name);
+        self.reject(directive.line, message, SET_KEYS);
     }
 
     /// Reports a directive that the converter does not know, and that is not part of a check.
@@ -71,11 +76,11 @@ impl Report {
 
     /// Rejects an argument of `directive` that is unknown or has an invalid value.
     pub(super) fn reject_argument(&mut self, directive: &Directive, word: &Word) {
-        let what = format!(
+        let message = format!(
             "the parameter {:?} of {} is not converted",
             word.text, directive.name
         );
-        self.reject(word.line, what, SET_KEYS);
+        self.reject(word.line, message, SET_KEYS);
     }
 
     /// Returns the arguments of `directive`. Rejects it unless it has exactly `N` of them.
@@ -90,8 +95,8 @@ impl Report {
             }
         }
         if directive.args.len() < N {
-            let what = format!("{} has too few arguments", directive.name);
-            self.reject(directive.line, what, SET_KEYS);
+            let message = format!("{} has too few arguments", directive.name);
+            self.reject(directive.line, message, SET_KEYS);
             return None;
         }
 
@@ -115,7 +120,7 @@ impl Report {
     pub(super) fn extend(&mut self, remarks: Vec<Remark>) {
         for remark in remarks {
             self.remarks
-                .insert((remark.line, remark.what, remark.help, remark.severity));
+                .insert((remark.line, remark.message, remark.help, remark.severity));
         }
     }
 

@@ -145,10 +145,10 @@ impl<'a, 'b> Section<'a, 'b> {
             if upstream.checks.len() < CHECKS_PER_ORIGIN {
                 upstream.checks.push(check);
             } else {
-                let what =
+                let message =
                     format!("the upstream has more than {CHECKS_PER_ORIGIN} different checks");
                 let help = "keep the checks that the origins need";
-                self.report.reject(directive.line, what, help);
+                self.report.reject(directive.line, message, help);
                 upstream.defect = self.report.defect.take();
             }
         }

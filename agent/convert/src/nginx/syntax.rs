@@ -208,10 +208,10 @@ impl<'a> Lexer<'a> {
     }
 }
 
-pub(super) fn syntax_error(line: usize, what: impl Into<String>) -> ConvertError {
+pub(super) fn syntax_error(line: usize, message: impl Into<String>) -> ConvertError {
     ConvertError::new(
         line,
-        what,
+        message,
         "correct the file until `nginx -t` accepts it, or convert the output of `nginx -T`",
     )
 }

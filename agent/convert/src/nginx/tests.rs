@@ -25,7 +25,7 @@ fn names(converted: &Converted) -> Vec<&str> {
 #[track_caller]
 fn assert_keys(converted: &Converted, expected: &str) {
     let origin = &converted.origins[0];
-    assert_eq!(origin.off, None, "{:?}", converted.findings);
+    assert_eq!(origin.disabled_reason, None, "{:?}", converted.findings);
     let table: toml::Table = format!("keys = {{ {expected} }}").parse().unwrap();
     for (key, value) in table["keys"].as_table().unwrap() {
         assert_eq!(origin.keys.get(key), Some(value), "{key} in {origin:?}");
@@ -40,13 +40,18 @@ fn assert_exact(converted: &Converted, expected: &str) {
 }
 
 #[track_caller]
-fn assert_rejected(converted: &Converted, line: usize, what: &str) {
+fn assert_rejected(converted: &Converted, line: usize, message: &str) {
     assert!(
-        converted.has_remark_with_help(line, what),
+        converted.has_remark_with_help(line, message),
         "{:?}",
         converted.findings
     );
-    assert!(converted.origins.iter().all(|it| it.off.is_some()));
+    assert!(
+        converted
+            .origins
+            .iter()
+            .all(|it| it.disabled_reason.is_some())
+    );
 }
 
 /// Converts a location that starts on line 2, and a `match` block `m` that starts on line 3.
@@ -98,7 +103,10 @@ fn servers_get_the_names_that_the_module_looks_up() {
             r#"large address="192.0.2.3:84" no addresses"#,
         ]
     );
-    let off = converted.origins.iter().filter(|it| it.off.is_some());
+    let off = converted
+        .origins
+        .iter()
+        .filter(|it| it.disabled_reason.is_some());
     assert_eq!(off.map(|it| it.line).collect::<Vec<_>>(), [6]);
     assert_keys(&converted, "kind = 'tcp'");
 }
@@ -110,9 +118,9 @@ fn a_server_that_cannot_be_probed_costs_only_itself() {
          server ${BACKEND};\nserver 0.0.0.0:1; } }",
     );
     assert_eq!(names(&converted), ["u/192.0.2.1:1"]);
-    for (what, line) in ["Unix", "no port", "invalid", "wildcard"].iter().zip(2..) {
+    for (message, line) in ["Unix", "no port", "invalid", "wildcard"].iter().zip(2..) {
         assert!(
-            converted.has_remark_with_help(line, what),
+            converted.has_remark_with_help(line, message),
             "{:?}",
             converted.findings
         );
@@ -182,7 +190,7 @@ fn unrelated_syntax_does_not_fail_the_file() {
 
 #[test]
 fn a_syntax_error_has_its_line() {
-    for (text, line, what) in [
+    for (text, line, message) in [
         ("a;\nhttp {\nb;", 2, "not closed"),
         ("a;\n}", 2, "unexpected"),
         ("a {\nb c }", 2, "does not end"),
@@ -193,7 +201,7 @@ fn a_syntax_error_has_its_line() {
     ] {
         let error = try_convert(text).unwrap_err();
         assert_eq!(error.line, Some(line), "{error}");
-        assert!(error.what.contains(what), "{error}");
+        assert!(error.message.contains(message), "{error}");
     }
 }
 
@@ -298,14 +306,14 @@ fn match_blocks_are_converted_or_rejected() {
         "expect = '100-499,600-999', expect_headers = { b = true, d = '~^\\~$' }, \
          down_at_once_headers = { a = true, b = '~c' }",
     );
-    for (tests, what) in [
+    for (tests, message) in [
         ("body !~ down;", "negated"),
         ("body ~ (?!a);", "regular expression"),
         ("require $ok;", "require"),
         ("status 2xx;", "2xx"),
         ("header A ~ a; header a ~ b;", "first test"),
     ] {
-        assert_rejected(&with(tests), 3, what);
+        assert_rejected(&with(tests), 3, message);
     }
     let undefined = plus("proxy_pass http://shop; health_check match=n;", "");
     assert_rejected(&undefined, 2, "not defined");

@@ -64,7 +64,7 @@ pub(super) struct Server<'a> {
     pub(super) line: usize,
     target: Target<'a>,
     /// The reason why the origin is commented out.
-    off: Option<String>,
+    disabled_reason: Option<String>,
 }
 
 enum Target<'a> {
@@ -93,7 +93,7 @@ impl<'a> Upstream<'a> {
         }
         // Listing a server twice only raises its weight.
         let mut seen = HashSet::new();
-        servers.sort_by_key(|server| server.off.is_some());
+        servers.sort_by_key(|server| server.disabled_reason.is_some());
         servers.retain(|server| seen.insert((server.origin_name.clone(), server.address(None))));
         servers.sort_by_key(|server| server.line);
         if scope.own("server").is_empty() {
@@ -214,9 +214,12 @@ impl<'a> Upstream<'a> {
         if keys.get("address").is_none() {
             keys.set("address", server.address(None));
         }
-        let off = (report.defect.take().or_else(|| server.off.clone()))
-            .or_else(|| self.defect.clone())
-            .or_else(|| self.checks.iter().find_map(|check| check.defect.clone()));
+        let disabled_reason = (report
+            .defect
+            .take()
+            .or_else(|| server.disabled_reason.clone()))
+        .or_else(|| self.defect.clone())
+        .or_else(|| self.checks.iter().find_map(|check| check.defect.clone()));
         let mut described = match &server.target {
             Target::Host(host, port) => ProxyServer::new(self.name, server.name, host, Some(*port)),
             Target::Srv(service) => ProxyServer::new(self.name, server.name, service, Some(0)),
@@ -239,7 +242,7 @@ impl<'a> Upstream<'a> {
             line: server.line,
             keys,
             checks,
-            off,
+            disabled_reason,
         }
     }
 }
@@ -290,7 +293,7 @@ impl<'a> Server<'a> {
             origin_name,
             line,
             target,
-            off: is_down.then(|| "the server is marked down in nginx".to_owned()),
+            disabled_reason: is_down.then(|| "the server is marked down in nginx".to_owned()),
         })
     }
 

@@ -42,13 +42,13 @@ pub(super) fn report_unreadable_cas(
             let path = mounts.to_agent(file.as_ref());
             // Opening a FIFO would block.
             if !path.is_file() || File::open(&path).is_err() {
-                let what = format!(
+                let message = format!(
                     "failed to read {}, so the probes do not verify certificates",
                     path.display()
                 );
                 let remark = Remark::new(
                     origin.line,
-                    what,
+                    message,
                     "no action is needed, but they do once the agent's user can read the file",
                 );
                 report.extend(vec![remark.with_severity(Severity::Note)]);

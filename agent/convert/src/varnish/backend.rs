@@ -125,7 +125,9 @@ pub(super) fn convert(
         )?;
     }
     backend.report_unread(&mut findings);
-    let off = findings.finish(out).or_else(|| probe.off.clone());
+    let disabled_reason = findings
+        .finish(out)
+        .or_else(|| probe.disabled_reason.clone());
     let mut server = crate::ProxyServer::new("", name, host, port);
     server.family = AddressFamily::PreferIpv4;
     let proxy_header = backend.number("proxy_header")?.unwrap_or(0);
@@ -138,7 +140,7 @@ pub(super) fn convert(
         line: backend.line,
         keys,
         checks: Vec::new(),
-        off,
+        disabled_reason,
         server,
     })
 }

@@ -59,7 +59,7 @@ pub(super) fn expand(
             // Opening a FIFO would block.
             let read = match dependency.path.exists() && !dependency.path.is_file() {
                 true => Err("it is not a regular file".to_owned()),
-                false => (positions.read_file(dependency.clone())).map_err(|error| error.what),
+                false => (positions.read_file(dependency.clone())).map_err(|error| error.message),
             };
             match read {
                 Ok((text, lines_before)) => {

@@ -55,10 +55,10 @@ pub(super) fn read(
     let mut probes: HashMap<&str, (&Block<'_>, Option<Probe>)> = HashMap::new();
     for (name, block) in &declarations.probes {
         if probes.insert(name, (block, None)).is_some() {
-            let what = format!("probe {name} is declared twice");
+            let message = format!("probe {name} is declared twice");
             return Err(ConvertError::new(
                 block.line,
-                what,
+                message,
                 "rename or remove one of them",
             ));
         }

@@ -24,7 +24,7 @@ pub(super) struct Probe {
     /// Whether the probe only connects.
     pub(super) is_tcp_only: bool,
     /// The reason to comment out the origins that use this probe.
-    pub(super) off: Option<String>,
+    pub(super) disabled_reason: Option<String>,
     pub(super) signature: Option<Signature>,
 }
 
@@ -51,9 +51,9 @@ impl Probe {
             let line = source.map_or(block.line, |it| it.line);
             let texts = source.map(|it| block.texts(it.name)).transpose()?.flatten();
             if is_fastly && texts.iter().flatten().any(|text| text.contains('%')) {
-                let what =
+                let message =
                     "Fastly decodes percent escapes in strings, which the converter does not";
-                findings.disable(line, what, "replace each escape with its character");
+                findings.disable(line, message, "replace each escape with its character");
             }
             match block.texts("request")? {
                 Some(lines) => {
@@ -80,14 +80,14 @@ impl Probe {
         keys.set_pace(&timing, block.line, &mut changes);
         for change in changes {
             let help = format!("{}; until then, Varnish keeps its own probe", change.help);
-            findings.disable(change.line, change.what, &help);
+            findings.disable(change.line, change.message, &help);
         }
         let window = read_window(block, &mut keys, &mut findings)?;
         block.report_unread(&mut findings);
         Ok(Self {
             keys,
             is_tcp_only,
-            off: findings.finish(out),
+            disabled_reason: findings.finish(out),
             signature: Signature::new(block, &timing, window).ok(),
         })
     }
@@ -110,8 +110,8 @@ fn read_request(
         .split_whitespace()
         .collect();
     let [method, path, version @ ("HTTP/1.0" | "HTTP/1.1")] = words[..] else {
-        let what = ".request does not start with an HTTP/1.0 or HTTP/1.1 request line";
-        return findings.disable(line, what, REQUEST_HELP);
+        let message = ".request does not start with an HTTP/1.0 or HTTP/1.1 request line";
+        return findings.disable(line, message, REQUEST_HELP);
     };
     keys.set("method", method);
     keys.set("path", path);

@@ -102,8 +102,8 @@ impl<'a> Block<'a> {
         });
         let words: Option<Vec<&str>> = words.collect();
         let value = words.and_then(|words| parse(&words)).ok_or_else(|| {
-            let what = format!("the value of .{name} is not {expected}");
-            ConvertError::new(attribute.line, what, "correct the value")
+            let message = format!("the value of .{name} is not {expected}");
+            ConvertError::new(attribute.line, message, "correct the value")
         });
         value.map(Some)
     }
@@ -219,17 +219,17 @@ impl<'a> Parser<'a> {
         token.map_or(1, |token| token.line)
     }
 
-    fn expected(&self, what: &str) -> ConvertError {
+    fn expected(&self, message: &str) -> ConvertError {
         ConvertError::new(
             self.line(),
-            format!("expected {what}"),
+            format!("expected {message}"),
             "correct the VCL syntax",
         )
     }
 
-    fn word(&mut self, what: &str) -> Result<&'a str, ConvertError> {
+    fn word(&mut self, message: &str) -> Result<&'a str, ConvertError> {
         let Some(Text::Word(word)) = self.peek() else {
-            return Err(self.expected(what));
+            return Err(self.expected(message));
         };
         self.at += 1;
         Ok(word)
@@ -319,8 +319,8 @@ impl<'a> Parser<'a> {
             }
         }
         if depth > 0 {
-            let what = "the block that starts here is not closed";
-            return Err(ConvertError::new(line, what, "close the block with }"));
+            let message = "the block that starts here is not closed";
+            return Err(ConvertError::new(line, message, "close the block with }"));
         }
         Ok(())
     }

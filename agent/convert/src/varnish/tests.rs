@@ -106,7 +106,7 @@ fn unrelated_statements_are_skipped() {
 
 #[test]
 fn a_missing_origin_has_a_remark() {
-    for (text, line, what) in [
+    for (text, line, message) in [
         ("backend b None;", 1, "is declared as none"),
         ("backend b { .host = \"a\"; }", 1, "has no probe"),
         ("probe p {}", 1, "no backend in this file uses"),
@@ -134,7 +134,7 @@ fn a_missing_origin_has_a_remark() {
     ] {
         let converted = convert(text);
         assert!(
-            converted.has_remark_with_help(line, what),
+            converted.has_remark_with_help(line, message),
             "{text}: {:?}",
             converted.findings
         );
@@ -149,7 +149,7 @@ fn a_difference_has_a_remark_and_disables_a_wrong_check() {
             ".ssl = true; .dynamic = true; {attributes} .probe = {{}}"
         ))
     };
-    for (text, what, is_off) in [
+    for (text, message, is_off) in [
         (probe(".initial = 1;"), ".initial", false),
         (probe(".threshold = 64;"), "window of 65", false),
         (
@@ -187,17 +187,21 @@ fn a_difference_has_a_remark_and_disables_a_wrong_check() {
     ] {
         let converted = convert(&text);
         assert!(
-            converted.has_remark_with_help(2, what),
+            converted.has_remark_with_help(2, message),
             "{text}: {:?}",
             converted.findings
         );
-        assert_eq!(converted.origins[0].off.is_some(), is_off, "{text}");
+        assert_eq!(
+            converted.origins[0].disabled_reason.is_some(),
+            is_off,
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn invalid_vcl_is_an_error_with_a_line() {
-    for (text, what) in [
+    for (text, message) in [
         ("backend b {\n.host \"a\"; }", "expected \"=\""),
         ("backend b {\n.host = \"a\"", "expected \";\""),
         (
@@ -211,7 +215,7 @@ fn invalid_vcl_is_an_error_with_a_line() {
         ("\nsub a { if (b) { }", "not closed"),
     ] {
         let error = read_alone(text).unwrap_err();
-        assert!(error.what.contains(what), "{text}: {error:?}");
+        assert!(error.message.contains(message), "{text}: {error:?}");
         assert_eq!(error.line, 2, "{text}");
     }
 }
@@ -237,7 +241,7 @@ proptest! {
             let converted = convert(&format!("{before}.{name} = {value};\n{after}"));
             let line = before.lines().count() + 1;
             prop_assert!(converted.has_remark_with_help(line, &name), "{before}: {:?}", converted.findings);
-            prop_assert!(converted.origins[0].off.is_some(), "{before}");
+            prop_assert!(converted.origins[0].disabled_reason.is_some(), "{before}");
         }
     }
 }

@@ -101,14 +101,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Consumes an opening delimiter of `opening` bytes and all text through `end`. Returns the
-    /// text between the delimiters. `what` names the construct in the error if `end` is missing.
-    fn until(&mut self, opening: usize, end: &str, what: &str) -> Result<&'a str, ConvertError> {
+    /// text between the delimiters. `message` names the construct in the error if `end` is missing.
+    fn until(&mut self, opening: usize, end: &str, message: &str) -> Result<&'a str, ConvertError> {
         let inner = &self.rest[opening..];
         let length = inner.find(end).ok_or_else(|| {
             let hint = format!("add the closing {end}");
             ConvertError::new(
                 self.line,
-                format!("{what} that starts here is not closed"),
+                format!("{message} that starts here is not closed"),
                 hint,
             )
         })?;

@@ -112,7 +112,7 @@ pub(super) async fn add_origin(
 ) -> JsonResult<ConfirmationResponse> {
     let Json(origin) = body.map_err(|rejection| bad_request(rejection.body_text()))?;
     let done = handles.added.add(origin).await;
-    done.map(|done| Json(ConfirmationResponse { done }))
+    done.map(|done| Json(ConfirmationResponse { message: done }))
         .map_err(bad_request)
 }
 
@@ -127,7 +127,7 @@ pub(super) async fn remove_origin(
 ) -> JsonResult<ConfirmationResponse> {
     let OriginQuery { origin } = extract_query(query)?;
     let done = handles.added.remove(&origin).await;
-    done.map(|done| Json(ConfirmationResponse { done }))
+    done.map(|done| Json(ConfirmationResponse { message: done }))
         .map_err(bad_request)
 }
 
@@ -154,10 +154,10 @@ pub(super) async fn explain_verdict(
                      list` also shows overrides of origins that are not configured here"
                 .to_owned(),
         };
-        let what = format!("no origin is named \"{origin}\" in this agent's configuration");
+        let message = format!("no origin is named \"{origin}\" in this agent's configuration");
         return Err(ApiError(
             StatusCode::NOT_FOUND,
-            format!("{what}\n  help: {help}"),
+            format!("{message}\n  help: {help}"),
         ));
     };
     handles.wait_for_history().await;
@@ -180,8 +180,11 @@ pub(super) async fn explain_verdict(
         why.local.avoidance_obstacle = generated.find_avoidance_obstacle(configured);
     }
     let mut details = WhyDetails::from(why);
-    let mut query = HistoryQuery::default();
-    (query.name, query.until_ms) = (Some(glob::Pattern::escape(&origin)), at_ms);
+    let mut query = HistoryQuery {
+        name: Some(glob::Pattern::escape(&origin)),
+        until_ms: at_ms,
+        ..HistoryQuery::default()
+    };
     let mut history = handles.query_history_with_details(&query).await;
     if history.truncated
         && let Some(at_ms) = at_ms
@@ -311,7 +314,7 @@ pub(super) async fn reload_config(
         .send_and_await_reply(request)
         .await
         .ok_or_else(shutting_down_error)?;
-    done.map(|done| Json(ConfirmationResponse { done }))
+    done.map(|done| Json(ConfirmationResponse { message: done }))
         .map_err(bad_request)
 }
 
@@ -345,7 +348,9 @@ async fn send_gossip_command(
     done: &str,
 ) -> JsonResult<ConfirmationResponse> {
     if handles.gossip.send(command).await {
-        Ok(Json(ConfirmationResponse { done: done.into() }))
+        Ok(Json(ConfirmationResponse {
+            message: done.into(),
+        }))
     } else {
         Err(shutting_down_error())
     }

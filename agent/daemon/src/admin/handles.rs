@@ -128,12 +128,15 @@ impl Handles {
 
 /// Returns the faults of this host that the probe threads have detected.
 pub(super) fn describe_faults(statistics: &Statistics) -> Vec<HostFaultStatus> {
-    let faults = statistics.host_faults().into_iter().map(|fault| {
-        let mut status = HostFaultStatus::default();
-        (status.cause, status.subject) = (fault.key().to_owned(), fault.subject().to_owned());
-        (status.text, status.remedy) = (fault.to_string(), fault.remedy());
-        status
-    });
+    let faults = statistics
+        .host_faults()
+        .into_iter()
+        .map(|fault| HostFaultStatus {
+            cause: fault.key().to_owned(),
+            subject: fault.subject().to_owned(),
+            text: fault.to_string(),
+            remedy: fault.remedy(),
+        });
     faults.collect()
 }
 

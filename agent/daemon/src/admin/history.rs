@@ -93,8 +93,12 @@ pub(super) async fn list_events(
         .map(|it| it.since_ms);
     let mut details = HashMap::new();
     if let Some(since_ms) = downs.clone().min() {
-        let mut query = HistoryQuery::default();
-        (query.since_ms, query.until_ms, query.name) = (since_ms, downs.max(), params.name);
+        let query = HistoryQuery {
+            since_ms,
+            until_ms: downs.max(),
+            name: params.name,
+            ..HistoryQuery::default()
+        };
         let spans = handles
             .query_history_with_details(&query)
             .await

@@ -63,7 +63,7 @@ impl Inspector {
         let transitions = journal.records_for_origin(&why.origin);
         why.history = transitions.filter(|it| it.since_ms <= until_ms).collect();
         drop(journal);
-        for check in why.checks.iter_mut().chain([&mut why.decides]) {
+        for check in why.checks.iter_mut().chain([&mut why.deciding_check]) {
             if let Some(spec) = specs.get(&check.check) {
                 self.add_probe_history(check, spec, until_ms);
                 match access {

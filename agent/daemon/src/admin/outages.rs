@@ -42,8 +42,12 @@ pub(super) async fn list_outages(
         .limit
         .unwrap_or(DEFAULT_LIMIT)
         .min(OUTAGES_PER_RESPONSE);
-    let mut query = HistoryQuery::default();
-    (query.since_ms, query.until_ms, query.name) = (params.since_ms, params.until_ms, params.name);
+    let query = HistoryQuery {
+        since_ms: params.since_ms,
+        until_ms: params.until_ms,
+        name: params.name,
+        ..HistoryQuery::default()
+    };
 
     let service = &handles.outages;
     let (_round, members) = match params.local {

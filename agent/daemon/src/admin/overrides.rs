@@ -64,7 +64,7 @@ impl OverridesHandle {
             names,
             for_ms: input.for_ms,
             who: format!("{user}@{}", self.node),
-            why: input.why,
+            why: input.reason,
         };
         let decided = self
             .gossip

@@ -111,7 +111,7 @@ fn derive_read_only_key(token: &str) -> String {
 }
 
 fn read_token_file(file: &Path) -> Result<String, ConfigError> {
-    let refuse = |what: String, hint: &str| ConfigError::for_file(file, what, hint);
+    let refuse = |message: String, hint: &str| ConfigError::for_file(file, message, hint);
     let found = fs::metadata(file).and_then(|meta| Ok((meta, fs::read(file)?)));
     let (meta, bytes) = found.map_err(|error| {
         refuse(
@@ -127,8 +127,11 @@ fn read_token_file(file: &Path) -> Result<String, ConfigError> {
         ));
     }
     let (text, false) = watchfire_config::decode_text(&bytes) else {
-        let what = "admin.token_file is not valid UTF-8".into();
-        return Err(refuse(what, "create a token with `openssl rand -hex 32`"));
+        let message = "admin.token_file is not valid UTF-8".into();
+        return Err(refuse(
+            message,
+            "create a token with `openssl rand -hex 32`",
+        ));
     };
     let token = text.lines().next().unwrap_or_default().trim();
     if token.len() < TOKEN_BYTES {

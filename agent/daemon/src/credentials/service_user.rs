@@ -44,8 +44,9 @@ pub fn read_as_agent<T>(
     let Some(user) = user.filter(|it| !it.uid.is_root() && unistd::geteuid().is_root()) else {
         return read();
     };
-    let switch_error =
-        |what| ConfigError::for_file(&agent.file, what, "run the command as the agent's user");
+    let switch_error = |message| {
+        ConfigError::for_file(&agent.file, message, "run the command as the agent's user")
+    };
     let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let config = resolve(&agent.file);
     let is_closed = |directory: &&Path| unistd::eaccess(*directory, AccessFlags::X_OK).is_err();
@@ -75,10 +76,10 @@ pub fn read_as_agent<T>(
     installed.retain(|file| !file.starts_with(stage) && file.exists());
     let access_error = |file: &PathBuf| {
         let cause = unistd::eaccess(file, AccessFlags::R_OK).err()?.desc();
-        let what = format!("failed to read the file as the user {}: {cause}", user.name);
+        let message = format!("failed to read the file as the user {}: {cause}", user.name);
         Some(ConfigError::for_file(
             file,
-            what,
+            message,
             "give that user read access to the file",
         ))
     };

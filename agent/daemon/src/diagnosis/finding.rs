@@ -19,52 +19,66 @@ pub enum Severity {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
     /// A stable identifier of the finding's subject, such as `clock`.
-    pub what: &'static str,
-    pub weight: Severity,
+    #[serde(rename = "what")]
+    pub subject: &'static str,
+    #[serde(rename = "weight")]
+    pub severity: Severity,
     /// A description of the observed state.
-    pub found: String,
+    #[serde(rename = "found")]
+    pub observation: String,
     /// The suggested remedy, or `None` if no action is needed.
-    pub next: Option<String>,
+    #[serde(rename = "next")]
+    pub remedy: Option<String>,
 }
 
 impl Finding {
-    pub fn ok(what: &'static str, found: impl Into<String>) -> Self {
+    pub fn ok(subject: &'static str, found: impl Into<String>) -> Self {
         Self {
-            what,
-            weight: Severity::Ok,
-            found: found.into(),
-            next: None,
+            subject,
+            severity: Severity::Ok,
+            observation: found.into(),
+            remedy: None,
         }
     }
 
-    pub fn advice(what: &'static str, found: impl Into<String>, next: impl Into<String>) -> Self {
+    pub fn advice(
+        subject: &'static str,
+        found: impl Into<String>,
+        next: impl Into<String>,
+    ) -> Self {
         Self {
-            what,
-            weight: Severity::Advice,
-            found: found.into(),
-            next: Some(next.into()),
+            subject,
+            severity: Severity::Advice,
+            observation: found.into(),
+            remedy: Some(next.into()),
         }
     }
 
-    pub fn problem(what: &'static str, found: impl Into<String>, next: impl Into<String>) -> Self {
+    pub fn problem(
+        subject: &'static str,
+        found: impl Into<String>,
+        next: impl Into<String>,
+    ) -> Self {
         Self {
-            weight: Severity::Wrong,
-            ..Self::advice(what, found, next)
+            severity: Severity::Wrong,
+            ..Self::advice(subject, found, next)
         }
     }
 }
 
 impl From<Finding> for HostFinding {
     fn from(finding: Finding) -> Self {
-        let weight = match finding.weight {
+        let weight = match finding.severity {
             Severity::Ok => "ok",
             Severity::Advice => "advice",
             Severity::Wrong => "wrong",
         };
-        let mut it = Self::default();
-        (it.what, it.weight) = (finding.what.to_owned(), weight.to_owned());
-        (it.found, it.next) = (finding.found, finding.next);
-        it
+        Self {
+            subject: finding.subject.to_owned(),
+            weight: weight.to_owned(),
+            found: finding.observation,
+            next: finding.remedy,
+        }
     }
 }
 
@@ -72,14 +86,14 @@ impl From<HostFinding> for Finding {
     fn from(finding: HostFinding) -> Self {
         Self {
             // Only the short-lived `watchfire doctor` process converts in this direction.
-            what: finding.what.leak(),
-            weight: match &*finding.weight {
+            subject: finding.subject.leak(),
+            severity: match &*finding.weight {
                 "ok" => Severity::Ok,
                 "wrong" => Severity::Wrong,
                 _ => Severity::Advice,
             },
-            found: finding.found,
-            next: finding.next,
+            observation: finding.found,
+            remedy: finding.next,
         }
     }
 }

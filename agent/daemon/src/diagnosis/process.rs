@@ -306,14 +306,17 @@ mod tests {
                 ..ProbeOptions::default()
             };
             let finding = check_memlock_limit(&probe, version, 8 << 20);
-            assert_eq!(finding.weight, expected, "{backend} {threads} {version:?}");
+            assert_eq!(
+                finding.severity, expected,
+                "{backend} {threads} {version:?}"
+            );
         }
     }
 
     #[test]
     fn a_nearly_full_neighbour_table_gets_advice_for_its_family() {
-        assert_eq!(check_neighbour_usage("IPv6", 767, 1_024).next, None);
-        let remedy = check_neighbour_usage("IPv6", 768, 1_024).next.unwrap();
+        assert_eq!(check_neighbour_usage("IPv6", 767, 1_024).remedy, None);
+        let remedy = check_neighbour_usage("IPv6", 768, 1_024).remedy.unwrap();
         assert!(remedy.contains("net.ipv6.neigh.default.gc_thresh3"));
     }
 }

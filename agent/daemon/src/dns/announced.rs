@@ -171,7 +171,7 @@ impl Announced {
                     .announced_addresses(server.proxy?, &server.pool, host)?;
             addresses.retain(|address| server.port == 0 || address.port() == server.port);
             addresses.retain(|address| {
-                !server.can_keep_own_check || !self.bridges.contain(address.ip())
+                !server.can_keep_own_check || !self.bridges.contains(address.ip())
             });
             Some(addresses)
         }));

@@ -310,7 +310,7 @@ fn record_opinions(driver: &mut GossipDriver, check: CheckId, said: Vec<(NodeId,
     let node = driver.host.node();
     let said = said.into_iter().map(|(peer, answer)| MemberVote {
         node: member_name(node, peer),
-        said: match answer {
+        vote: match answer {
             Some(Vote::Pass) => "pass",
             Some(Vote::Fail) => "fail",
             Some(Vote::Abstain) | None => "silent",

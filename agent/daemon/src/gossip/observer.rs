@@ -49,7 +49,7 @@ impl Timings {
 
 /// Detects transitions and takeovers by tracking each check's last verdict and owner.
 pub(super) struct Observer {
-    me: NodeId,
+    local_id: NodeId,
     timings: Timings,
     /// The last published state of each check. There is at most one entry per configured check.
     last: HashMap<Key, LastPublished, BuildHasherDefault<CheckHasher>>,
@@ -89,7 +89,7 @@ pub(super) enum TableChange {
 impl Observer {
     pub(super) fn new(me: NodeId, timings: Timings) -> Self {
         Self {
-            me,
+            local_id: me,
             timings,
             last: HashMap::default(),
             suspected: HashMap::new(),
@@ -127,9 +127,9 @@ impl Observer {
         let before = self.last.insert(check_key(check), last);
         let mut took_over = false;
         if let Some(before) = before
-            && owner == self.me
+            && owner == self.local_id
             && let previous = NodeId(u64::from_ne_bytes(before.owner))
-            && previous != self.me
+            && previous != self.local_id
             && let Some(since) = self.suspected.get(&previous)
         {
             let gap = now.saturating_duration_since(*since);

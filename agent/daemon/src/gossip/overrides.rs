@@ -17,8 +17,8 @@ pub(super) fn describe_past_override(name: &str, decided: &DecisionRecord) -> Ov
         op: decided.op.clone(),
         in_force: false,
         known_here: true,
-        who: decided.who.clone(),
-        why: decided.why.clone(),
+        operator: decided.operator.clone(),
+        reason: decided.reason.clone(),
         at_ms: decided.at_ms,
         until_ms: decided.until_ms,
     }
@@ -35,8 +35,8 @@ pub(super) fn describe_override(
         op: decision.op.as_str().to_owned(),
         in_force,
         known_here: name == POP || host.publisher().accepts_override(name),
-        who: decision.who.to_string(),
-        why: decision.why.to_string(),
+        operator: decision.who.to_string(),
+        reason: decision.why.to_string(),
         at_ms: decision.at_ms,
         until_ms: decision.until_ms,
     }
@@ -124,8 +124,8 @@ pub(super) fn to_history_record(decision: &Override, names: &[Arc<str>]) -> Opti
     (!names.is_empty()).then(|| DecisionRecord {
         names,
         op: decision.op.as_str().to_owned(),
-        who: decision.who.to_string(),
-        why: decision.why.to_string(),
+        operator: decision.who.to_string(),
+        reason: decision.why.to_string(),
         at_ms: decision.at_ms,
         until_ms: decision.until_ms,
     })

@@ -90,7 +90,7 @@ impl OpenQueries {
             .iter()
             .map(|&(id, summary)| MemberProbeResult {
                 check: round.label.as_ref().map(ToString::to_string),
-                decides: round.owner == Some(id),
+                is_owner: round.owner == Some(id),
                 ..describe_probe_result(member_name(node, id), summary)
             })
             .collect();
@@ -118,7 +118,7 @@ fn describe_probe_result(member: String, summary: Option<ProbeSummary>) -> Membe
         check: None,
         outcome: outcome.map(str::to_owned),
         reason: summary.map(|summary| summary.cause.key().to_owned()),
-        because: because.to_owned(),
+        explanation: because.to_owned(),
         status: summary
             .map(|summary| summary.status)
             .filter(|status| *status > 0),
@@ -127,6 +127,6 @@ fn describe_probe_result(member: String, summary: Option<ProbeSummary>) -> Membe
         tls_us: summary.and_then(|summary| summary.tls_us),
         first_byte_us: summary.and_then(|summary| summary.first_byte_us),
         total_us: summary.map(|summary| summary.total_us).filter(|us| *us > 0),
-        decides: false,
+        is_owner: false,
     }
 }

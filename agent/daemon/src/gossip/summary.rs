@@ -35,7 +35,7 @@ pub(super) fn build_summary(driver: &GossipDriver) -> AgentSummary {
         evictions: overrides::active_evictions(&driver.host),
         evicted: overrides::own_eviction(&driver.host),
         overrides: overrides::summarize_overrides(&driver.host),
-        given: newest_origin_overrides(driver),
+        recent_overrides: newest_origin_overrides(driver),
         local: super::local::describe(driver, SUMMARY_LOCAL_DOWNS, |_| true),
     }
 }

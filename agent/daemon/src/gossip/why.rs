@@ -62,7 +62,7 @@ pub(crate) fn rewind_explanation(
         active_override(own, &why.origin).or_else(|| active_override(inherited, entry_of?));
     why.frozen = active_override(why.frozen.take(), POP);
     why.local = watchfire_api::LocalStatus::default();
-    let decides = &mut why.decides;
+    let decides = &mut why.deciding_check;
     match why.history.last() {
         Some(last) => set_past_verdict(decides, &last.to, &last.reason, &last.owner, last.since_ms),
         None => clear_verdict(
@@ -74,7 +74,7 @@ pub(crate) fn rewind_explanation(
 
 fn set_past_verdict(check: &mut CheckWhy, verdict: &str, reason: &str, owner: &str, since_ms: u64) {
     (check.verdict, check.reason) = (verdict.to_owned(), reason.to_owned());
-    check.because = Cause::from_key(reason)
+    check.explanation = Cause::from_key(reason)
         .map_or(reason, |it| it.words())
         .to_owned();
     (check.owner, check.since_ms) = (owner.to_owned(), since_ms);
@@ -82,7 +82,7 @@ fn set_past_verdict(check: &mut CheckWhy, verdict: &str, reason: &str, owner: &s
 
 fn clear_verdict(check: &mut CheckWhy, because: &str) {
     set_past_verdict(check, "unknown", Unmeasured::NotYet.key(), "", 0);
-    because.clone_into(&mut check.because);
+    because.clone_into(&mut check.explanation);
 }
 
 /// Adds the origin's spans from `history` to `details`. For the past time `at_ms`, also corrects the
@@ -101,7 +101,7 @@ pub(crate) fn apply_recorded_spans(
                 .iter()
                 .find(|it| it.kind == kind && it.contains(at_ms))
         };
-        let decides = &mut details.why.decides;
+        let decides = &mut details.why.deciding_check;
         decides.held = find(SpanKind::Braked).is_some();
         match (period, find(SpanKind::Down)) {
             (None, _) => clear_verdict(decides, "this agent has no record of that time"),
@@ -152,7 +152,7 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
         OriginChecks::One(_) => (all.pop()?, None),
         OriginChecks::Several(several) => {
             for (check, called) in all.iter_mut().zip(&several.check_names) {
-                check.called = Some(called.to_string());
+                check.check_name = Some(called.to_string());
             }
             let decides = find_deciding_check(name, &all, driver)?;
             let entries: Vec<_> = host.catalogue().address_entries_of(name).collect();
@@ -182,7 +182,7 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
     let frozen = host.active_freeze();
     let why = Why {
         origin: name.to_owned(),
-        decides,
+        deciding_check: decides,
         combine,
         checks: all,
         operator: operator.map(|it| describe_override(overridden, it, true, host)),
@@ -260,7 +260,7 @@ fn explain_pending_verdict(all: &[CheckWhy]) -> Option<CheckWhy> {
     Some(CheckWhy {
         verdict: "unknown".to_owned(),
         reason: reason.key().to_owned(),
-        because: "the verdict depends on a check that has no result yet".to_owned(),
+        explanation: "the verdict depends on a check that has no result yet".to_owned(),
         ..check
     })
 }
@@ -310,7 +310,7 @@ fn explain_check(
     let shared = catalogue.origins_using_check(check).filter(is_other);
     let ranks = node.ranked_members(check).into_iter();
     Some(CheckWhy {
-        called: None,
+        check_name: None,
         check: check.to_string(),
         definition: Redacted(&spec.to_string()).to_string(),
         verdict: match winner {
@@ -320,7 +320,7 @@ fn explain_check(
             None => Verdict::Unknown.as_str().to_owned(),
         },
         reason: reason.key().to_owned(),
-        because: match refusal {
+        explanation: match refusal {
             _ if carried.is_some() => format!(
                 "{} (carried over from before the last restart or change of the check, until new \
                  probes produce a verdict)",

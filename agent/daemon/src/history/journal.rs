@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use glob::Pattern;
 use hashbrown::HashTable;
-use watchfire_api::{Flapper, Record};
+use watchfire_api::{FlappingOrigin, Record};
 use watchfire_config::pattern::matches_name;
 use watchfire_core::compact;
 use watchfire_wire::Verdict;
@@ -237,12 +237,12 @@ impl Journal {
         &self,
         period_ms: &RangeInclusive<u64>,
         limit: usize,
-    ) -> Vec<Flapper> {
+    ) -> Vec<FlappingOrigin> {
         let flapper = |&latest: &u16| {
             let origin = origin_name_at(&self.entries, &self.names, latest.into());
             let is_recent = |&at: &usize| period_ms.contains(&self.entries[at].record.at_ms);
             let transitions = self.entry_indices_for(origin).filter(is_recent).count();
-            (transitions > 1).then(|| Flapper {
+            (transitions > 1).then(|| FlappingOrigin {
                 origin: origin.to_owned(),
                 transitions,
             })
@@ -346,7 +346,7 @@ mod tests {
         assert!(journal.find_records(&query).0.is_empty());
         journal.push(&sample_record("a", 11), false);
         assert_eq!(journal.find_records(&query).0.len(), 1);
-        let flapper = Flapper {
+        let flapper = FlappingOrigin {
             origin: "a".to_owned(),
             transitions: 4,
         };

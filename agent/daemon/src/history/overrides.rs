@@ -17,9 +17,11 @@ pub(crate) struct DecisionRecord {
     /// The operation: `auto`, `up`, `down`, `drain` or `freeze`.
     pub(crate) op: String,
     /// The operator who made the override.
-    pub(crate) who: String,
+    #[serde(rename = "who")]
+    pub(crate) operator: String,
     /// The reason that the operator gave.
-    pub(crate) why: String,
+    #[serde(rename = "why")]
+    pub(crate) reason: String,
     /// The time of the override, in Unix milliseconds.
     pub(crate) at_ms: u64,
     /// The scheduled expiry, in Unix milliseconds.
@@ -109,8 +111,8 @@ impl DecisionHistory {
                 .min();
             (span.origin, span.reason) = (name.to_string(), "operator".to_owned());
             (span.began_ms, span.expires_ms) = (decided.at_ms, decided.until_ms);
-            span.detail = Some(decided.why.clone()).filter(|why| !why.is_empty());
-            span.decided_by.clone_from(&decided.who);
+            span.detail = Some(decided.reason.clone()).filter(|why| !why.is_empty());
+            span.decided_by.clone_from(&decided.operator);
             Some(span)
         };
         (0..all.len()).filter_map(to_span).collect()
@@ -140,8 +142,8 @@ mod tests {
         DecisionRecord {
             names: names.iter().map(ToString::to_string).collect(),
             op: op.into(),
-            who: "ann".into(),
-            why: "moved".into(),
+            operator: "ann".into(),
+            reason: "moved".into(),
             at_ms,
             until_ms,
         }

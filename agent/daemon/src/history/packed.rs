@@ -144,7 +144,7 @@ mod tests {
                 latency_us: 12,
                 opinions: vec![MemberVote {
                     node: "edge-2".into(),
-                    said: "fail".into(),
+                    vote: "fail".into(),
                 }],
                 reported_by: Some("edge-3".into()),
             };

@@ -25,7 +25,7 @@ pub(crate) fn trace_to_api_records(
         at_ms: wall_ms(it.at),
         to: it.to.as_str().to_owned(),
         reason: it.cause.key().to_owned(),
-        because: it.cause.words().to_owned(),
+        explanation: it.cause.words().to_owned(),
         tls: it.tls.map(Into::into),
         head: it.answer.into(),
     });

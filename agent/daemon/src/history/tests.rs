@@ -127,13 +127,13 @@ fn an_override_ends_with_its_expiry_or_with_the_next_one() {
         ("", "freeze", 50, Some(u64::MAX)),
         ("b", "up", 1, None),
     ] {
-        let (names, who, why) = (vec![name.into()], "ann".into(), String::new());
+        let (names, operator, why) = (vec![name.into()], "ann".into(), String::new());
         let op = op.into();
         shared.decisions().push(DecisionRecord {
             names,
             op,
-            who,
-            why,
+            operator,
+            reason: why,
             at_ms,
             until_ms,
         });

@@ -244,7 +244,7 @@ impl Connection {
         let message = self.channel.receive(limit)?;
         let has_received = message.is_some();
         match (message, self.proxy) {
-            (Some(message), None) => self.greet(message, context)?,
+            (Some(message), None) => self.handle_hello(message, context)?,
             (Some(message), Some(proxy)) if context.users.include(proxy, message.sender) => {
                 if self.apply(message, context).is_none() {
                     self.links.count_rejection();
@@ -279,7 +279,7 @@ impl Connection {
         self.channel.flush().map(|()| has_received)
     }
 
-    fn greet(&mut self, message: Message, context: &Context) -> io::Result<()> {
+    fn handle_hello(&mut self, message: Message, context: &Context) -> io::Result<()> {
         let sender = message.sender;
         let text = message.into_text(HELLO_BYTES)?;
         let Some(Some(["hello", key, value])) = parse_records(&text).next() else {

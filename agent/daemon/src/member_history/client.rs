@@ -54,9 +54,11 @@ impl Failure {
             ),
             Self::Io(error) => ("failed", format!("the request failed: {error}")),
         };
-        let mut member = UnansweredMember::default();
-        (member.name, member.reason, member.detail) = (name, reason.to_owned(), detail);
-        member
+        UnansweredMember {
+            name,
+            reason: reason.to_owned(),
+            detail,
+        }
     }
 }
 

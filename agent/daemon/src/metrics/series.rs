@@ -40,7 +40,7 @@ pub(super) struct ExportedOrigins {
 /// Selects the origins whose per-origin metrics this member exports.
 #[derive(Debug)]
 pub(super) struct ExportSelector<'a> {
-    me: NodeId,
+    local_id: NodeId,
     /// The alive members, sorted so that every member computes the same order.
     live_members: Vec<NodeId>,
     references: HashSet<&'a str>,
@@ -118,7 +118,7 @@ impl<'a> ExportSelector<'a> {
         let mut live_members: Vec<_> = live_members.map(|it| NodeId::of_name(&it.name)).collect();
         live_members.sort_unstable();
         Self {
-            me,
+            local_id: me,
             live_members,
             references: status.references.iter().map(String::as_str).collect(),
         }
@@ -134,7 +134,7 @@ impl<'a> ExportSelector<'a> {
             Unmeasured::NoWay,
             Unmeasured::NoPing,
         ];
-        if entry.owner != Some(self.me) {
+        if entry.owner != Some(self.local_id) {
             return false;
         }
         if self.live_members.is_empty()
@@ -145,7 +145,7 @@ impl<'a> ExportSelector<'a> {
             return true;
         }
         let index = xxh3_64(name.as_bytes()) % self.live_members.len() as u64;
-        usize::try_from(index).is_ok_and(|index| self.live_members[index] == self.me)
+        usize::try_from(index).is_ok_and(|index| self.live_members[index] == self.local_id)
     }
 }
 
@@ -179,7 +179,7 @@ mod tests {
     /// address "world-1".
     fn test_selector(me: NodeId, live_members: &[NodeId]) -> ExportSelector<'static> {
         ExportSelector {
-            me,
+            local_id: me,
             live_members: live_members.to_vec(),
             references: HashSet::from(["world-1"]),
         }

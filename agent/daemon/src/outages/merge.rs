@@ -54,7 +54,7 @@ impl<'a> Episode<'a> {
     }
 
     /// Adds `other`, which is another record of the same state.
-    fn unite(&mut self, other: &Self) {
+    fn merge(&mut self, other: &Self) {
         self.extend(other);
         // Only the deciding member has the detail of a Down, or the reason for an avoidance.
         let rank = |span: &HistorySpan| (span.detail.is_some(), span.reason != "owner");
@@ -134,7 +134,7 @@ pub(super) fn merge_spans<'a>(spans: &mut [Source<'a>]) -> Vec<Episode<'a>> {
         episodes.dedup_by(|next, previous| {
             let overlaps = next.start_ms <= previous.end_ms;
             if overlaps {
-                previous.unite(next);
+                previous.merge(next);
             }
             overlaps
         });

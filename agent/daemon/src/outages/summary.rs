@@ -128,9 +128,14 @@ impl<'a> Summarizer<'a> {
         outages: usize,
         (downtime, degraded): (&Intervals, &Intervals),
     ) -> OutageSummary {
-        let mut summary = OutageSummary::default();
-        (summary.name, summary.origins, summary.outages) = (name.to_owned(), origins, outages);
-        (summary.downtime_ms, summary.degraded_ms) = (downtime.total_ms(), degraded.total_ms());
+        let mut summary = OutageSummary {
+            name: name.to_owned(),
+            origins,
+            outages,
+            downtime_ms: downtime.total_ms(),
+            degraded_ms: degraded.total_ms(),
+            ..OutageSummary::default()
+        };
         let recorded_ms = self.recorded.total_ms().max(1);
         summary.availability = 1.0 - summary.downtime_ms as f64 / recorded_ms as f64;
         summary

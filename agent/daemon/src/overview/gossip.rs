@@ -131,11 +131,12 @@ mod tests {
 
     #[test]
     fn faults_of_one_kind_are_one_problem_with_their_members_and_addresses() {
-        let faults = [("c", "b"), ("b", "b"), ("d", "b")].map(|(author, peer)| {
-            let mut fault = GossipFault::default();
-            (fault.kind, fault.address) = ("transfer_stalled".into(), "10.0.0.2:7946".into());
-            (fault.author, fault.peer) = (Some(author.into()), Some(peer.into()));
-            fault
+        let faults = [("c", "b"), ("b", "b"), ("d", "b")].map(|(author, peer)| GossipFault {
+            kind: "transfer_stalled".into(),
+            address: "10.0.0.2:7946".into(),
+            author: Some(author.into()),
+            peer: Some(peer.into()),
+            ..GossipFault::default()
         });
         let local = LocalStatus {
             gossip_faults: faults.into(),

@@ -33,7 +33,7 @@ pub(super) fn find(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Pr
         };
         let text = format!(
             "{}\n  {active}; rejected for {}",
-            file.why,
+            file.error,
             format_age(file.since_ms)
         );
         Problem::new("REJECTED", text, "WatchfireConfigRefused")
@@ -391,9 +391,13 @@ fn find_in_overrides(status: &Status) -> Vec<Problem> {
 fn describe(it: &OverrideStatus) -> String {
     let (expiry, reason) = (
         format_expiry_suffix(it.until_ms),
-        format_reason_suffix(&it.why),
+        format_reason_suffix(&it.reason),
     );
-    format!("by {} {} ago{expiry}{reason}", it.who, format_age(it.at_ms))
+    format!(
+        "by {} {} ago{expiry}{reason}",
+        it.operator,
+        format_age(it.at_ms)
+    )
 }
 
 #[cfg(test)]

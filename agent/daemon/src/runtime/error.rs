@@ -9,12 +9,12 @@ pub(crate) enum ControlError {
     #[error(transparent)]
     Bind(#[from] BindError),
     #[error(
-        "failed to listen on {addr} for {what}: {source}\n  \
+        "failed to listen on {addr} for {listener}: {source}\n  \
          help: configure another address, or run `ss -ltnp` to find the process that uses this one"
     )]
     Listen {
         addr: std::net::SocketAddr,
-        what: &'static str,
+        listener: &'static str,
         source: std::io::Error,
     },
     #[error(transparent)]

@@ -52,13 +52,17 @@ impl UnixSockets {
 impl Listeners {
     /// Binds all configured listeners. If one fails, none stays bound.
     pub(crate) fn bind(config: &AgentConfig) -> Result<Self, ControlError> {
-        let listen = |addr: Option<SocketAddr>, what| {
+        let listen = |addr: Option<SocketAddr>, listener| {
             let listen = |addr| {
                 let bound = TcpListener::bind(addr).and_then(|listener| {
                     listener.set_nonblocking(true)?;
                     Ok(listener)
                 });
-                bound.map_err(|source| ControlError::Listen { addr, what, source })
+                bound.map_err(|source| ControlError::Listen {
+                    addr,
+                    listener,
+                    source,
+                })
             };
             addr.map(listen).transpose()
         };

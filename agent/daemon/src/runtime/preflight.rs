@@ -23,10 +23,10 @@ const SOCKET_PATH_BYTES: usize = 107;
 
 /// Returns all errors that prevent the configuration `agent` from running on this host.
 pub(crate) fn collect_errors(agent: &AgentConfig) -> Vec<ConfigError> {
-    let error = |what: String, hint: String| ConfigError::for_file(&agent.file, what, hint);
+    let error = |message: String, hint: String| ConfigError::for_file(&agent.file, message, hint);
     let mut errors = agent.host_errors.clone();
     let mut add_error = |found: Option<(String, String)>| {
-        errors.extend(found.map(|(what, hint)| error(what, hint)));
+        errors.extend(found.map(|(message, hint)| error(message, hint)));
     };
     add_error(check_bind_address("gossip.bind", agent.gossip.bind));
     let listens = [
@@ -103,13 +103,13 @@ pub(crate) fn collect_errors(agent: &AgentConfig) -> Vec<ConfigError> {
 fn check_bind_address(key: &str, addr: SocketAddr) -> Option<(String, String)> {
     let ip = addr.ip();
     let source = bind_any_port(ip).err()?;
-    let what = format!("{key}: failed to bind to {ip}: {source}");
+    let message = format!("{key}: failed to bind to {ip}: {source}");
     let hint = if source.kind() == io::ErrorKind::AddrNotAvailable {
         "use an address that is assigned to this host; `ip address` lists them".to_owned()
     } else {
         "use another address".to_owned()
     };
-    Some((what, hint))
+    Some((message, hint))
 }
 
 fn bind_any_port(ip: IpAddr) -> io::Result<()> {

@@ -78,10 +78,10 @@ pub fn run(file: &Path, options: &RunOptions) -> Result<(), Box<dyn Error>> {
     match run_until_exit(file, options)? {
         Exit::Restart => Err(reexec_process().into()),
         Exit::Ended(ExitReason::Left | ExitReason::Abandoned) => Ok(()),
-        Exit::Ended(ExitReason::Conflict(what)) => Err(Box::from(format!(
-            "{what}\n  help: give each server a unique node.name, or stop the other agent first"
+        Exit::Ended(ExitReason::Conflict(message)) => Err(Box::from(format!(
+            "{message}\n  help: give each server a unique node.name, or stop the other agent first"
         ))),
-        Exit::Ended(ExitReason::Failed(what)) => Err(what.into()),
+        Exit::Ended(ExitReason::Failed(message)) => Err(message.into()),
     }
 }
 

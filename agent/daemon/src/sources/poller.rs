@@ -56,14 +56,14 @@ pub(super) trait Fetcher: Default + 'static {
 /// The cause of a failed fetch and its remedy.
 #[derive(Debug, PartialEq)]
 pub(super) struct FetchError {
-    pub(super) what: String,
+    pub(super) message: String,
     pub(super) hint: String,
 }
 
 impl FetchError {
-    pub(super) fn new(what: impl Into<String>, hint: impl Into<String>) -> Self {
-        let (what, hint) = (what.into(), hint.into());
-        Self { what, hint }
+    pub(super) fn new(message: impl Into<String>, hint: impl Into<String>) -> Self {
+        let (message, hint) = (message.into(), hint.into());
+        Self { message, hint }
     }
 }
 
@@ -259,10 +259,10 @@ impl<F: Fetcher> Poller<F> {
                 }
                 progress.notices = notices;
             }
-            Err(FetchError { what, hint }) => {
+            Err(FetchError { message, hint }) => {
                 let hint =
                     format!("{hint}; the previous list stays active and the request is retried");
-                let errors = vec![ConfigError::for_file(Path::new(source), what, hint)];
+                let errors = vec![ConfigError::for_file(Path::new(source), message, hint)];
                 let before = progress.held.take();
                 if before.as_ref().is_none_or(|held| held.errors != errors) {
                     let error = ConfigErrors(errors.clone());

@@ -42,7 +42,7 @@ impl From<&HeldFile> for HeldStatus {
     fn from(held: &HeldFile) -> Self {
         Self {
             file: held.file.display().to_string(),
-            why: ConfigErrors(held.errors.clone()).to_string(),
+            error: ConfigErrors(held.errors.clone()).to_string(),
             since_ms: held.since_ms,
             has_last_good: held.has_last_good,
         }

@@ -47,8 +47,10 @@ struct Row {
     op: String,
     at_ms: u64,
     until_ms: Option<u64>,
-    who: String,
-    why: String,
+    #[serde(rename = "who")]
+    operator: String,
+    #[serde(rename = "why")]
+    reason: String,
     names: Vec<String>,
 }
 
@@ -148,8 +150,8 @@ fn to_file_content(kept: &PersistedOverrides) -> Content {
         op: decision.op.as_str().to_owned(),
         at_ms: decision.at_ms,
         until_ms: decision.until_ms,
-        who: decision.who.to_string(),
-        why: decision.why.to_string(),
+        operator: decision.who.to_string(),
+        reason: decision.why.to_string(),
         names: names.iter().map(ToString::to_string).collect(),
     };
     Content {
@@ -183,8 +185,8 @@ fn parse_overrides(text: &str) -> Result<PersistedOverrides, String> {
                 .ok_or_else(|| format!("unknown override operation \"{}\"", row.op))?,
             at_ms: row.at_ms,
             until_ms: row.until_ms.unwrap_or(0),
-            who: row.who,
-            why: row.why,
+            who: row.operator,
+            why: row.reason,
             names: Vec::new(),
         };
         let decision = Override::from_wire(&wire_decision)

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use watchfire_origin::FarmTls;
+use watchfire_probe::BenchRate;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::{CheckDraft, KIND_KEYS};
-use watchfire_probe::BenchRate;
 
 use super::options::BenchProbeOptions;
 use crate::cli::output::Failure;

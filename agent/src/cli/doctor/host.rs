@@ -104,12 +104,12 @@ fn describe_tested_process(diagnosis: Option<&Result<HostDiagnosis, AdminError>>
 
 /// Returns the finding for `fault`. The test of the conntrack table has a finding of its own.
 fn describe_fault(fault: &HostFaultStatus) -> Option<Finding> {
-    let what = match &*fault.cause {
+    let subject = match &*fault.cause {
         "conntrack_table_full" => return None,
         "neighbour_table_full" => "neighbours",
         _ => "interfaces",
     };
-    Some(Finding::problem(what, &fault.text, &fault.remedy))
+    Some(Finding::problem(subject, &fault.text, &fault.remedy))
 }
 
 /// Validates `file`, whose settings are `agent`. If the running agent uses that file, its `diagnosis`
@@ -141,7 +141,7 @@ fn check_config_file(
             );
             let warnings = origins.warnings.iter().take(WARNINGS_SHOWN);
             findings.extend(warnings.map(|it| Finding {
-                weight: Severity::Advice,
+                severity: Severity::Advice,
                 ..config_error_finding(it.to_string().trim_start_matches("warning: "))
             }));
             findings.extend(is_valid.then(|| {
@@ -232,11 +232,11 @@ mod tests {
         assert_eq!(parse_kernel_version("5.15"), (5, 15));
         assert_eq!(parse_kernel_version(""), (0, 0));
         assert_eq!(
-            check_kernel_version("6.12.3", parse_kernel_version("6.12.3")).weight,
+            check_kernel_version("6.12.3", parse_kernel_version("6.12.3")).severity,
             Severity::Ok
         );
         assert_eq!(
-            check_kernel_version("5.15", parse_kernel_version("5.15")).weight,
+            check_kernel_version("5.15", parse_kernel_version("5.15")).severity,
             Severity::Advice
         );
     }
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn config_error_is_split_into_problem_and_remedy() {
         let finding = config_error_finding("a.toml:1: what\n  help: do that");
-        assert_eq!(finding.found, "a.toml:1: what");
-        assert_eq!(finding.next.as_deref(), Some("do that"));
+        assert_eq!(finding.observation, "a.toml:1: what");
+        assert_eq!(finding.remedy.as_deref(), Some("do that"));
     }
 }

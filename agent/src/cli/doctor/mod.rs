@@ -68,20 +68,20 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
     }
     let wrong = findings
         .iter()
-        .filter(|it| it.weight == Severity::Wrong)
+        .filter(|it| it.severity == Severity::Wrong)
         .count();
     if options.format.json {
         print_json(&serde_json::json!({ "wrong": wrong, "findings": findings }))?;
     } else {
         for finding in &findings {
-            let mark = match finding.weight {
+            let mark = match finding.severity {
                 Severity::Ok => "ok    ",
                 Severity::Advice => "advice",
                 Severity::Wrong => "WRONG ",
             };
-            let found = finding.found.replace('\n', &format!("\n{:24}", ""));
-            outln!("{mark}  {:<14}  {found}", finding.what);
-            for line in finding.next.iter().flat_map(|next| next.lines()) {
+            let found = finding.observation.replace('\n', &format!("\n{:24}", ""));
+            outln!("{mark}  {:<14}  {found}", finding.subject);
+            for line in finding.remedy.iter().flat_map(|next| next.lines()) {
                 outln!("{:24}{line}", "");
             }
         }

@@ -159,7 +159,7 @@ fn diagnose_files(status: &Status) -> Vec<Finding> {
     for held in &status.files_held {
         findings.push(Finding::problem(
             "files",
-            format!("{}: {}", held.file, held.why),
+            format!("{}: {}", held.file, held.error),
             "fix the error, then run `watchfire reload`",
         ));
     }
@@ -404,10 +404,10 @@ mod tests {
             ..healthy_status()
         });
         assert_eq!(
-            (findings[0].what, findings[0].weight),
+            (findings[0].subject, findings[0].severity),
             ("reports", Severity::Advice)
         );
-        assert!(findings[0].found.ends_with(": shop"));
+        assert!(findings[0].observation.ends_with(": shop"));
     }
 
     fn healthy_status() -> Status {
@@ -426,8 +426,8 @@ mod tests {
 
     fn problem_findings(status: &Status) -> Vec<(&'static str, String)> {
         let all = diagnose_pop(status).into_iter();
-        all.filter(|it| it.weight == Severity::Wrong)
-            .map(|it| (it.what, it.found))
+        all.filter(|it| it.severity == Severity::Wrong)
+            .map(|it| (it.subject, it.observation))
             .collect()
     }
 
@@ -437,7 +437,7 @@ mod tests {
         let all = diagnose_pop(&healthy_status());
         assert!(
             all.iter()
-                .all(|it| it.weight == Severity::Ok && it.next.is_none()),
+                .all(|it| it.severity == Severity::Ok && it.remedy.is_none()),
             "{all:?}"
         );
     }
@@ -477,12 +477,12 @@ mod tests {
                 it.members[2].answered_ms_ago = None
             }),
         ];
-        for (what, part, change) in cases {
+        for (subject, part, change) in cases {
             let mut it = healthy_status();
             change(&mut it);
             let found = problem_findings(&it);
             assert!(
-                found.len() == 1 && found[0].0 == what && found[0].1.contains(part),
+                found.len() == 1 && found[0].0 == subject && found[0].1.contains(part),
                 "{found:?} for {part}"
             );
         }
@@ -498,9 +498,9 @@ mod tests {
         let mut it = healthy_status();
         it.counters.insert("frames_refused_forged".into(), 3);
         let found = diagnose_pop(&it);
-        let keys = found.iter().find(|it| it.what == "keys").unwrap();
+        let keys = found.iter().find(|it| it.subject == "keys").unwrap();
         assert!(
-            keys.weight == Severity::Advice && keys.found.contains("3 with"),
+            keys.severity == Severity::Advice && keys.observation.contains("3 with"),
             "{keys:?}"
         );
     }

@@ -60,7 +60,7 @@ pub(super) fn list_pools(import: &Import, uncovered: &[UncoveredServer]) -> Vec<
         .converted
         .origins
         .iter()
-        .filter(|origin| origin.off.is_none());
+        .filter(|origin| origin.disabled_reason.is_none());
     let mut pools = Vec::from_iter(origins.map(|origin| {
         let server = &origin.server;
         Pool {

@@ -289,7 +289,7 @@ fn forecast_host_names(
                 unprobed.push(format!("origin {origin:?} is not probed: {why}"));
                 Some(Forecast::Denied)
             }
-            _ if addresses.iter().any(|ip| bridges.contain(*ip)) => Some(Forecast::OnBridge),
+            _ if addresses.iter().any(|ip| bridges.contains(*ip)) => Some(Forecast::OnBridge),
             Some(_) => Some(Forecast::PartlyDenied),
             None => None,
         }

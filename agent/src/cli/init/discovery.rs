@@ -293,7 +293,7 @@ fn preview_config(options: &Options, head: &str, section: &str) -> Result<AgentC
     if let Err(error) = GeneratedFile::new(&config, &new.defaults).validate(&keys) {
         return Err(format!(
             "invalid option: {}\n  help: {}",
-            error.what, error.hint
+            error.message, error.hint
         ));
     }
     let existing = Source::read(&config).ok();

@@ -101,7 +101,7 @@ impl Plan {
                 format!(
                     "the user {user} cannot convert {}: {}",
                     it.file.display(),
-                    it.what
+                    it.message
                 )
             })?;
         let paths = converted
@@ -164,7 +164,10 @@ fn extract_checks(
     conversion: &Conversion,
 ) -> Result<BTreeMap<String, Table>, String> {
     let replaced = convert(proxy, Checks::Replaced).and_then(|it| Conversion::new(&it));
-    let (replaced, defaults) = (replaced.map_err(|it| it.what)?, OriginDefaults::default());
+    let (replaced, defaults) = (
+        replaced.map_err(|it| it.message)?,
+        OriginDefaults::default(),
+    );
     let file = GeneratedFile::new(&proxy.files[0], &defaults);
     let mut pools = BTreeMap::<String, Table>::new();
     for (server, bare) in conversion.servers.iter().zip(&replaced.servers) {

@@ -349,7 +349,7 @@ fn write_common_files(
 fn describe_invalid_option(errors: ConfigErrors) -> String {
     let first = errors.0.into_iter().next();
     let message =
-        first.map(|error| format!("invalid option: {}\n  help: {}", error.what, error.hint));
+        first.map(|error| format!("invalid option: {}\n  help: {}", error.message, error.hint));
     message.unwrap_or_default()
 }
 
@@ -455,7 +455,10 @@ fn write_snapshot(
 ) -> Result<(), Failure> {
     let (program, converted) = (import.program, &import.converted);
     // An empty file would prevent a second run from writing the origins.
-    let active = converted.origins.iter().filter(|it| it.off.is_none());
+    let active = converted
+        .origins
+        .iter()
+        .filter(|it| it.disabled_reason.is_none());
     if converted.origins.is_empty() {
         return Ok(());
     }

@@ -34,7 +34,9 @@ pub(super) fn list(import: &Import, followed: Option<&str>) -> Vec<Probe> {
     let mut pools = HashSet::new();
     let mut origins = Vec::from_iter(&import.converted.origins);
     origins.retain(|origin| {
-        origin.off.is_none() && origin.server.is_unchecked && pools.insert(&origin.server.pool)
+        origin.disabled_reason.is_none()
+            && origin.server.is_unchecked
+            && pools.insert(&origin.server.pool)
     });
     let probes = origins.into_iter().filter_map(|origin| {
         let get = |key| match &effective {

@@ -62,7 +62,7 @@ fn validate_generated_config(config: &Path) -> Result<(), Failure> {
     };
     match errors.first() {
         None => Ok(()),
-        Some(error) => Err(format!("{}\n  help: {}", error.what, error.hint).into()),
+        Some(error) => Err(format!("{}\n  help: {}", error.message, error.hint).into()),
     }
 }
 

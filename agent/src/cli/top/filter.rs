@@ -35,10 +35,10 @@ impl Filter {
             SearchTerm::Glob(pattern) => pattern.matches_with(name, MatchOptions::new()),
             SearchTerm::Owner(owner) => origin.owner == *owner,
             SearchTerm::Reason(part) => origin.reason.contains(part.as_str()),
-            SearchTerm::VerdictOrFlag(what) => {
-                origin.verdict.as_str() == what
-                    || origin.flags.to_string().split(',').any(|it| it == what)
-                    || what == "held" && origin.flags.contains(watchfire_table::Flags::FROZEN)
+            SearchTerm::VerdictOrFlag(message) => {
+                origin.verdict.as_str() == message
+                    || origin.flags.to_string().split(',').any(|it| it == message)
+                    || message == "held" && origin.flags.contains(watchfire_table::Flags::FROZEN)
             }
         })
     }
@@ -48,7 +48,7 @@ fn parse_term(text: &str) -> SearchTerm {
     match text.split_once(':') {
         Some(("owner", owner)) => SearchTerm::Owner(owner.to_owned()),
         Some(("reason", part)) => SearchTerm::Reason(part.to_owned()),
-        Some(("is", what)) => SearchTerm::VerdictOrFlag(what.to_owned()),
+        Some(("is", message)) => SearchTerm::VerdictOrFlag(message.to_owned()),
         _ => match Pattern::new(text) {
             Ok(pattern) if text.contains('*') => SearchTerm::Glob(pattern),
             // Text without `*`, or a pattern that is still incomplete, matches as a substring.

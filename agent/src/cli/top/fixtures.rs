@@ -29,11 +29,11 @@ pub(super) fn screen_response(version: u64, rows: &[(&str, TableVerdict, &str)])
         owners,
     };
     Screen {
-        life: "1".into(),
+        instance: "1".into(),
         version,
-        whole: version == 1,
+        is_complete: version == 1,
         origins,
-        fresh: true,
+        is_table_fresh: true,
         now_ms: 61_000,
         pop: AgentSummary {
             node: "edge-1".into(),

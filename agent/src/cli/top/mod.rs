@@ -196,7 +196,7 @@ fn poll_agent_updates(socket: &Path, sender: &Sender<LoopEvent>) {
         };
         let (event, pause) = match screen {
             Ok(screen) => {
-                request.life = Some(screen.life.clone());
+                request.instance = Some(screen.instance.clone());
                 request.version = screen.version;
                 request.last = screen.last;
                 let pause = Duration::from_millis(screen.again_ms);

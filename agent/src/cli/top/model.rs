@@ -109,13 +109,13 @@ pub(super) struct Model {
     pub(super) overview: Overview,
     pub(super) lateness: Latency,
     pub(super) now_ms: u64,
-    pub(super) fresh: bool,
+    pub(super) is_table_fresh: bool,
     pub(super) left_out: usize,
     pub(super) origins: BTreeMap<String, OriginDetail>,
     /// The names in `origins` that belong to groups of service discovery.
     pub(super) groups: HashSet<String>,
     pub(super) events: VecDeque<Record>,
-    life: String,
+    instance: String,
     pub(super) sort: Sort,
     /// Whether to list healthy origins as well as those that need attention.
     pub(super) all: bool,
@@ -199,13 +199,13 @@ pub(super) fn is_member_unhealthy(member: &MemberStatus) -> bool {
 impl Model {
     fn apply_screen(&mut self, screen: Screen) {
         self.link = ConnectionState::Live;
-        if screen.whole {
+        if screen.is_complete {
             self.origins.clear();
             self.groups.clear();
         }
-        if screen.life != self.life {
+        if screen.instance != self.instance {
             self.events.clear();
-            self.life.clone_from(&screen.life);
+            self.instance.clone_from(&screen.instance);
         }
         for row in screen.origins.iter() {
             let origin = OriginDetail {
@@ -220,7 +220,7 @@ impl Model {
             self.groups.remove(row.name);
         }
         self.groups.extend(screen.pop.local.groups.iter().cloned());
-        for name in &screen.gone {
+        for name in &screen.removed {
             self.origins.remove(name);
             self.groups.remove(name);
         }
@@ -238,7 +238,7 @@ impl Model {
         self.update_members(screen.pop);
         self.lateness = screen.lateness;
         self.now_ms = screen.now_ms;
-        self.fresh = screen.fresh;
+        self.is_table_fresh = screen.is_table_fresh;
         self.left_out = screen.left_out;
         self.rebuild_shown_origins();
     }
@@ -491,7 +491,7 @@ mod tests {
         let model = press_keys(model_with_three_origins(), "j");
         assert_eq!(model.shown[model.cursor], "api-1");
         let mut next = screen_response(2, &[("shop-1", Down, "edge-1")]);
-        next.gone = vec!["shop-2".into()];
+        next.removed = vec!["shop-2".into()];
         next.events = vec![transition_record("shop-1", "down")];
         let model = apply_event(model, UiEvent::Screen(Box::new(next)));
         assert_eq!(model.shown, ["shop-1", "api-1"]);
@@ -499,7 +499,7 @@ mod tests {
         assert_eq!(model.origins.len(), 2);
         // A restarted agent sends a full snapshot, which replaces all earlier data.
         let mut other = screen_response(1, &[("new", Up, "edge-1")]);
-        other.life = "2".into();
+        other.instance = "2".into();
         let model = apply_event(model, UiEvent::Screen(Box::new(other)));
         assert_eq!((model.origins.len(), model.events.len()), (1, 0));
         assert_eq!(model.cursor, 0);

@@ -147,7 +147,7 @@ fn overview_lines(model: &Model, rows: usize) -> Vec<Line<'static>> {
         return Vec::new();
     }
     let mut alarms = Vec::from_iter(
-        (!model.fresh)
+        (!model.is_table_fresh)
             .then(|| "the table is STALE: its heartbeat has not been updated recently".to_owned()),
     );
     // The pane of the origins lists these two kinds.

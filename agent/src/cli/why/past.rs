@@ -13,7 +13,7 @@ use crate::cli::time::format_timestamp;
 
 /// Returns the lines that explain the verdict that the origin had at the Unix time `at_ms`.
 pub(super) fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<String> {
-    let (why, last) = (&details.why, &details.why.decides);
+    let (why, last) = (&details.why, &details.why.deciding_check);
     let find = |kind| {
         details
             .spans
@@ -42,25 +42,25 @@ pub(super) fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<S
         let by = format!(
             "{}, set by {} at {}{}{}",
             op_display_name(&it.op),
-            it.who,
+            it.operator,
             format_timestamp(it.at_ms),
             format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
+            format_reason_suffix(&it.reason)
         );
         lines.insert(1, format_field("OVERRIDE", &by));
     }
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} at {}{}{}: probe results did not change the tables",
-            it.who,
+            it.operator,
             format_timestamp(it.at_ms),
             format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.why)
+            format_reason_suffix(&it.reason)
         );
         lines.insert(1, format_field("FROZEN", &by));
     }
     lines.extend(probe_history::format_probe_history(
-        &why.decides,
+        &why.deciding_check,
         HistoryLimits::PAGE.probes,
     ));
     lines.extend(format_transitions(
@@ -82,7 +82,7 @@ fn format_verdict(
     down: Option<&HistorySpan>,
     local: Option<&HistorySpan>,
 ) -> Vec<String> {
-    let (last, at) = (&why.decides, format_timestamp(at_ms));
+    let (last, at) = (&why.deciding_check, format_timestamp(at_ms));
     let mut lines = match local {
         Some(it) => vec![
             format!(

@@ -27,7 +27,7 @@ impl HostName {
     /// Fails if `text` is not a valid host name. The error refers to the configuration key
     /// `address`.
     pub fn parse(text: &str) -> Result<Self, KeyError> {
-        let error = |what: String, hint: &str| Err(KeyError::new("address", what, hint));
+        let error = |message: String, hint: &str| Err(KeyError::new("address", message, hint));
         if !text.is_ascii() {
             return error(
                 format!("the host name \"{text}\" contains non-ASCII characters"),
@@ -238,7 +238,7 @@ mod tests {
     fn invalid_names_are_rejected_with_a_hint() {
         let label = "a".repeat(LABEL_BYTES + 1);
         let long = ["a"; 128].join(".");
-        for (text, what, hint) in [
+        for (text, message, hint) in [
             ("", "0 bytes", "1 to 253"),
             (".", "0 bytes", "1 to 253"),
             ("app.example..", "label of 0 bytes", "1 to 63"),
@@ -254,7 +254,7 @@ mod tests {
             ("a.0x7f", "neither", "192.0.2.10"),
         ] {
             let error = HostName::parse(text).unwrap_err();
-            assert!(error.what.contains(what), "{text}: {error:?}");
+            assert!(error.message.contains(message), "{text}: {error:?}");
             assert!(error.hint.contains(hint), "{text}: {error:?}");
         }
     }

@@ -93,8 +93,8 @@ impl CheckDraft {
         self.kind.validate()?;
         if let Some(tls) = &self.tls {
             if !self.kind.supports_tls() {
-                let what = "this kind of check does not support TLS";
-                return Err(KeyError::new("kind", what, "use a kind that supports TLS").into());
+                let message = "this kind of check does not support TLS";
+                return Err(KeyError::new("kind", message, "use a kind that supports TLS").into());
             }
             tls.validate()?;
         }

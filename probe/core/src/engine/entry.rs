@@ -266,7 +266,7 @@ impl RunningCheck {
         self.unmeasured_in_a_row = 0;
         self.flags.clear(CheckFlags::UNMEASURED);
         self.latency_us = phases.total_us;
-        let was_contrary = self.health.contrary() > 0;
+        let was_contrary = self.health.contradicting_outcomes() > 0;
         let transition = if down_at_once && !passed {
             self.health.record_down()
         } else if self.flags.contains(CheckFlags::COUNTED_AHEAD) && !passed {
@@ -277,7 +277,7 @@ impl RunningCheck {
         let is_ahead = was_expedited
             && reason == Reason::ConnectRefused
             && !was_contrary
-            && self.health.contrary() > 0
+            && self.health.contradicting_outcomes() > 0
             && self.spec.counts_refusals_on_schedule();
         self.flags.set_to(CheckFlags::COUNTED_AHEAD, is_ahead);
         let was_degraded = self.flags.contains(CheckFlags::DEGRADED);
@@ -293,7 +293,7 @@ impl RunningCheck {
             }
         }
         // Report the first contradicting outcome, because the POP core correlates early failures.
-        let contradiction_changed = was_contrary != (self.health.contrary() > 0);
+        let contradiction_changed = was_contrary != (self.health.contradicting_outcomes() > 0);
         let needs_report = transition.is_some()
             || contradiction_changed
             || fails_differently
@@ -330,7 +330,7 @@ impl RunningCheck {
             ReportKind::Measured {
                 verdict: self.health.verdict(),
                 reason: self.reason,
-                contrary: self.health.contrary(),
+                contrary: self.health.contradicting_outcomes(),
                 latency_us: self.latency_us,
             }
         } else if self.flags.contains(CheckFlags::UNMEASURED) {

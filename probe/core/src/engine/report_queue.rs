@@ -76,12 +76,12 @@ impl ReportQueue {
         };
         if !entry.flags.contains(CheckFlags::SECOND_OPINION) {
             history.push(EndedProbe {
-                place: index,
+                check_index: index,
                 check: entry.id,
                 at: now,
                 outcome,
                 phases,
-                turned: None,
+                transition: None,
             });
         }
     }
@@ -101,7 +101,7 @@ impl ReportQueue {
         };
         let fails = matches!(last.outcome, Outcome::Fail(_));
         let tls = flight.tls.as_ref().filter(|_| fails);
-        last.turned = Some(Box::new(TransitionDetails {
+        last.transition = Some(Box::new(TransitionDetails {
             to: transition.to,
             answer: redact_head(&entry.spec.kind.to_readable(&flight.response_head)),
             tls: tls.and_then(|session| session.error_message()),

@@ -292,7 +292,7 @@ impl Timetable {
         }
         let is_off_phase = entry.flags.contains(CheckFlags::OWN_PHASE)
             || entry.health.verdict() == Verdict::Up
-                && entry.health.contrary() > 0
+                && entry.health.contradicting_outcomes() > 0
                 && !entry.flags.contains(CheckFlags::ON_PHASE);
         let is_ahead = entry.flags.contains(CheckFlags::COUNTED_AHEAD);
         let align = is_ahead || align && !entry.health.is_falling() && !is_off_phase;

@@ -107,13 +107,13 @@ fn write_line(parts: &[&[u8]], text: &mut Vec<u8>) {
     text.extend_from_slice(b"\r\n");
 }
 
-fn write_error_frame(what: &str, error: Option<&[u8]>, in_body: bool, text: &mut Vec<u8>) {
+fn write_error_frame(message: &str, error: Option<&[u8]>, in_body: bool, text: &mut Vec<u8>) {
     if in_body {
         text.extend_from_slice(b"\r\n");
     }
     let error = error.and_then(|error| error.first_chunk::<4>());
     let error = error.map_or(0, |error| u32::from_be_bytes(*error));
-    text.extend_from_slice(format!("{what} with error {error}\r\n").as_bytes());
+    text.extend_from_slice(format!("{message} with error {error}\r\n").as_bytes());
 }
 
 #[cfg(test)]

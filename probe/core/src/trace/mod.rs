@@ -22,7 +22,7 @@ pub(crate) use self::redact::redact_head;
 #[derive(Debug)]
 pub struct EndedProbe {
     /// The engine's index of the check. Indexes are small and are reused after a check stops.
-    pub place: u32,
+    pub check_index: u32,
     /// The id of the check.
     pub check: CheckId,
     /// The time at which the probe ended.
@@ -32,7 +32,7 @@ pub struct EndedProbe {
     /// The timings of the probe.
     pub phases: Phases,
     /// The response, if the probe changed the check's verdict.
-    pub turned: Option<Box<TransitionDetails>>,
+    pub transition: Option<Box<TransitionDetails>>,
 }
 
 /// The response of a probe that changed a verdict.
@@ -124,7 +124,7 @@ impl ProbeHistory {
     /// that the cache misses overlap.
     pub fn record_all(&mut self, probes: &mut Vec<EndedProbe>) {
         for probe in probes.iter() {
-            if let Some(ring) = self.rings.get(probe.place as usize) {
+            if let Some(ring) = self.rings.get(probe.check_index as usize) {
                 core::hint::black_box(ring.cells.get(usize::from(ring.next)).copied());
             }
         }
@@ -136,20 +136,20 @@ impl ProbeHistory {
     /// Appends `probed` to the history of its check.
     pub fn record(&mut self, probed: EndedProbe) {
         let EndedProbe {
-            place,
+            check_index,
             check,
             at,
             outcome,
             phases,
-            turned,
+            transition,
         } = probed;
-        if let Some(turned) = turned {
-            self.store_excerpt(check, at, outcome.cause(), *turned);
+        if let Some(transition) = transition {
+            self.store_excerpt(check, at, outcome.cause(), *transition);
         }
-        if place >= self.max_checks {
+        if check_index >= self.max_checks {
             return;
         }
-        let index = place as usize;
+        let index = check_index as usize;
         while self.rings.len() <= index {
             if self.rings.len() == self.rings.capacity() {
                 self.rings.reserve_exact(self.rings.len() / 8 + 16);
@@ -158,12 +158,12 @@ impl ProbeHistory {
         }
         let ring = &mut self.rings[index];
         if ring.check != check {
-            if self.index_by_check.get(&ring.check) == Some(&place) {
+            if self.index_by_check.get(&ring.check) == Some(&check_index) {
                 self.index_by_check.remove(&ring.check);
             }
             self.cells -= ring.cells.len();
             *ring = Ring::new(check, at);
-            self.index_by_check.insert(check, place);
+            self.index_by_check.insert(check, check_index);
         }
         let facts = ProbeFacts {
             ago_ms: at.0.saturating_sub(ring.last.0) / 1_000,
@@ -171,7 +171,7 @@ impl ProbeHistory {
             phases,
         };
         let depth = match outcome {
-            Outcome::Pass if place >= FULLY_TRACED_CHECKS => TRACED_PASSES,
+            Outcome::Pass if check_index >= FULLY_TRACED_CHECKS => TRACED_PASSES,
             _ => TRACED_PROBES,
         };
         if ring.cells.len() < depth {
@@ -288,9 +288,9 @@ mod tests {
         CheckId::of_canonical(&n.to_le_bytes())
     }
 
-    fn ended_probe(place: u32, check: CheckId, at_ms: u64, outcome: Outcome) -> EndedProbe {
+    fn ended_probe(check_index: u32, check: CheckId, at_ms: u64, outcome: Outcome) -> EndedProbe {
         EndedProbe {
-            place,
+            check_index,
             check,
             at: Time(at_ms * 1_000),
             outcome,
@@ -298,7 +298,7 @@ mod tests {
                 total_us: at_ms as u32,
                 ..Phases::default()
             },
-            turned: None,
+            transition: None,
         }
     }
 
@@ -381,7 +381,7 @@ mod tests {
         for n in 0..20_000 {
             for at in 0..2 {
                 let mut it = ended_probe(n, check_id(n), at, Outcome::Fail(Reason::BadStatus));
-                it.turned = Some(Box::new(TransitionDetails {
+                it.transition = Some(Box::new(TransitionDetails {
                     to: Verdict::Up,
                     answer: "x".repeat(TRACED_TEXT_BYTES),
                     tls: None,
@@ -406,7 +406,7 @@ mod tests {
             .enumerate()
         {
             let mut it = ended_probe(0, check_id(0), at as u64, Outcome::Pass);
-            it.turned = Some(Box::new(TransitionDetails {
+            it.transition = Some(Box::new(TransitionDetails {
                 to,
                 answer: format!("{at}\n"),
                 tls: None,

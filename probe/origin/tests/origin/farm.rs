@@ -99,7 +99,9 @@ fn the_log_tells_who_and_when() {
             "{hit:?}"
         );
         assert!(hit.at_us <= ended_us);
-        *found.entry((farm.who(hit.who), hit.origin)).or_insert(0) += 1;
+        *found
+            .entry((farm.user_agent(hit.user_agent), hit.origin))
+            .or_insert(0) += 1;
     }
     assert_eq!(found, expected);
     assert!(hits[0].ended_us <= hits[1].at_us, "one after the other");

@@ -84,13 +84,13 @@ fn connect_error(address: SocketAddr, timeout: Duration) -> ErrorKind {
         .kind()
 }
 
-/// Sends a request on `client`, and reads until the response ends with `what`.
-fn ask_on(client: &mut TcpStream, what: &[u8]) {
+/// Sends a request on `client`, and reads until the response ends with `message`.
+fn ask_on(client: &mut TcpStream, message: &[u8]) {
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client.write_all(REQUEST).unwrap();
     let mut bytes = Vec::new();
     let mut buffer = [0; 4_096];
-    while !bytes.ends_with(what) {
+    while !bytes.ends_with(message) {
         let n = client.read(&mut buffer).unwrap();
         assert_ne!(n, 0, "closed after {:?}", String::from_utf8_lossy(&bytes));
         bytes.extend_from_slice(&buffer[..n]);

@@ -29,10 +29,10 @@ fn client(server: &Server, line: &str) -> Output {
     shell.expect("a shell")
 }
 
-fn wait_until(what: &str, server: &Server, mut holds: impl FnMut() -> bool) {
+fn wait_until(message: &str, server: &Server, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !holds() {
-        assert!(Instant::now() < deadline, "{what}\n{}", server.log());
+        assert!(Instant::now() < deadline, "{message}\n{}", server.log());
         std::thread::sleep(Duration::from_millis(50));
     }
 }

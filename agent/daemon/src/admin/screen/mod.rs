@@ -82,7 +82,7 @@ impl ScreenService {
             .ok()
             .filter(|_| request.follow);
         let has_permit = permit.is_some();
-        let is_same_instance = request.life.as_deref() == Some(&self.instance_id);
+        let is_same_instance = request.instance.as_deref() == Some(&self.instance_id);
         loop {
             self.refresh_mirror();
             let has_update = !is_same_instance || self.has_changes_for(request);
@@ -97,7 +97,7 @@ impl ScreenService {
         let mut screen =
             self.lock_state()
                 .build_screen(request, is_same_instance, pop, &self.inspector);
-        screen.life.clone_from(&self.instance_id);
+        screen.instance.clone_from(&self.instance_id);
         if request.follow && !has_permit {
             screen.again_ms = u64::try_from(LONG_POLL_RETRY_DELAY.as_millis()).unwrap_or(u64::MAX);
         }
@@ -210,7 +210,7 @@ impl MirrorState {
         let mut screen = Screen {
             pop,
             lateness: self.lateness,
-            fresh: table.freshness(clock::now_ns()).fresh,
+            is_table_fresh: table.freshness(clock::now_ns()).fresh,
             now_ms: clock::wall_ms(),
             ..Screen::default()
         };
@@ -219,10 +219,10 @@ impl MirrorState {
             .changes_since(is_same_instance.then_some(request.version));
         screen.version = self.mirror.version();
         screen.left_out = self.mirror.omitted_count();
-        screen.whole = changes.is_full_snapshot;
+        screen.is_complete = changes.is_full_snapshot;
         screen.origins = rows_to_columns(&changes.rows, table);
         screen.pop.local.groups = self.mirror.find_groups(&changes.rows);
-        screen.gone = changes.removed.into_iter().map(str::to_owned).collect();
+        screen.removed = changes.removed.into_iter().map(str::to_owned).collect();
         let journal = inspector.recorder.lock_journal();
         (screen.events, screen.last) = journal.find_records(&Query {
             after: if is_same_instance { request.last } else { 0 },

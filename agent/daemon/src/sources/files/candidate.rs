@@ -27,7 +27,7 @@ pub(super) struct Candidate {
     /// The content of the file that was last accepted as valid, if any.
     pub(super) old: Option<ValidContent>,
     /// Whether the file was removed, so that no source lists it any more.
-    pub(super) gone: bool,
+    pub(super) is_removed: bool,
     /// Whether origins are removed from this file only on an operator's explicit request, which
     /// exempts the file from `origins.removals_max_percent`.
     pub(super) has_explicit_removals: bool,
@@ -57,7 +57,7 @@ impl Candidate {
             named: None,
             new: None,
             old,
-            gone: false,
+            is_removed: false,
             is_unterminated: false,
             has_explicit_removals: false,
             previous_rejection: held.clone(),
@@ -93,7 +93,7 @@ impl Candidate {
     /// Returns the content that will be active: the new content, or else the last valid content.
     /// Returns `None` if the file is excluded or its deletion was accepted.
     pub(super) fn selected_content(&self) -> Option<&ValidContent> {
-        if self.is_excluded || self.gone && self.held.is_none() {
+        if self.is_excluded || self.is_removed && self.held.is_none() {
             return None;
         }
         self.new.as_ref().or(self.old.as_ref())
@@ -101,7 +101,7 @@ impl Candidate {
 
     /// Returns the last valid content, unless the file is excluded or its deletion was accepted.
     pub(super) fn retained_content(&self) -> Option<&ValidContent> {
-        let is_gone = self.is_excluded || self.gone && self.held.is_none();
+        let is_gone = self.is_excluded || self.is_removed && self.held.is_none();
         self.old.as_ref().filter(|_| !is_gone)
     }
 
@@ -198,7 +198,7 @@ impl Candidate {
             .filter(|it| self.is_whole && it.stored.origin_count() > 0);
         let merged = self.old.as_ref().zip(new).and_then(merge);
         if merged.is_some() {
-            error.what += "; only the removals are delayed";
+            error.message += "; only the removals are delayed";
         }
         self.reject(vec![error]);
         if let Some(held) = &mut self.held {
@@ -208,6 +208,6 @@ impl Candidate {
     }
 
     pub(super) fn has_accepted_change(&self) -> bool {
-        self.new.is_some() || self.gone && self.held.is_none()
+        self.new.is_some() || self.is_removed && self.held.is_none()
     }
 }

@@ -54,14 +54,14 @@ pub(super) fn add_usage(
     let origins = &content?.origins;
     let mut over = None;
     for entry in &origins.origins {
-        let what = quotas.add_usage(usage, entry);
-        if let (Some(what), None) = (what, &over) {
+        let message = quotas.add_usage(usage, entry);
+        if let (Some(message), None) = (message, &over) {
             let (tenant, name) = (&entry.tenant, &entry.name);
             over = Some(ConfigError {
                 line: Some(entry.line()),
                 ..ConfigError::for_file(
                     &origins.path,
-                    format!("origin \"{name}\": tenant \"{tenant}\" {what}"),
+                    format!("origin \"{name}\": tenant \"{tenant}\" {message}"),
                     "remove checks, lengthen their intervals, or raise the tenant's quota under \
                      [tenants] in agent.toml",
                 )

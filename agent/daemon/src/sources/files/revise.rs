@@ -64,7 +64,7 @@ fn mention_truncation(source: &Source, mut errors: Vec<ConfigError>) -> Vec<Conf
         .iter_mut()
         .filter(|error| source.is_unterminated() && error.line == Some(last_line))
     {
-        error.what += "; the file ends in the middle of a line, and may be truncated";
+        error.message += "; the file ends in the middle of a line, and may be truncated";
     }
     errors
 }
@@ -95,7 +95,7 @@ impl OriginsFileReader {
             candidate.is_whole = known.is_none_or(|it| it.predates_quotas);
             (candidate.seen, candidate.held) = (Some(pending.stamp), None);
             match pending.source {
-                None => candidate.gone = true,
+                None => candidate.is_removed = true,
                 Some(Err(error)) => candidate.reject(vec![error]),
                 Some(Ok(source)) => {
                     candidate.is_unterminated = source.is_unterminated();
@@ -202,7 +202,7 @@ impl OriginsFileReader {
     ) -> Vec<Candidate> {
         for candidate in changed.values() {
             match candidate.versions() {
-                both if candidate.is_whole || candidate.gone => {
+                both if candidate.is_whole || candidate.is_removed => {
                     both.into_iter().flatten().for_each(|it| scope.add_file(it));
                 }
                 [Some(old), Some(new)] => new.add_changes_since(old, scope),
@@ -266,7 +266,7 @@ impl OriginsFileReader {
                     (None, None) => {}
                 }
             }
-            if candidate.gone && candidate.held.is_none() {
+            if candidate.is_removed && candidate.held.is_none() {
                 continue;
             }
             // Changed defaults can change the referenced files of a file that was not read again.

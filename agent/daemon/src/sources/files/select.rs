@@ -174,7 +174,7 @@ fn delay_pool_removals(
             continue;
         };
         // If the proxy's socket changes in `agent.toml`, its pools move to another file.
-        let successors = match candidate.gone {
+        let successors = match candidate.is_removed {
             true => &*candidates,
             false => std::slice::from_ref(candidate),
         };
@@ -197,13 +197,13 @@ fn delay_pool_removals(
         if lost.is_empty() || (lost.len() * 100 <= had * percent && lost.len() < had) {
             continue;
         }
-        let what = format!(
+        let message = format!(
             "the change would remove all servers from {} of the proxy's {had} pools, such as {:?}, \
              but origins.removals_max_percent allows {percent}% and at least one pool must remain",
             lost.len(),
             lost[0]
         );
-        let error = ConfigError::for_file(&candidate.path, what, ALLOW_REMOVALS);
+        let error = ConfigError::for_file(&candidate.path, message, ALLOW_REMOVALS);
         let is_in_lost_pool = |name: &&Arc<str>| {
             possible_pools(name)
                 .any(|pool| lost.binary_search_by(|it| it.as_str().cmp(pool)).is_ok())
@@ -275,15 +275,15 @@ fn delay_origin_removals(
             continue;
         }
         if candidate.is_unterminated {
-            let what = format!(
+            let message = format!(
                 "the file ends in the middle of a line and would lose {own} of its {had} origins, so it may be truncated"
             );
             let hint = "if the file is complete, end it with a newline";
-            candidate.reject(vec![ConfigError::for_file(&candidate.path, what, hint)]);
+            candidate.reject(vec![ConfigError::for_file(&candidate.path, message, hint)]);
             held = true;
             continue;
         }
-        let what = if too_many && (own > share_of(had) || is_empty) {
+        let message = if too_many && (own > share_of(had) || is_empty) {
             format!(
                 "the reload would remove {} of {all} origins ({own} from this file), but \
                  origins.removals_max_percent allows {}% and at least one origin must remain",
@@ -299,7 +299,7 @@ fn delay_origin_removals(
         } else {
             continue;
         };
-        let error = ConfigError::for_file(&candidate.path, what, ALLOW_REMOVALS);
+        let error = ConfigError::for_file(&candidate.path, message, ALLOW_REMOVALS);
         candidate.delay_removals(
             &kept.iter().map(|it| &**it).collect(),
             had,

@@ -52,7 +52,7 @@ impl Writers {
             if self.watched.contains(folder) || self.watched.len() >= WATCHED_DIRECTORIES_MAX {
                 continue;
             }
-            let what = AddWatchFlags::IN_MODIFY
+            let message = AddWatchFlags::IN_MODIFY
                 | AddWatchFlags::IN_CLOSE_WRITE
                 | AddWatchFlags::IN_MOVE
                 | AddWatchFlags::IN_DELETE
@@ -60,7 +60,7 @@ impl Writers {
             let added = self
                 .inotify
                 .as_ref()
-                .and_then(|inotify| inotify.add_watch(folder, what).ok());
+                .and_then(|inotify| inotify.add_watch(folder, message).ok());
             if let Some(watch) = added {
                 self.folders.insert(watch, folder.to_owned());
                 self.watched.insert(folder.to_owned());

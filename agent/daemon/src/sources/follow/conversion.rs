@@ -101,8 +101,11 @@ pub fn convert(proxy: &ProxyFiles, checks: Checks) -> Result<Converted, ConfigEr
     }
     let all = [Program::Nginx, Program::Envoy, Program::Varnish];
     let program = all.into_iter().find(|it| proxy_of(*it) == proxy.kind);
-    let mut options = Options::default();
-    (options.variables, options.checks) = (Some(proxy.env.clone()), checks);
+    let mut options = Options {
+        variables: Some(proxy.env.clone()),
+        checks,
+        ..Options::default()
+    };
     options.health_path.clone_from(&proxy.health_path);
     options.mounts.clone_from(&proxy.mounts);
     let mut omitted: Vec<ConfigError> = Vec::new();
@@ -152,13 +155,13 @@ impl Conversion {
             let own = || (!is_operators_file(&file.path)).then(|| label(&file.path));
             let tenant = inherited.or_else(own);
             if let Some(cause) = &file.error {
-                let what = format!("failed to include {}: {cause}", label(&file.path));
+                let message = format!("failed to include {}: {cause}", label(&file.path));
                 let hint = "correct the file, or give the agent's user read access to it";
                 if let (None, Some(includer)) = (&tenant, includer) {
-                    let error = ConfigError::for_file(&includer, what, hint);
+                    let error = ConfigError::for_file(&includer, message, hint);
                     return Err(ConfigError { line, ..error });
                 }
-                conversion.warnings.push(format!("{what}; {hint}"));
+                conversion.warnings.push(format!("{message}; {hint}"));
             }
             tenants.entry(label(&file.path)).or_insert(tenant);
         }
@@ -236,7 +239,7 @@ impl Server {
     /// Returns whether the server is left to `proxy`, because its address is on one of the `bridges`.
     pub(super) fn is_left_on(&self, bridges: &Bridges, proxy: Proxy) -> bool {
         let is_on_bridge =
-            |keys: toml::Table| Some(bridges.contain_address(keys.get("address")?.as_str()?));
+            |keys: toml::Table| Some(bridges.contains_address(keys.get("address")?.as_str()?));
         !bridges.is_empty()
             && self.has_check
             && proxy != Proxy::Nginx
@@ -269,7 +272,7 @@ impl Server {
             pool: pool.unwrap_or(&origin.name).clone(),
             keys,
             has_check: !origin.server.is_unchecked,
-            defect: origin.off.clone(),
+            defect: origin.disabled_reason.clone(),
             resolution: origin
                 .server
                 .host

@@ -89,7 +89,7 @@ enum Cause {
 }
 
 impl Cause {
-    fn words(&self) -> &str {
+    fn description(&self) -> &str {
         match self {
             Self::Expected(words) | Self::Wasted(words) => words,
             Self::Refused(reason) => reason.words(),
@@ -136,7 +136,7 @@ impl Inventory {
                     Cause::Refused(_) | Cause::OnBridge => Obstacle::Address,
                     Cause::Expected(_) | Cause::Wasted(_) => Obstacle::Unmatched,
                 };
-                let host = UncoveredServer::new(server.origin, cause.words());
+                let host = UncoveredServer::new(server.origin, cause.description());
                 dependent.push((server.pool, host, obstacle));
             }
             for (cluster, ..) in &dependent {
@@ -161,7 +161,7 @@ impl Inventory {
             }
             coverage
                 .uncovered
-                .push(UncoveredServer::new(server.origin, cause.words()));
+                .push(UncoveredServer::new(server.origin, cause.description()));
         }
         Evaluation {
             coverage,
@@ -206,8 +206,8 @@ impl Inventory {
             };
             if needs_local_check && !agent.bridges.is_empty() {
                 let (host, port) = server.check.unwrap_or((server.host, 0));
-                if agent.bridges.contain_address(host)
-                    || agent.bridges.contain(resolve(host, port).ip())
+                if agent.bridges.contains_address(host)
+                    || agent.bridges.contains(resolve(host, port).ip())
                     || agent.forecasts.get(server.origin) == Some(&Forecast::OnBridge)
                 {
                     causes.push((server, Some(Cause::OnBridge)));
@@ -357,7 +357,7 @@ impl Listed<'_> {
     fn explain_missing_origin(&self, proxy: Proxy, is_skipped: bool) -> Cause {
         if is_skipped {
             Cause::Expected("[[origins.follow.pool]] skips the pool".to_owned())
-        } else if let Some(cause) = &self.off {
+        } else if let Some(cause) = &self.disabled_reason {
             Cause::Expected(format!("the origin is omitted: {cause}"))
         } else if self.details.is_unchecked && proxy != Proxy::Nginx {
             let remedy = "add one to the proxy's configuration or to [[origins.follow.pool]]";
@@ -416,7 +416,7 @@ fn find_one_address_per_origin(proxy: Proxy, agent: &Agent<'_>) -> HashMap<Strin
         let Some(name) = EntryName::parse(name) else {
             continue;
         };
-        let is_usable = find_refusal(entry).is_none() && !agent.bridges.contain(name.address.ip());
+        let is_usable = find_refusal(entry).is_none() && !agent.bridges.contains(name.address.ip());
         let is_preferred = if proxy == Proxy::Envoy {
             !is_usable
         } else {

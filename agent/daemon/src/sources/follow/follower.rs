@@ -12,9 +12,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::conversion::{Conversion, differ_only_by_release};
 use super::coverage::Inventory;
-use super::loaded::{Doubt, Evidence, Loaded, Reporting};
-use super::memo::Memo;
+use super::loaded::{Evidence, Loaded, Reporting, UncertainPart};
 use super::origins::{Rendered, parse_origins, render_within_quotas};
+use super::render_cache::RenderCache;
 use super::retained::Retained;
 use super::version::{Version, Versions};
 use crate::bridges::Bridges;
@@ -35,7 +35,7 @@ pub(super) struct Follower {
     /// The file with the conversion of the loaded version.
     loaded_file: PathBuf,
     versions: Versions,
-    memo: Memo,
+    memo: RenderCache,
     loaded: Loaded,
     retained: Retained,
     reporting: Reporting,
@@ -104,7 +104,7 @@ impl Follower {
             || is_new_load && (self.has_defects || self.error.is_some());
         if is_reload {
             // The defaults may have changed.
-            self.memo = Memo::default();
+            self.memo = RenderCache::default();
         }
         let mut has_written = false;
         if self.versions.update(&followed.proxy, is_forced) || self.loaded != before {
@@ -160,7 +160,8 @@ impl Follower {
                 .map(Err)
                 .or_else(|| std::fs::read(&self.loaded_file).ok().map(Ok)),
         };
-        let rendered = json.map(|json| self.render(&json?, followed, agent, &mut Memo::default()));
+        let rendered =
+            json.map(|json| self.render(&json?, followed, agent, &mut RenderCache::default()));
         let new = match rendered {
             Some(Ok((_, rendered))) => {
                 refreshed
@@ -188,11 +189,11 @@ impl Follower {
         json: &[u8],
         followed: &Followed,
         agent: &AgentConfig,
-        memo: &mut Memo,
+        memo: &mut RenderCache,
     ) -> Result<(Conversion, Rendered), ConfigError> {
         let mut conversion = serde_json::from_slice(json).map_err(|error| {
-            let what = format!("failed to parse the saved conversion: {error}");
-            ConfigError::for_file(&self.loaded_file, what, "run `watchfire reload`")
+            let message = format!("failed to parse the saved conversion: {error}");
+            ConfigError::for_file(&self.loaded_file, message, "run `watchfire reload`")
         })?;
         self.retained.merge_into(&mut conversion);
         let rendered = render_within_quotas(&conversion, followed, &self.origins_file, agent, memo);
@@ -251,7 +252,7 @@ impl Follower {
             };
         }
         if self.error.is_some() {
-            self.loaded.doubt = Doubt::All;
+            self.loaded.uncertain_part = UncertainPart::All;
         }
         let current = self.versions.current.as_ref().map(|it| &it.json);
         let is_staged =
@@ -341,7 +342,7 @@ impl Follower {
     /// Records that the origins file still has the checks of an earlier load.
     fn record_write_failure(&mut self, error: ConfigError) {
         self.error = Some(error);
-        self.loaded.doubt = Doubt::All;
+        self.loaded.uncertain_part = UncertainPart::All;
         for (_, check) in &mut Arc::make_mut(&mut self.converted).checks {
             check.is_unconfirmed = check.is_followed;
         }
@@ -374,12 +375,14 @@ impl Follower {
 
     /// Describes the proxy as if it had neither an integration nor an active origin.
     pub(super) fn describe_proxy(&self, followed: &Followed, agent: &AgentConfig) -> FollowedProxy {
-        let mut proxy = FollowedProxy::default();
-        proxy.kind = followed.proxy.kind.key().into();
-        proxy.source = followed.proxy.to_string();
-        proxy.uses_module = self.versions.stamps.uses_module;
-        proxy.uncovered = self.versions.stamps.servers;
-        proxy.staged_ms = self.staged_ms;
+        let mut proxy = FollowedProxy {
+            kind: followed.proxy.kind.key().into(),
+            source: followed.proxy.to_string(),
+            uses_module: self.versions.stamps.uses_module,
+            uncovered: self.versions.stamps.servers,
+            staged_ms: self.staged_ms,
+            ..FollowedProxy::default()
+        };
         proxy.state = match followed.proxy.kind {
             Proxy::Haproxy if agent.agent_check_listen.is_some() => "steering",
             Proxy::Nginx | Proxy::Envoy if !proxy.uses_module => "trial",

@@ -31,7 +31,7 @@ pub(super) struct Listed<'a> {
     pub(super) explicit_origin: &'a str,
     pub(super) check: Option<(&'a str, u16)>,
     /// The reason why the origin is commented out.
-    pub(super) off: Option<&'a str>,
+    pub(super) disabled_reason: Option<&'a str>,
     pub(super) obstacle: Option<&'a str>,
     avoidance_obstacle: Option<&'a str>,
     pub(super) details: Details,
@@ -73,7 +73,7 @@ impl Inventory {
                 &server.host,
                 &server.origin,
                 server.check.as_ref().map_or("", |(host, _)| host),
-                origin.off.as_deref().unwrap_or_default(),
+                origin.disabled_reason.as_deref().unwrap_or_default(),
                 server.obstacle.unwrap_or_default(),
                 &server.describe_avoidance_obstacle().unwrap_or_default(),
             ];
@@ -121,7 +121,7 @@ impl Inventory {
                 check_host,
                 causes @ ..,
             ] = self.resolve(spans);
-            let [off, obstacle, avoidance_obstacle] =
+            let [disabled_reason, obstacle, avoidance_obstacle] =
                 causes.map(|cause| if cause.is_empty() { None } else { Some(cause) });
             Listed {
                 origin,
@@ -130,7 +130,7 @@ impl Inventory {
                 host,
                 explicit_origin,
                 check: details.check_port.map(|port| (check_host, port)),
-                off,
+                disabled_reason,
                 obstacle,
                 avoidance_obstacle,
                 details,

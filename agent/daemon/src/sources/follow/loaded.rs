@@ -31,7 +31,7 @@ pub(super) fn modified_ms(path: &Path) -> u64 {
 /// The part of the saved conversion that may differ from the loaded configuration.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Doubt {
+pub(super) enum UncertainPart {
     #[default]
     None,
     /// The servers in these files of tenants.
@@ -50,7 +50,8 @@ pub(super) struct Loaded {
     is_reported: bool,
     /// The last marker that was considered.
     marked_ms: u64,
-    pub(super) doubt: Doubt,
+    #[serde(rename = "doubt")]
+    pub(super) uncertain_part: UncertainPart,
     /// Whether each assumption about the proxy's environment holds.
     assumptions: BTreeMap<String, bool>,
     /// The pools whose own `path` was in effect in a release that stored no agreement for it, each as a hash
@@ -126,7 +127,7 @@ impl Loaded {
         self.began_ms = began_ms;
         self.ended_ms = ended_ms;
         self.is_reported = is_reported;
-        self.doubt = Doubt::All;
+        self.uncertain_part = UncertainPart::All;
     }
 
     /// Returns the version to apply, or `None` to keep the saved conversion. `is_new` means that no
@@ -139,15 +140,17 @@ impl Loaded {
         have_own_checks: bool,
     ) -> Option<&'a Version> {
         let ended_ms = if self.is_reported { self.ended_ms } else { 0 };
-        if let Some(version) = versions.throughout(self.began_ms, ended_ms) {
-            self.doubt = Doubt::None;
+        if let Some(version) = versions.version_during(self.began_ms, ended_ms) {
+            self.uncertain_part = UncertainPart::None;
             return Some(version);
         }
         if !is_new {
             return None;
         }
         match versions.tenants_changed_after(self.began_ms) {
-            Some(tenants) if have_own_checks => self.doubt = Doubt::Tenants(tenants),
+            Some(tenants) if have_own_checks => {
+                self.uncertain_part = UncertainPart::Tenants(tenants)
+            }
             _ => return versions.at(self.began_ms),
         }
         versions.current.as_ref()
@@ -155,7 +158,7 @@ impl Loaded {
 
     /// Returns whether both loads leave the same checks unconfirmed.
     pub(super) fn has_doubts_of(&self, other: &Self) -> bool {
-        self.doubt == other.doubt && self.assumptions == other.assumptions
+        self.uncertain_part == other.uncertain_part && self.assumptions == other.assumptions
     }
 
     /// Returns the reason why the proxy may have another check for `server`, with the remedy.
@@ -166,12 +169,12 @@ impl Loaded {
         conversion: &Conversion,
         supplied: &BTreeMap<String, String>,
     ) -> Option<String> {
-        let is_undated = match &self.doubt {
+        let is_undated = match &self.uncertain_part {
             // The VMOD compares each probe itself.
             _ if self.is_reported && server.probe_signature.is_some() => false,
-            Doubt::None => false,
-            Doubt::Tenants(files) => files.iter().any(|file| server.tenant() == Some(file)),
-            Doubt::All => true,
+            UncertainPart::None => false,
+            UncertainPart::Tenants(files) => files.iter().any(|file| server.tenant() == Some(file)),
+            UncertainPart::All => true,
         };
         if is_undated {
             return Some(

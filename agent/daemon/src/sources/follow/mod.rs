@@ -11,9 +11,9 @@ mod follower;
 mod inventory;
 mod keys;
 mod loaded;
-mod memo;
 pub mod origins;
 pub mod pools;
+mod render_cache;
 mod retained;
 pub mod snapshot;
 mod version;
@@ -51,12 +51,12 @@ pub(super) struct FollowedFiles {
     sync_monitor: SyncMonitor,
     /// The follower of each section, by the path of its origins file. The lock is held during IO.
     followers: Mutex<BTreeMap<PathBuf, Follower>>,
-    statuses: Mutex<BTreeMap<PathBuf, Described>>,
+    statuses: Mutex<BTreeMap<PathBuf, FollowerState>>,
 }
 
 /// The last state of a follower.
 #[derive(Clone)]
-struct Described {
+struct FollowerState {
     source: SourceStatus,
     proxy: FollowedProxy,
     followed: Arc<Followed>,
@@ -65,7 +65,7 @@ struct Described {
     avoids_by_default: bool,
 }
 
-impl Described {
+impl FollowerState {
     /// Returns whether `integration` belongs to this proxy.
     fn has(&self, integration: &IntegrationStatus) -> bool {
         let socket = self.followed.socket.as_ref();
@@ -119,7 +119,7 @@ pub fn preview(
         Path::new(""),
         defaults,
         &HashMap::new(),
-        &mut memo::Memo::default(),
+        &mut render_cache::RenderCache::default(),
     )
     .text)
 }
@@ -256,7 +256,7 @@ impl OriginSource for FollowedFiles {
                 proxy.ignored_file =
                     find_ignored_file(agent, &loads).filter(|_| evidence.reported.is_none());
             }
-            let described = Described {
+            let described = FollowerState {
                 source: follower.status(followed),
                 proxy,
                 followed: Arc::new(followed.clone()),

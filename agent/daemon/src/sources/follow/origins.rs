@@ -14,8 +14,8 @@ use watchfire_table::link::ConvertedCheck;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::conversion::{Conversion, Server};
-use super::memo::{Memo, Outcome};
 use super::pools::PoolIndex;
+use super::render_cache::{Outcome, RenderCache};
 use crate::bridges::Bridges;
 use crate::dns::Subscription;
 use crate::links::ProxyKind;
@@ -57,7 +57,7 @@ pub(super) fn render_within_quotas(
     followed: &Followed,
     path: &Path,
     agent: &AgentConfig,
-    memo: &mut Memo,
+    memo: &mut RenderCache,
 ) -> Rendered {
     let mut strikes = HashMap::new();
     let mut rejections = BTreeMap::new();
@@ -76,18 +76,18 @@ pub(super) fn render_within_quotas(
         let mut usage = QuotaUsage::default();
         let mut exceeded = HashSet::new();
         for origin in &origins {
-            if let Some(what) = agent.quotas.add_usage(&mut usage, origin)
+            if let Some(message) = agent.quotas.add_usage(&mut usage, origin)
                 && exceeded.insert(&origin.tenant)
             {
-                let what = format!(
-                    "origin {:?}: tenant {:?} {what}",
+                let message = format!(
+                    "origin {:?}: tenant {:?} {message}",
                     origin.name, origin.tenant
                 );
                 let hint = "remove checks, lengthen their intervals, or raise the tenant's quota under [tenants] in \
                             agent.toml; other tenants are not affected";
-                rejections
-                    .entry(origin.tenant.clone())
-                    .or_insert_with(|| ConfigError::for_file(&followed.proxy.files[0], what, hint));
+                rejections.entry(origin.tenant.clone()).or_insert_with(|| {
+                    ConfigError::for_file(&followed.proxy.files[0], message, hint)
+                });
             }
         }
         if exceeded.is_empty() {
@@ -112,7 +112,7 @@ pub(super) fn render(
     path: &Path,
     defaults: &OriginDefaults,
     strikes: &HashMap<Arc<str>, u8>,
-    memo: &mut Memo,
+    memo: &mut RenderCache,
 ) -> Rendered {
     let mut checks = Vec::new();
     let mut skipped = Vec::new();
@@ -289,7 +289,7 @@ fn validate(
     }
     let mut effective = settings.clone();
     restrict_avoidance(server, template, &mut effective, defaults);
-    let (keys, origin) = combine(server, &effective, port, file).map_err(|error| error.what)?;
+    let (keys, origin) = combine(server, &effective, port, file).map_err(|error| error.message)?;
     warn_about_settings(server, proxy, settings, &keys, warnings);
     restrict_tenant(server, &keys, &origin, defaults)?;
     let is_hand_written = settings.contains_key("kind") || settings.contains_key("check");

@@ -21,7 +21,7 @@ const ANNOUNCED_HOSTS: usize = 128;
 
 /// How well the hosts of a running cluster match one version of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fit {
+enum HostMatch {
     None,
     /// The version has host names, which can have any address.
     Possible,
@@ -49,16 +49,16 @@ impl Endpoints {
         endpoints
     }
 
-    fn compare(&self, hosts: &BTreeSet<SocketAddr>) -> Fit {
+    fn compare(&self, hosts: &BTreeSet<SocketAddr>) -> HostMatch {
         let is_complete = hosts.len() < ANNOUNCED_HOSTS;
         if is_complete && !self.addresses.is_subset(hosts) {
-            Fit::None
+            HostMatch::None
         } else if !self.names.is_empty() {
-            Fit::Possible
+            HostMatch::Possible
         } else if hosts.is_subset(&self.addresses) {
-            Fit::Exact
+            HostMatch::Exact
         } else {
-            Fit::None
+            HostMatch::None
         }
     }
 }
@@ -95,14 +95,14 @@ impl Cluster {
             let newest = self
                 .newest
                 .as_ref()
-                .map_or(Fit::None, |newest| newest.compare(hosts));
+                .map_or(HostMatch::None, |newest| newest.compare(hosts));
             let fits = Vec::from_iter(earlier.iter().map(|version| version.compare(hosts)));
-            let best = fits.iter().copied().max().unwrap_or(Fit::None);
-            let runs_earlier = best > newest || *is_replaced && best == Fit::Possible;
+            let best = fits.iter().copied().max().unwrap_or(HostMatch::None);
+            let runs_earlier = best > newest || *is_replaced && best == HostMatch::Possible;
             for (is_used, fit) in is_used.iter_mut().zip(fits) {
                 *is_used |= runs_earlier && fit == best;
             }
-            self.is_rejected &= runs_earlier && newest == Fit::None && !is_replaced;
+            self.is_rejected &= runs_earlier && newest == HostMatch::None && !is_replaced;
         }
         is_used
     }

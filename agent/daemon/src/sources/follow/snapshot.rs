@@ -82,7 +82,7 @@ fn hash_check(mut keys: Table, proxy: Proxy) -> u64 {
 }
 
 /// The checks of a snapshot of HAProxy or Varnish that is still as the converter wrote it.
-struct Unedited {
+struct UneditedChecks {
     file: Arc<ConvertedFile>,
     /// The result of [`hash_check`] for each check in `file`.
     hashes: Vec<u64>,
@@ -117,7 +117,7 @@ impl Record {
         &self,
         content: &StoredOrigins,
         defaults: &OriginDefaults,
-    ) -> Option<Unedited> {
+    ) -> Option<UneditedChecks> {
         // Only these proxies keep their own checks, with which a conversion can be compared.
         if !matches!(self.proxy.kind, Proxy::Haproxy | Proxy::Varnish) {
             return None;
@@ -137,7 +137,7 @@ impl Record {
             hashes.push(hash_check(keys, self.proxy.kind));
         }
         let file = Arc::new(file);
-        Some(Unedited { file, hashes })
+        Some(UneditedChecks { file, hashes })
     }
 
     /// Returns whether `source`, whose digest is `digest`, has changed since the snapshot `text` was converted from it.
@@ -180,7 +180,7 @@ impl Record {
     }
 }
 
-impl Unedited {
+impl UneditedChecks {
     /// Leaves a server to the proxy if `source` no longer has its check, if that check cannot be reproduced, which
     /// an older release may have overlooked, or if the server is on a local container bridge. `has_changed` is
     /// whether any check in `source` differs from the recorded ones.
@@ -315,7 +315,7 @@ pub fn has_same_source(old: &str, new: &str) -> bool {
 
 struct Snapshot {
     content: Arc<StoredOrigins>,
-    unedited: Option<Unedited>,
+    unedited: Option<UneditedChecks>,
     record: Record,
     stamps: Stamps,
     warning: Option<String>,
@@ -345,7 +345,7 @@ impl Snapshot {
                 if let Some(unedited) = &mut self.unedited {
                     unedited.assume(is_newer);
                 }
-                detail = format!(" and cannot be compared ({})", error.what);
+                detail = format!(" and cannot be compared ({})", error.message);
                 is_newer
             }
         };

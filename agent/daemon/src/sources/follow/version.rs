@@ -59,7 +59,7 @@ impl Stamps {
         self.servers = converted.origins.len() + converted.uncovered.len();
         let remarks = converted.findings.iter().map(|it| {
             let file = it.file.as_ref().unwrap_or(&proxy.files[0]);
-            format!("{}:{}: {}", file.display(), it.line, it.what)
+            format!("{}:{}: {}", file.display(), it.line, it.message)
         });
         let conversion = Conversion::new(&converted)?;
         self.inventory = Some(Arc::new(Inventory::new(&converted)));
@@ -183,7 +183,7 @@ impl Versions {
     }
 
     /// Returns the version that the files are known to have had from `began_ms` to `ended_ms`.
-    pub(super) fn throughout(&self, began_ms: u64, ended_ms: u64) -> Option<&Version> {
+    pub(super) fn version_during(&self, began_ms: u64, ended_ms: u64) -> Option<&Version> {
         self.at(began_ms)
             .filter(|version| ended_ms <= version.seen_ms)
     }

@@ -49,13 +49,13 @@ pub(super) fn list_servers(socket: &ProxySocket) -> Result<Vec<Server>, FetchErr
     let body = runtime.block_on(async {
         let body = tokio::time::timeout(ENVOY_TIMEOUT, get_clusters(socket)).await;
         body.map_err(|_| {
-            let what = format!("no complete response within {ENVOY_TIMEOUT:?}");
-            FetchError::new(what, "check whether Envoy is stopped or overloaded")
+            let message = format!("no complete response within {ENVOY_TIMEOUT:?}");
+            FetchError::new(message, "check whether Envoy is stopped or overloaded")
         })?
     })?;
     parse_clusters(&body).map_err(|error| {
-        let what = format!("the response to /clusters is not a list of clusters: {error}");
-        FetchError::new(what, CHECK_SOCKET)
+        let message = format!("the response to /clusters is not a list of clusters: {error}");
+        FetchError::new(message, CHECK_SOCKET)
     })
 }
 

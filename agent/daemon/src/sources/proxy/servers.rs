@@ -39,12 +39,12 @@ pub(super) fn convert_to_origins(
 ) -> Result<Notices, FetchError> {
     for template in templates.iter().filter(|it| !it.skip) {
         template.validate(file).map_err(|error| {
-            let what = format!(
+            let message = format!(
                 "the template for {}: {}",
                 format_patterns(template),
-                error.what
+                error.message
             );
-            FetchError::new(what, error.hint)
+            FetchError::new(message, error.hint)
         })?;
     }
     let (mut notices, mut pools) = (Notices::default(), BTreeSet::new());
@@ -94,7 +94,7 @@ fn build_origin(
     let port =
         port.ok_or_else(|| error("the server has no port", "set port in the pool's template"))?;
     let origin = template.origin_at(SocketAddr::new(endpoint.ip, port), file);
-    let origin = origin.map_err(|it| (it.what, it.hint))?;
+    let origin = origin.map_err(|it| (it.message, it.hint))?;
     let is_implicit = template.port.is_none() && !template.sets_kind();
     if endpoint.requires_tls && is_implicit && origin.kind == "http" {
         return Err(error(

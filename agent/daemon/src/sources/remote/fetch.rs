@@ -76,7 +76,7 @@ impl Fetcher for RemoteFetcher {
         let is_new = self.body_hash != body_hash;
         let notices = is_new.then(|| file.reusing(&mut self.validations, convert));
         let notices = notices.transpose();
-        let notices = notices.map_err(|what| FetchError::new(what, CORRECT_RESPONSE))?;
+        let notices = notices.map_err(|message| FetchError::new(message, CORRECT_RESPONSE))?;
         (self.tag, self.body_hash) = (tag, body_hash);
         Ok(notices)
     }
@@ -92,10 +92,10 @@ impl RemoteFetcher {
             .as_deref()
             .map(read_headers_file)
             .transpose();
-        let lines = lines.map_err(|error| FetchError::new(error.what, error.hint))?;
+        let lines = lines.map_err(|error| FetchError::new(error.message, error.hint))?;
         let secrets = to_sensitive_headers(lines.unwrap_or_default());
-        let secrets =
-            secrets.map_err(|what| FetchError::new(what, "write one \"Name: value\" per line"))?;
+        let secrets = secrets
+            .map_err(|message| FetchError::new(message, "write one \"Name: value\" per line"))?;
         let tag = self.tag.clone().map(|tag| (header::IF_NONE_MATCH, tag));
         let request = HttpRequest {
             url: &remote.url,
@@ -132,8 +132,8 @@ fn read_body(response: &mut Response<ureq::Body>) -> Result<Vec<u8>, FetchError>
         .with_config()
         .limit(DISCOVERY_RESPONSE_BYTES);
     body.read_to_vec().map_err(|error| {
-        let what = format!("failed to read the response: {error}");
-        FetchError::new(what, hint_for_transport_error(&error))
+        let message = format!("failed to read the response: {error}");
+        FetchError::new(message, hint_for_transport_error(&error))
     })
 }
 

@@ -50,10 +50,10 @@ impl TargetList {
         let url = remote.url.to_string();
         let url = Path::new(&url);
         let body = super::fetch::fetch_once(remote)
-            .map_err(|error| ConfigError::for_file(url, error.what, error.hint))?;
+            .map_err(|error| ConfigError::for_file(url, error.message, error.hint))?;
         let mut notices = Notices::default();
         let groups = response::parse_target_groups(&body, &mut notices)
-            .map_err(|what| ConfigError::for_file(url, what, USE_FORMAT))?;
+            .map_err(|message| ConfigError::for_file(url, message, USE_FORMAT))?;
         Ok(Self { groups, notices })
     }
 
@@ -64,9 +64,9 @@ impl TargetList {
             let groups =
                 response::extract_target_groups(parse_file(path, text)?, &mut list.notices);
             list.groups.extend(groups.map_err(|cause| {
-                let what =
+                let message =
                     format!("the file is not a list of target groups such as {EXAMPLE}: {cause}");
-                ConfigError::for_file(path, what, USE_FORMAT)
+                ConfigError::for_file(path, message, USE_FORMAT)
             })?);
         }
         Ok(list)

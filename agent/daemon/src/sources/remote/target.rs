@@ -114,7 +114,7 @@ impl Converter<'_> {
             };
             let label = error.key.as_deref().filter(|key| *key != "address");
             let Some((label, value)) = label.and_then(|key| keys.remove_entry(key)) else {
-                return Err((error.what, error.hint));
+                return Err((error.message, error.hint));
             };
             // For Prometheus, an empty label is the same as no label.
             if value.as_str() == Some("") {
@@ -122,7 +122,7 @@ impl Converter<'_> {
             }
             let remedy = format!("add \"{label}\" to origins.remote.ignore_labels");
             if !is_unrelated_label(&label, &value, &error) {
-                return Err((error.what, format!("{}, or {remedy}", error.hint)));
+                return Err((error.message, format!("{}, or {remedy}", error.hint)));
             }
             self.notices.record_warning(&format!(
                 "ignored the label \"{label}\" where it is not valid as an origin key; correct the \

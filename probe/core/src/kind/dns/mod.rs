@@ -117,10 +117,10 @@ impl CheckKind for Spec {
 
 /// Parses the key `expect_answer`, which is a string or a list of strings.
 fn read_expected_answers(keys: &mut dyn Keys, record_type: u16) -> Result<Vec<String>, KeyError> {
-    let error = |what: String| {
+    let error = |message: String| {
         let hint = "use the data of a record of the queried type, such as \"192.0.2.10\" or \"10 \
             mail.example\", or a list of such strings";
-        KeyError::new("expect_answer", what, hint)
+        KeyError::new("expect_answer", message, hint)
     };
     let list = match keys.take("expect_answer") {
         None => return Ok(Vec::new()),

@@ -29,16 +29,16 @@ struct Body {
     /// The number of content bytes received so far.
     length: u64,
     /// The number of content bytes after which the probe stops reading.
-    enough: u64,
+    limit_bytes: u64,
 }
 
 impl Body {
     fn new(spec: &http::Spec) -> Self {
-        let (keep, enough) = spec.body_read_limits();
+        let (keep, limit_bytes) = spec.body_read_limits();
         Self {
             kept: BodyPrefix::new(keep),
             length: 0,
-            enough,
+            limit_bytes,
         }
     }
 }
@@ -144,6 +144,6 @@ impl<W: HeadMatcher> ResponseHandler for H2Handler<'_, W> {
         let body = &mut *self.body;
         body.length += content.len() as u64;
         body.kept.append(content);
-        body.length >= body.enough || body.kept.is_full()
+        body.length >= body.limit_bytes || body.kept.is_full()
     }
 }

@@ -153,7 +153,7 @@ impl CheckKind for Spec {
 }
 
 fn validate_path(path: &str, method: Method) -> Result<(), KeyError> {
-    let error = |what: String, hint: &str| Err(KeyError::new("path", what, hint));
+    let error = |message: String, hint: &str| Err(KeyError::new("path", message, hint));
     if path.len() > PATH_BYTES {
         return error(
             format!("the path is too long ({} bytes)", path.len()),

@@ -43,7 +43,7 @@ pub(super) struct Response {
     partial: Vec<u8>,
     kept: BodyPrefix,
     /// The number of body bytes, including framing, after which the parser stops reading.
-    enough: u64,
+    limit_bytes: u64,
 }
 
 /// The part of the response that the parser is in.
@@ -82,9 +82,9 @@ enum State {
 
 impl Response {
     /// Creates a parser. `head_only` is set for a HEAD request. The parser stops reading the body
-    /// once it has stored `keep` bytes of content (unless `keep` is 0) or has read `enough` bytes.
+    /// once it has stored `keep` bytes of content (unless `keep` is 0) or has read `limit_bytes` bytes.
     #[must_use]
-    pub(super) fn new(head_only: bool, keep: u32, enough: u64) -> Self {
+    pub(super) fn new(head_only: bool, keep: u32, limit_bytes: u64) -> Self {
         Self {
             state: State::Head { line: 0 },
             head_only,
@@ -94,7 +94,7 @@ impl Response {
             body: 0,
             partial: Vec::new(),
             kept: BodyPrefix::new(keep),
-            enough,
+            limit_bytes,
         }
     }
 
@@ -288,13 +288,13 @@ impl Response {
 
     /// Returns `true` if the rest of the body cannot change the result.
     fn has_read_enough(&self) -> bool {
-        self.body >= self.enough || self.kept.is_full()
+        self.body >= self.limit_bytes || self.kept.is_full()
     }
 
     /// Consumes up to `left` content bytes from `rest`, within the read limit. Returns how many of
     /// the `left` bytes remain.
     fn consume_content(&mut self, rest: &mut &[u8], left: u64) -> u64 {
-        let most = BODY_BYTES.min(self.enough) - self.body;
+        let most = BODY_BYTES.min(self.limit_bytes) - self.body;
         let count = left.min(rest.len() as u64).min(most);
         self.body += count;
         self.kept

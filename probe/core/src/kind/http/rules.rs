@@ -56,14 +56,14 @@ impl HeaderRule {
                         None => HeaderCondition::Equals(text),
                     },
                     _ => {
-                        let what =
+                        let message =
                             format!("{key}: the value of \"{name}\" must be true or a string");
-                        return Err(KeyError::new(key, what, hint));
+                        return Err(KeyError::new(key, message, hint));
                     }
                 };
                 if !super::header::is_valid_header_name(&name) {
-                    let what = format!("{key}: \"{name}\" is not a valid header name");
-                    return Err(KeyError::new(key, what, hint));
+                    let message = format!("{key}: \"{name}\" is not a valid header name");
+                    return Err(KeyError::new(key, message, hint));
                 }
                 Ok(Self {
                     name: name.to_ascii_lowercase(),
@@ -135,8 +135,8 @@ impl BodyRule {
         let mut rules = Vec::new();
         let some = |text: String, key| {
             if text.is_empty() {
-                let what = format!("{key} is empty, so it would match every body");
-                return Err(KeyError::new(key, what, "remove the key"));
+                let message = format!("{key} is empty, so it would match every body");
+                return Err(KeyError::new(key, message, "remove the key"));
             }
             Ok(text)
         };
@@ -153,8 +153,9 @@ impl BodyRule {
             None => Vec::new(),
             Some(KeyValue::Table(pointers)) if pointers.len() <= RULES => pointers,
             Some(_) => {
-                let what = format!("expect_json must be a table of at most {RULES} JSON pointers");
-                return Err(KeyError::new("expect_json", what, hint));
+                let message =
+                    format!("expect_json must be a table of at most {RULES} JSON pointers");
+                return Err(KeyError::new("expect_json", message, hint));
             }
         };
         for (pointer, value) in pointers {
@@ -163,16 +164,16 @@ impl BodyRule {
                 KeyValue::Number(number) => serde_json::Value::from(number),
                 KeyValue::Flag(flag) => serde_json::Value::from(flag),
                 KeyValue::List(_) | KeyValue::Table(_) | KeyValue::Other(_) => {
-                    let what = format!(
+                    let message = format!(
                         "expect_json: the value of \"{pointer}\" must be a string, an integer \
                         or a boolean"
                     );
-                    return Err(KeyError::new("expect_json", what, hint));
+                    return Err(KeyError::new("expect_json", message, hint));
                 }
             };
             if !pointer.is_empty() && !pointer.starts_with('/') {
-                let what = format!("expect_json: \"{pointer}\" does not start with \"/\"");
-                return Err(KeyError::new("expect_json", what, hint));
+                let message = format!("expect_json: \"{pointer}\" does not start with \"/\"");
+                return Err(KeyError::new("expect_json", message, hint));
             }
             let value = value.to_string();
             rules.push(Self::Json { pointer, value });

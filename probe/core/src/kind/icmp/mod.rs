@@ -54,14 +54,14 @@ impl CheckKind for Spec {
     }
 
     fn to_readable(bytes: &[u8]) -> Option<Vec<u8>> {
-        let what = match bytes.first()? {
+        let message = match bytes.first()? {
             8 | 128 => "echo request",
             0 | 129 => "echo reply",
             _ => return None,
         };
         let data = bytes.get(HEADER_BYTES..)?;
         let digits: String = data.iter().map(|byte| format!("{byte:02x}")).collect();
-        Some(format!("{what} {digits}").into_bytes())
+        Some(format!("{message} {digits}").into_bytes())
     }
 }
 

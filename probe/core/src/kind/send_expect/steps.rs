@@ -53,7 +53,7 @@ impl Step {
         let hint = "write each step as a table, such as { send = \"PING\r\n\" }, { send_hex = \
             \"00ff\" }, { expect = \"+PONG\" }, { expect_hex = \"00ff\" } or { expect_regex \
             = \"^220\" }";
-        let error = |what: String| KeyError::new("steps", what, hint);
+        let error = |message: String| KeyError::new("steps", message, hint);
         let KeyValue::Table(mut entries) = value else {
             return Err(error("each step must be a table".to_owned()));
         };

@@ -61,7 +61,7 @@ impl CheckKind for Spec {
     }
 
     fn validate(&self) -> Result<(), KeyError> {
-        let error = |what: String| Err(KeyError::new("steps", what, HINT));
+        let error = |message: String| Err(KeyError::new("steps", message, HINT));
         if self.expect.iter().any(|step| matches!(step, Step::Send(_))) {
             return error("a udp check can have only one send step".to_owned());
         }

@@ -346,10 +346,10 @@ fn parse_client_identity(chain: &str, key: String) -> Result<ClientIdentity, Key
 }
 
 fn read_alpn(keys: &mut dyn Keys) -> Result<Option<Vec<String>>, KeyError> {
-    let bad = |what: String| {
+    let bad = |message: String| {
         KeyError::new(
             "alpn",
-            what,
+            message,
             format!(
                 "use a list of at most {ALPN_NAMES} protocol names of 1 to {ALPN_BYTES} \
                  bytes each, such as [\"http/1.1\"], or [] to disable ALPN"
@@ -482,10 +482,10 @@ mod tests {
                 "not a valid protocol",
             ),
         ];
-        for (given, key, what) in rows {
-            let error = read_options(&given).expect_err(what);
+        for (given, key, message) in rows {
+            let error = read_options(&given).expect_err(message);
             assert_eq!(error.key, key);
-            assert!(error.what.contains(what), "{error}");
+            assert!(error.message.contains(message), "{error}");
             assert!(!error.hint.is_empty());
         }
     }

@@ -411,7 +411,10 @@ fn the_history_has_every_probe_and_the_responses_of_transitions() {
             .iter()
             .all(|it| it.check == id && it.phases.total_us > 0)
     );
-    let turns: Vec<_> = history.iter().filter_map(|it| it.turned.as_ref()).collect();
+    let turns: Vec<_> = history
+        .iter()
+        .filter_map(|it| it.transition.as_ref())
+        .collect();
     let to: Vec<_> = turns.iter().map(|it| it.to).collect();
     assert_eq!(
         to,

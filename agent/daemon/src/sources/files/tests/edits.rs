@@ -181,7 +181,7 @@ fn an_edit_of_a_large_file_examines_few_origins_and_keeps_the_lines_of_errors() 
 
     fixture.replace_file("b.toml", &origins_toml(&["f0-2000"], 80));
     let error = &poll(&mut fixture.files, &fixture.agent).held[0].errors[0];
-    assert!(error.what.ends_with("a.toml:8005"), "{error}");
+    assert!(error.message.ends_with("a.toml:8005"), "{error}");
 }
 
 #[test]

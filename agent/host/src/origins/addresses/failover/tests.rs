@@ -168,7 +168,7 @@ impl Fixture {
                 ReportKind::Measured {
                     verdict: health.verdict(),
                     reason: outcome.cause().reason().unwrap(),
-                    contrary: health.contrary(),
+                    contrary: health.contradicting_outcomes(),
                     latency_us: 1,
                 }
             }

@@ -221,7 +221,7 @@ fn consecutive_outcomes_count_across_changing_addresses() {
                     true => Reason::Passed,
                     false => Reason::BadStatus,
                 },
-                contrary: health.contrary(),
+                contrary: health.contradicting_outcomes(),
                 latency_us: 7,
             };
             let at = fixture.spec.parts().next().unwrap().target.ip();

@@ -14,7 +14,7 @@ type Entry = (u128, Range<usize>, Outcome);
 
 /// The outcomes of the last rendering. They are valid only for the same defaults.
 #[derive(Default)]
-pub(super) struct Memo {
+pub(super) struct RenderCache {
     entries: Vec<Entry>,
     texts: Option<Compressed>,
 }
@@ -27,7 +27,7 @@ pub(super) struct OpenMemo {
     texts: String,
 }
 
-impl Memo {
+impl RenderCache {
     pub(super) fn open(&mut self) -> OpenMemo {
         let texts = self.texts.take().map(|texts| texts.decompress());
         OpenMemo {
@@ -56,10 +56,10 @@ impl OpenMemo {
         self.entries.push((hash, start..self.texts.len(), outcome));
     }
 
-    pub(super) fn close(mut self) -> Memo {
+    pub(super) fn close(mut self) -> RenderCache {
         self.entries.sort_unstable_by_key(|entry| entry.0);
         self.entries.shrink_to_fit();
-        Memo {
+        RenderCache {
             entries: self.entries,
             texts: Some(Compressed::new(self.texts.as_bytes())),
         }
