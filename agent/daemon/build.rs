@@ -12,8 +12,8 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-env-changed=WATCHFIRE_COMMIT");
     // A build from an archive has no repository; whoever makes it may say.
-    let told = std::env::var("WATCHFIRE_COMMIT").ok();
-    let commit = told.filter(|commit| !commit.is_empty()).or_else(|| {
+    let configured = std::env::var("WATCHFIRE_COMMIT").ok();
+    let commit = configured.filter(|commit| !commit.is_empty()).or_else(|| {
         let head = git(&["rev-parse", "--git-path", "HEAD"])?;
         println!("cargo:rerun-if-changed={head}");
         let branch = git(&["symbolic-ref", "-q", "HEAD"]);

@@ -334,12 +334,12 @@ fn probe_origin(
     };
     let mut answers = Vec::new();
     let (mut passed, mut failed) = (0, 0);
-    for (id, called) in several.checks.iter().zip(&several.check_names) {
+    for (id, check_name) in several.checks.iter().zip(&several.check_names) {
         if !format.json {
-            outln!("{called}:");
+            outln!("{check_name}:");
         }
         let (mut answer, outcome) = probe_configured_check(*id, set, config, format)?;
-        answer["called"] = (**called).into();
+        answer["check_name"] = (**check_name).into();
         answers.push(answer);
         passed += usize::from(outcome == Outcome::Pass);
         failed += usize::from(matches!(outcome, Outcome::Fail(_)));

@@ -213,8 +213,8 @@ fn run_commands(farm: &Farm, stop: &AtomicBool, json: bool, from: impl Read, mut
         }
         let command = line.parse::<FarmCommand>();
         let quits = matches!(command, Ok(FarmCommand::Quit));
-        let said = command.and_then(|command| command.run(farm));
-        let answer = match said {
+        let result = command.and_then(|command| command.run(farm));
+        let answer = match result {
             Ok(text) if json && !text.starts_with('{') => {
                 serde_json::json!({ "ok": text }).to_string()
             }

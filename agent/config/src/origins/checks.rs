@@ -63,7 +63,7 @@ pub(super) fn parse_checks(
     }
     let mut taken = ConsumedKeys::default();
     let mut warnings = 0;
-    let (mut ids, mut specs, mut called) = (Vec::new(), Vec::new(), Vec::<Arc<str>>::new());
+    let (mut ids, mut specs, mut names) = (Vec::new(), Vec::new(), Vec::<Arc<str>>::new());
     for (place, check) in raw.checks.iter().enumerate() {
         let is_last = place + 1 == raw.checks.len();
         let mut layers = Layers::new(source, origin, Some(check), inherited)?;
@@ -87,7 +87,7 @@ pub(super) fn parse_checks(
             ));
         }
         let name = layers.named_check_name().unwrap_or_else(|| spec.kind_key());
-        called.push(match called.iter().any(|known| &**known == name) {
+        names.push(match names.iter().any(|known| &**known == name) {
             true => format!("{name} #{}", place + 1).into(),
             false => name.into(),
         });
@@ -101,7 +101,7 @@ pub(super) fn parse_checks(
         _ => OriginChecks::Several(Arc::new(CombinedChecks {
             combine,
             checks: ids.into(),
-            check_names: called.into(),
+            check_names: names.into(),
         })),
     };
     Ok(ParsedChecks {

@@ -336,11 +336,11 @@ impl RecorderWorker {
     fn handle_message(&mut self, message: RecorderMessage) {
         match message {
             RecorderMessage::Opinions(opinions) => {
-                let (check, said) = *opinions;
+                let (check, votes) = *opinions;
                 if self.opinions.len() >= TRANSITIONS {
                     self.opinions.clear();
                 }
-                self.opinions.insert(check, said);
+                self.opinions.insert(check, votes);
             }
             RecorderMessage::Transition(transition) => self.record_transition(&transition),
             RecorderMessage::Span(change) => self.shared.spans().apply_change(change),
