@@ -60,6 +60,7 @@ impl Record {
 
 /// An origin whose verdict changed more than once in the requested period.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = Flapper)]
 pub struct FlappingOrigin {
     /// The origin's name.
     pub origin: String,

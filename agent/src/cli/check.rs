@@ -339,7 +339,7 @@ fn probe_origin(
             outln!("{check_name}:");
         }
         let (mut answer, outcome) = probe_configured_check(*id, set, config, format)?;
-        answer["check_name"] = (**check_name).into();
+        answer["called"] = (**check_name).into();
         answers.push(answer);
         passed += usize::from(outcome == Outcome::Pass);
         failed += usize::from(matches!(outcome, Outcome::Fail(_)));

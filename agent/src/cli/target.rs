@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 
 use clap::Args;
-use watchfire_config::{AgentConfig, CheckUrl, ResolverConfig, key_value};
+use watchfire_config::{AgentConfig, CheckUrl, ResolverConfig, to_key_value};
 use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::{KINDS, default_port};
 use watchfire_probe_core::stream::tls::FILE_KEYS;
@@ -112,7 +112,7 @@ fn parse_check_key(kind: &str, text: &str) -> Result<(&'static str, KeyValue), S
             )
         })?;
     let value = match format!("it = {value}").parse::<toml::Table>() {
-        Ok(read) => key_value(&read["it"]),
+        Ok(read) => to_key_value(&read["it"]),
         Err(_) => KeyValue::Text(value.to_owned()),
     };
     let value = match value {

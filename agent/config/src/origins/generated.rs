@@ -42,7 +42,6 @@ impl ValidOrigin {
     }
 
     /// Exchanges the origin's text for `text`, so that a cache can store the two separately.
-    #[doc(hidden)]
     pub fn replace_text(&mut self, text: String) -> String {
         std::mem::replace(&mut self.text, text)
     }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use watchfire_config::{
     AgentConfig, ConfigError, ConfigErrors, FileIndex, FileStamp, OriginDefaults, OriginSet,
-    QuotaUsage, ReferencedFiles, Scope, Skipped, Source, StoredOrigins, skipped_line,
+    QuotaUsage, ReferencedFiles, Scope, Skipped, Source, StoredOrigins, format_skipped_line,
 };
 use watchfire_probe_core::check::CheckPacker;
 
@@ -375,7 +375,7 @@ impl OriginsFileReader {
             return Ok(None);
         }
         if skipped != self.skipped {
-            if let Some(line) = skipped_line(&skipped) {
+            if let Some(line) = format_skipped_line(&skipped) {
                 tracing::warn!(
                     "skipping paths that match origins.files but are not origins files: {line}"
                 );
