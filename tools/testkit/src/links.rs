@@ -29,11 +29,6 @@ impl<N: Copy + Ord> CutLinks<N> {
         }
     }
 
-    /// Restores all links.
-    pub(crate) fn heal(&mut self) {
-        self.0.clear();
-    }
-
     /// Returns whether the link from `from` to `to` is cut.
     #[must_use]
     pub fn is_cut(&self, from: N, to: N) -> bool {
@@ -52,7 +47,5 @@ mod tests {
         links.partition(&[0, 1], &[2]);
         assert!(links.is_cut(0, 1) && !links.is_cut(1, 0));
         assert!(links.is_cut(1, 2) && links.is_cut(2, 1));
-        links.heal();
-        assert!(!links.is_cut(0, 1) && !links.is_cut(2, 1));
     }
 }

@@ -13,6 +13,8 @@ use nix::unistd::Pid;
 
 /// The timeout for a [`Running`] program to start listening.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for a [`Running`] program to exit after SIGTERM.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of log lines in the error of an agent.
 const ERROR_LOG_LINES: usize = 20;
 
@@ -104,6 +106,10 @@ impl Running {
         self
     }
 
+    pub(crate) fn signal(&self, signal: Signal) -> nix::Result<()> {
+        kill(Pid::from_raw(self.0.id().cast_signed()), signal)
+    }
+
     fn is_running(&mut self) -> bool {
         matches!(self.0.try_wait(), Ok(None))
     }
@@ -111,10 +117,15 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // SIGKILL would orphan a server's workers.
+        // SIGKILL would orphan a server's workers, so it is used only if SIGTERM has no effect.
         if self.is_running() {
-            let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGTERM);
+            let _ = self.signal(Signal::SIGTERM);
         }
+        let began = Instant::now();
+        while self.is_running() && began.elapsed() < EXIT_TIMEOUT {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }

@@ -1,21 +1,21 @@
-//! Runs a real nginx or HAProxy for a test or a benchmark, in the caller's directory and without
-//! the system's configuration.
+//! Runs a real proxy for a test, a benchmark or the lab, in the caller's directory and without the
+//! system's configuration.
 
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, User, geteuid};
+use nix::sys::signal::Signal;
+use nix::unistd::{User, geteuid};
 
 use crate::installed::{NGINX_MODULES, program};
-use crate::process::{read_log, spawn_logged};
+use crate::process::{Running, read_log, spawn_logged};
 
-/// The timeout for a proxy to start listening or to exit.
+/// The timeout for a proxy to become ready.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 #[must_use = "dropping it stops the proxy"]
 pub struct ProxyProcess {
-    child: Child,
+    process: Running,
     log: PathBuf,
 }
 
@@ -32,11 +32,16 @@ impl ProxyProcess {
     /// Starts nginx with `config`, whose paths are relative to `folder`. The configuration must
     /// contain `daemon off`, as those of [`nginx_config`] do.
     pub fn nginx(folder: &Path, config: &str) -> io::Result<Self> {
+        Self::nginx_with(&mut Command::new(program("nginx")), folder, config)
+    }
+
+    /// Starts nginx like [`Self::nginx`]. `command` ends with nginx's binary, after any wrapper such
+    /// as `nsenter`.
+    pub fn nginx_with(command: &mut Command, folder: &Path, config: &str) -> io::Result<Self> {
         fs::write(folder.join("nginx.conf"), config)?;
-        let mut command = Command::new(program("nginx"));
         command.arg("-p").arg(folder);
         command.args(["-c", "nginx.conf", "-e", "stderr"]);
-        Self::spawn(&mut command, folder.join("error.log"))
+        Self::spawn(command, folder.join("error.log"))
     }
 
     /// Starts HAProxy with `config`, whose paths are relative to `folder`.
@@ -51,22 +56,28 @@ impl ProxyProcess {
 
     /// Runs `command`, which must stay in the foreground, and appends its output to `log`.
     pub fn spawn(command: &mut Command, log: PathBuf) -> io::Result<Self> {
-        let child = spawn_logged(command, &log)?;
-        Ok(Self { child, log })
+        let process = Running(spawn_logged(command, &log)?);
+        Ok(Self { process, log })
     }
 
-    /// Waits until the proxy accepts connections at `addr`. If it exits first or takes more than a
-    /// minute, returns an error that contains its log.
-    pub fn await_addr(&mut self, addr: SocketAddr) -> io::Result<()> {
+    /// Waits until `is_ready` returns `true`. If the proxy exits first or takes more than a minute,
+    /// returns an error that contains `what` or the exit status, and the log.
+    pub fn await_ready(&mut self, what: &str, is_ready: impl Fn() -> bool) -> io::Result<()> {
         let began = Instant::now();
         while began.elapsed() < TIMEOUT {
             self.ensure_running()?;
-            if TcpStream::connect(addr).is_ok() {
+            if is_ready() {
                 return Ok(());
             }
             thread::sleep(POLL_INTERVAL);
         }
-        Err(self.failure(&format!("does not listen on {addr}")))
+        Err(self.failure(&format!("did not {what} within {TIMEOUT:?}")))
+    }
+
+    /// Waits like [`Self::await_ready`] until the proxy accepts connections at `addr`.
+    pub fn await_addr(&mut self, addr: SocketAddr) -> io::Result<()> {
+        let is_listening = || TcpStream::connect(addr).is_ok();
+        self.await_ready(&format!("listen on {addr}"), is_listening)
     }
 
     /// Calls [`Self::await_addr`] with `port` on 127.0.0.1.
@@ -76,7 +87,7 @@ impl ProxyProcess {
 
     /// Returns an error that contains the log if the proxy has exited.
     pub fn ensure_running(&mut self) -> io::Result<()> {
-        match self.child.try_wait()? {
+        match self.process.0.try_wait()? {
             Some(status) => Err(self.failure(&format!("has exited ({status})"))),
             None => Ok(()),
         }
@@ -84,13 +95,13 @@ impl ProxyProcess {
 
     /// Sends SIGHUP, which makes nginx reload its configuration.
     pub fn hang_up(&self) -> io::Result<()> {
-        self.signal(Signal::SIGHUP)
+        Ok(self.process.signal(Signal::SIGHUP)?)
     }
 
     /// Returns the id of the master process.
     #[must_use]
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.0.id()
     }
 
     /// Returns the proxy's log.
@@ -100,15 +111,8 @@ impl ProxyProcess {
     }
 
     fn failure(&self, what: &str) -> io::Error {
-        io::Error::other(format!("the proxy {what}: {}", self.log()))
-    }
-
-    fn signal(&self, signal: Signal) -> io::Result<()> {
-        Ok(kill(Pid::from_raw(self.pid().cast_signed()), signal)?)
-    }
-
-    fn is_running(&mut self) -> bool {
-        matches!(self.child.try_wait(), Ok(None))
+        let (path, log) = (self.log.display(), self.log());
+        io::Error::other(format!("the server {what}; its log {path} has: {log}"))
     }
 }
 
@@ -117,16 +121,6 @@ impl Drop for ProxyProcess {
         if thread::panicking() {
             eprintln!("{}:\n{}", self.log.display(), self.log());
         }
-        // SIGKILL would orphan the workers, so it is used only if SIGTERM has no effect.
-        if self.is_running() {
-            let _ = self.signal(Signal::SIGTERM);
-        }
-        let began = Instant::now();
-        while self.is_running() && began.elapsed() < TIMEOUT {
-            thread::sleep(POLL_INTERVAL);
-        }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
