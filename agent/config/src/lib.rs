@@ -86,5 +86,6 @@ pub use source::{ConfigError, ConfigErrors, Source, is_operators_file};
 pub use stamp::{FileStamp, ReferencedFiles};
 pub use table::{TABLE, TableConfig};
 pub use text::decode_text;
+pub use timeout::DEFAULT_TIMEOUT;
 pub use toml_value::to_key_value;
 pub use url_key::CheckUrl;

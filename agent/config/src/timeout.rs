@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The default timeout, which allows for a TLS handshake with another continent and one lost SYN.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default timeout of each tenant, which its `timeout_max` limits.
 #[derive(Clone, Debug, PartialEq)]

@@ -6,7 +6,6 @@ use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use toml::Table;
@@ -96,7 +95,7 @@ impl AgentDirs {
         let text = format!(
             "[node]\nname = \"{name}\"\nstate_dir = \"state\"\n\n\
              [gossip]\nbind = \"{address}:{GOSSIP_PORT}\"\njoin = [{join}]\nkey_file = \"pop.key\"\n\n\
-             [probe]\nsource_addresses = [\"{address}\"]\n{allow}\n\
+             [probe]\nsource_addresses = [\"{address}\"]\nallow = [\"{allow}\"]\n\n\
              [table]\npath = \"{table}\"\n\n\
              [admin]\nsocket = \"admin.sock\"\n\n\
              [origins]\nfiles = [{origins:?}]\n",
@@ -106,7 +105,7 @@ impl AgentDirs {
             },
             name = home.name,
             join = join.join(", "),
-            allow = self.probe_allow_line(),
+            allow = net::ORIGIN_NET,
             table = self.table_path(index).display(),
         );
         let mut config = self.base.clone();
@@ -117,7 +116,7 @@ impl AgentDirs {
         ] {
             packaged::merge_tables(&mut config, keys.parse()?);
         }
-        if self.pop.proxies.is_some() {
+        if self.pop.proxies {
             packaged::merge_tables(&mut config, self.proxy_config_toml(index).parse()?);
         }
         let more = self.pop.agent_toml.parse();
@@ -186,24 +185,6 @@ impl AgentDirs {
             net::ORIGIN_NET_V6,
             root.display()
         )
-    }
-
-    /// Returns the `probe.allow` line that permits the lab's origins, or an empty string if the
-    /// agent binary does not support that key.
-    fn probe_allow_line(&self) -> String {
-        let example = Command::new(&self.program)
-            .args(["config", "example"])
-            .output();
-        let knows = example.is_ok_and(|example| {
-            let text = String::from_utf8_lossy(&example.stdout).into_owned();
-            text.lines()
-                .any(|line| line.trim_start_matches("# ").starts_with("allow = "))
-        });
-        if knows {
-            format!("allow = [\"{}\"]\n", net::ORIGIN_NET)
-        } else {
-            String::new()
-        }
     }
 
     /// Changes the `node.name` of the agent `index`, so that it can duplicate another member's

@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use watchfire_testkit::ProxyProcess;
 
 use crate::action::OriginFailure;
 use crate::clock::{self, Micros};
-use crate::daemon::LabDaemon;
+use crate::daemon::{self, Priority};
 use crate::names::certificate::OriginCertificate;
 use crate::names::zone::NamedOrigins;
 use crate::net::{self, Namespaces, ORIGIN_PORT, ORIGIN_TLS_PORT, ORIGIN_TRAFFIC_PORT};
@@ -19,7 +20,7 @@ use crate::scenario::PopSpec;
 pub(crate) struct OriginServer {
     dir: PathBuf,
     namespace: String,
-    daemon: LabDaemon,
+    daemon: ProxyProcess,
     names: Option<NamedOrigins>,
     /// The current failure mode of each origin, or `None` if the origin is healthy.
     failing: Vec<Option<OriginFailure>>,
@@ -40,8 +41,6 @@ impl OriginServer {
         let dir = dir.join("origins-nginx");
         fs::create_dir_all(dir.join("set-0"))?;
         std::os::unix::fs::symlink("set-0", dir.join("bad"))?;
-        let conf = dir.join("nginx.conf");
-        fs::write(&conf, nginx_config(&dir, certificate.as_ref()))?;
         let namespace = net.origins_namespace();
         let rules = "table inet origins {\n\
                      set silent4 { type ipv4_addr; }\nset refuse4 { type ipv4_addr; }\n\
@@ -51,15 +50,11 @@ impl OriginServer {
                      ip daddr @refuse4 meta l4proto tcp reject with tcp reset\n\
                      ip6 daddr @refuse6 meta l4proto tcp reject with tcp reset\n}\n}\n";
         net::apply_nft_rules(&namespace, rules)?;
-        let command = [
-            "nginx",
-            "-p",
-            &dir.to_string_lossy(),
-            "-c",
-            &conf.to_string_lossy(),
-        ];
+        let mut command = daemon::command(&namespace, Priority::Realtime, "nginx")?;
+        let config = nginx_config(&dir, certificate.as_ref());
+        let mut daemon = ProxyProcess::nginx_with(&mut command, &dir, &config)?;
         // nginx writes its pid file once it listens.
-        let daemon = LabDaemon::start(&namespace, &command, &dir.join("stderr"), || {
+        daemon.await_ready("write its pid file", || {
             fs::metadata(dir.join("nginx.pid")).is_ok_and(|meta| meta.len() > 0)
         })?;
         Ok(Self {

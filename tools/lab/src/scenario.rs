@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
+use watchfire_config::DEFAULT_TIMEOUT;
 
 use crate::action::{Action, Churn, FloodSource, OriginFailure};
 use crate::distance::DistanceSpec;
@@ -82,8 +83,9 @@ pub(crate) struct PopSpec {
     pub(crate) files: Option<usize>,
     /// The delay and the loss between the agents and the origins.
     pub(crate) distance: Option<DistanceSpec>,
-    /// The proxy that runs on each server.
-    pub(crate) proxies: Option<ProxyKind>,
+    /// Whether each server runs nginx with the Watchfire module, which reports failed requests.
+    #[serde(default)]
+    pub(crate) proxies: bool,
     /// The interval of all checks. It is required unless `packaged` is set.
     #[serde(default)]
     pub(crate) interval: Length,
@@ -125,16 +127,6 @@ pub(crate) struct PopSpec {
     /// such as "+2h".
     #[serde(default)]
     pub(crate) clocks: Vec<(Selection, String)>,
-}
-
-/// The proxy that runs on each server of the POP.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum ProxyKind {
-    /// nginx with the Watchfire module, which reports failed upstream requests to the agent.
-    Nginx,
-    /// HAProxy with its own health checks and without Watchfire.
-    Haproxy,
 }
 
 impl PopSpec {
@@ -199,8 +191,6 @@ impl PopSpec {
 
     /// Copies the timing from `[defaults]` of the agent configuration `example`.
     fn adopt_timing(&mut self, mut example: toml::Table) -> Result<()> {
-        /// The agent's timeout for a check that sets none.
-        const DEFAULT_TIMEOUT: Length = Length(Duration::from_secs(2));
         #[derive(Deserialize)]
         struct Timing {
             interval: Length,
@@ -212,7 +202,7 @@ impl PopSpec {
         let defaults = example.remove("defaults").context("the table is missing")?;
         let timing = Timing::deserialize(defaults)?;
         self.interval = timing.interval;
-        self.timeout = timing.timeout.unwrap_or(DEFAULT_TIMEOUT);
+        self.timeout = timing.timeout.unwrap_or(Length(DEFAULT_TIMEOUT));
         self.fast_interval = timing.fast_interval.unwrap_or(timing.interval);
         (self.rise, self.fall) = (timing.rise, timing.fall);
         Ok(())
@@ -227,7 +217,7 @@ impl PopSpec {
         if (self.names.is_some() || self.distance.is_some()) && self.layout != Layout::Shared {
             bail!("[pop.names] and [pop.distance] need pop.layout = \"shared\"");
         }
-        if self.proxies.is_some() && (self.names.is_some() || self.distance.is_some()) {
+        if self.proxies && (self.names.is_some() || self.distance.is_some()) {
             bail!("pop.proxies conflicts with [pop.names] and [pop.distance]: remove one of them");
         }
         self.names.iter().try_for_each(NamedOrigins::validate)?;
@@ -243,7 +233,7 @@ impl PopSpec {
             | Action::Provoke { .. }
             | Action::Capture { .. }
             | Action::Counters
-                if self.proxies.is_none() =>
+                if !self.proxies =>
             {
                 bail!("the steps for client traffic need proxies: set pop.proxies");
             }
@@ -292,7 +282,7 @@ const fn default_seeds() -> usize {
 #[derive(Clone, Debug)]
 pub(crate) struct ScenarioStep {
     /// The prefix of the step's metrics. The default is the value of the `do` key.
-    pub(crate) name: Option<String>,
+    pub(crate) name: String,
     /// The action that the step performs.
     pub(crate) act: Action,
 }
@@ -302,12 +292,11 @@ impl<'de> Deserialize<'de> for ScenarioStep {
     /// would accept unknown keys.
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let mut table = toml::Table::deserialize(from)?;
-        let name = match table.remove("name") {
-            None => None,
-            Some(toml::Value::String(name)) => Some(name),
-            Some(_) => return Err(serde::de::Error::custom("a step's name is a text")),
-        };
+        let name = table.remove("name").or_else(|| table.get("do").cloned());
         let act = Action::deserialize(table).map_err(serde::de::Error::custom)?;
+        let Some(toml::Value::String(name)) = name else {
+            return Err(serde::de::Error::custom("a step's name must be a string"));
+        };
         Ok(Self { name, act })
     }
 }
@@ -332,7 +321,7 @@ impl Scenario {
             .with_context(|| format!("in {}", path.display()))
     }
 
-    /// Adds the default opening and the default bounds, unless the scenario runs no agent.
+    /// Adds the default opening and the default bounds.
     fn add_defaults(mut self) -> Result<Self> {
         let has_step =
             |is_wanted: fn(&Action) -> bool| self.steps.iter().any(|step| is_wanted(&step.act));
@@ -340,8 +329,6 @@ impl Scenario {
             if self.opening_within.is_some() {
                 bail!("opening_within has no effect beside a `start` step: remove one of them");
             }
-        } else if self.pop.proxies == Some(ProxyKind::Haproxy) {
-            return Ok(self);
         } else {
             let within = self.opening_within.as_deref().unwrap_or("60s");
             let wait = |until| {
@@ -509,7 +496,7 @@ mod tests {
         let names = |keys: &str| format!("packaged = true\nnames = {{ {keys} }}");
         let valid = names("forms = ['a'], ttl = '5s'");
         assert!(parse_scenario_with(&valid, "{ do = 'queries', ttls = 2 }").is_ok());
-        let proxies = "packaged = true\nproxies = 'nginx'";
+        let proxies = "packaged = true\nproxies = true";
         let lossy = "packaged = true\ndistance = { round_trip = '1s', loss_percent = 101 }";
         for (keys, steps, cause) in [
             ("", "", "pop.interval is missing"),
@@ -556,7 +543,9 @@ mod tests {
             )
         };
         let read = |text: String| Scenario::parse(&text, Path::new("x.toml"));
-        assert!(read(text("", "")).is_ok());
+        assert_eq!(read(text("", "")).unwrap().steps[0].name, "l");
+        let unnamed = text("", "").replace("name = \"l\"", "");
+        assert_eq!(read(unnamed).unwrap().steps[0].name, "loss");
         assert!(read(text("surprise = 1", "")).is_err());
         assert!(read(text("", "surprise = 1")).is_err());
     }

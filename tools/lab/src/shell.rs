@@ -10,7 +10,6 @@ const PACKAGES: &[(&str, &str)] = &[
     ("nft", "nftables"),
     ("ip", "iproute2"),
     ("nginx", "nginx-light"),
-    ("haproxy", "haproxy"),
     ("curl", "curl"),
     ("unbound", "unbound"),
     ("openssl", "openssl"),

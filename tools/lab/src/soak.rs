@@ -194,7 +194,7 @@ fn wait_for_convergence(lab: &mut Lab) -> Result<bool> {
 
 fn named_step(name: &str, act: Action) -> ScenarioStep {
     ScenarioStep {
-        name: Some(name.to_owned()),
+        name: name.to_owned(),
         act,
     }
 }

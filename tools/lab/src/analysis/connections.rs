@@ -6,7 +6,7 @@ use crate::clock::Micros;
 /// The connection event that a packet captured between the POP and an origin represents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PacketKind {
-    /// An agent, or a proxy's built-in health checker, opens a connection to probe an origin.
+    /// An agent opens a connection to probe an origin.
     Probe,
     /// An origin refuses a probe, or responds to it with 503.
     FailedProbe,

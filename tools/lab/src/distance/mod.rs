@@ -11,9 +11,10 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 use serde::Deserialize;
+use watchfire_testkit::ProxyProcess;
 
 use self::echo::EchoMeter;
-use crate::daemon::LabDaemon;
+use crate::daemon::{self, Priority};
 use crate::net::{self, Namespaces};
 use crate::values::Length;
 use crate::{clock, shell};
@@ -54,7 +55,7 @@ impl DistanceSpec {
 /// both throughout the run.
 pub(crate) struct DistantPath {
     pub(crate) meter: EchoMeter,
-    delay_line: LabDaemon,
+    delay_line: ProxyProcess,
 }
 
 impl DistantPath {
@@ -69,12 +70,12 @@ impl DistantPath {
             std::process::id(),
             clock::to_micros(spec.round_trip.0)
         );
-        let delay_line = LabDaemon::start(
-            &router,
-            &["socat", &device, &program],
-            &dir.join("delay.log"),
-            || net::run_ip_batch(&router, &format!("link set {DEVICE} up\n")).is_ok(),
-        )?;
+        let mut command = daemon::command(&router, Priority::Realtime, "socat")?;
+        command.args([device, program]);
+        let mut delay_line = ProxyProcess::spawn(&mut command, dir.join("delay.log"))?;
+        delay_line.await_ready("create its device", || {
+            net::run_ip_batch(&router, &format!("link set {DEVICE} up\n")).is_ok()
+        })?;
         divert_replies(net)?;
         drop_packets(net, spec.loss_percent)?;
         Ok(Self {

@@ -8,9 +8,10 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use watchfire_testkit::ProxyProcess;
 
 use super::zone::{DOMAIN, NamedOrigins};
-use crate::daemon::LabDaemon;
+use crate::daemon::{self, Priority};
 use crate::net::Namespaces;
 
 /// The address at which the agents reach the resolver.
@@ -18,7 +19,7 @@ pub(crate) const NAMESERVER: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 /// A running Unbound process, which serves as the agents' DNS resolver.
 pub(crate) struct PopResolver {
-    daemon: LabDaemon,
+    daemon: ProxyProcess,
     log: PathBuf,
 }
 
@@ -37,8 +38,9 @@ impl PopResolver {
         let conf = dir.join("unbound.conf");
         fs::write(&conf, unbound_config(&dir))?;
         let log = dir.join("queries.log");
-        let command = ["unbound", "-d", "-c", &conf.to_string_lossy()];
-        let daemon = LabDaemon::start(&net.hub_namespace(), &command, &dir.join("stderr"), || {
+        let mut command = daemon::command(&net.hub_namespace(), Priority::Realtime, "unbound")?;
+        let mut daemon = ProxyProcess::spawn(command.arg("-dc").arg(conf), dir.join("stderr"))?;
+        daemon.await_ready("start its service", || {
             fs::read_to_string(&log).is_ok_and(|text| text.contains("start of service"))
         })?;
         Ok(Self { daemon, log })

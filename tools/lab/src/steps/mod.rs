@@ -89,10 +89,7 @@ const STALL_EXTENSION_FACTOR: usize = 3;
 /// Fails if the lab cannot perform the action. A failure of the agents is recorded as a metric
 /// instead.
 pub(crate) fn run_step(lab: &mut Lab, step: &ScenarioStep) -> Result<()> {
-    let name = step
-        .name
-        .as_deref()
-        .unwrap_or_else(|| action_name(&step.act));
+    let name = &step.name;
     let (from, started) = (lab.last_action_at, clock::now());
     perform_action(lab, name, &step.act)?;
     lab.previous_step_at = started;
@@ -188,47 +185,5 @@ fn perform_action(lab: &mut Lab, name: &str, act: &Action) -> Result<()> {
             length,
             from,
         } => flood::flood_agents(lab, name, (*kind, *from), *per_s, agents, *length),
-    }
-}
-
-/// Returns the value of the `do` key that selects `act` in a scenario file.
-const fn action_name(act: &Action) -> &'static str {
-    match act {
-        Action::Start { .. } => "start",
-        Action::Wait { .. } => "wait",
-        Action::Sleep { .. } => "sleep",
-        Action::Measure { .. } => "measure",
-        Action::Queries { .. } => "queries",
-        Action::Coverage { .. } => "coverage",
-        Action::Kill { .. } => "kill",
-        Action::Crashes { .. } => "crashes",
-        Action::Fell { .. } => "fell",
-        Action::Leave { .. } => "leave",
-        Action::Program { .. } => "program",
-        Action::Rolling { .. } => "rolling",
-        Action::Freeze { .. } => "freeze",
-        Action::Flip(_) => "flip",
-        Action::Churn(_) => "churn",
-        Action::Traffic { .. } => "traffic",
-        Action::Trials(_) => "trials",
-        Action::Provoke { .. } => "provoke",
-        Action::Capture { .. } => "capture",
-        Action::Counters => "counters",
-        Action::Override { .. } => "override",
-        Action::Kept { .. } => "kept",
-        Action::Heal { .. } => "heal",
-        Action::Loss { .. } => "loss",
-        Action::Uplink { .. } => "uplink",
-        Action::Cut { .. } => "cut",
-        Action::Mend => "mend",
-        Action::Relay { .. } => "relay",
-        Action::Busy { .. } => "busy",
-        Action::Throttle { .. } => "throttle",
-        Action::Configure { .. } => "configure",
-        Action::Reload { .. } => "reload",
-        Action::Keys { .. } => "keys",
-        Action::Flood { .. } => "flood",
-        Action::Twin { .. } => "twin",
-        Action::Fill { .. } => "fill",
     }
 }

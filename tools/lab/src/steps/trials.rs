@@ -15,8 +15,7 @@ use crate::lab::{Lab, Wait};
 use crate::observe::OriginState;
 use crate::proxies::POOL_SIZE;
 
-/// How long failed proxy requests are still counted after the last injected origin failure. HAProxy
-/// needs up to three intervals of 2 s to detect a failure.
+/// How long failed proxy requests are still counted after the last injected origin failure.
 const TAIL: Duration = Duration::from_secs(8);
 
 /// The measured values of each metric, keyed by metric name.
@@ -36,21 +35,19 @@ pub(super) fn run_trials(lab: &mut Lab, name: &str, trials: &Trials) -> Result<(
             lab.log(format!("o{origin}: discarded because the machine stalled"));
             continue;
         }
-        if !lab.agents.running_indices().is_empty() {
-            let mut packets = lab.proxies()?.capture.packets_in_span(span)?;
-            packets.retain(|it| it.origin == origin);
-            match (down_at, first_failed_try(&packets)) {
-                (None, _) => missed += 1,
-                (Some(_), None) => {
-                    lab.log(format!("o{origin}: discarded because a probe failed first"));
-                    probed_first += 1;
-                    continue;
-                }
-                (Some(down_at), Some(first)) => {
-                    let took = milliseconds_between(first, down_at);
-                    lab.log(format!("o{origin} ({how:?}): Down after {took:.0} ms"));
-                    add_sample(&mut samples, how, "from_request_ms", took);
-                }
+        let mut packets = lab.proxies()?.capture.packets_in_span(span)?;
+        packets.retain(|it| it.origin == origin);
+        match (down_at, first_failed_try(&packets)) {
+            (None, _) => missed += 1,
+            (Some(_), None) => {
+                lab.log(format!("o{origin}: discarded because a probe failed first"));
+                probed_first += 1;
+                continue;
+            }
+            (Some(down_at), Some(first)) => {
+                let took = milliseconds_between(first, down_at);
+                lab.log(format!("o{origin} ({how:?}): Down after {took:.0} ms"));
+                add_sample(&mut samples, how, "from_request_ms", took);
             }
         }
         counted += 1;
