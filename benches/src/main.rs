@@ -4,20 +4,22 @@
 mod agent;
 mod core_micro;
 mod memory;
+mod nginx_origin;
 mod probe;
 mod progress;
 mod table;
 mod tls;
 
-use std::error::Error;
 use std::process::ExitCode;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const USAGE: &str = "\
 usage: watchfire-benches <agent|memory|probe|tls|table|core> [options]
 
   agent  Measure the throughput and cost of `watchfire run`, beside HAProxy
   memory Measure the memory per origin in a POP, before and after reloads
-  probe  Compare the probe engine with a minimal io_uring loop and with HAProxy
+  probe  Compare the probe engine with a minimal io_uring loop
   tls    Measure full TLS handshakes and session resumption in `watchfire run`
   table  Compare table lookups with hash maps and with nginx's shared dictionary
   core   Measure replication, ownership and the probe history
@@ -28,7 +30,7 @@ For reliable results, build with --release and run on an otherwise idle machine.
 fn main() -> ExitCode {
     let mut args = std::env::args().skip(1);
     let subcommand = args.next().unwrap_or_default();
-    let result: Result<(), Box<dyn Error>> = match subcommand.as_str() {
+    let result = match subcommand.as_str() {
         "agent" => agent::run(args),
         "probe" => probe::run(args),
         // `probe` uses these internal subcommands to start its helper processes.

@@ -3,7 +3,6 @@
 //! The benchmark reads the agents' anonymous resident memory from `/proc`, so the result includes
 //! allocator overhead and fragmentation. The table is shared memory and is not included.
 
-use std::error::Error;
 use std::fmt::Write as _;
 use std::fs;
 use std::net::Ipv4Addr;
@@ -20,9 +19,7 @@ use watchfire_testkit::AgentProcess;
 
 use crate::probe::farm::FarmProcess;
 use crate::probe::room;
-use crate::progress;
-
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
+use crate::{Result, progress};
 
 const FIRST_ORIGIN: Ipv4Addr = Ipv4Addr::new(127, 16, 0, 1);
 /// The agents' gossip port. It is below the ephemeral range, so no probe uses it.

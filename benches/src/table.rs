@@ -7,7 +7,6 @@
 mod nginx;
 
 use std::collections::HashMap;
-use std::error::Error;
 use std::hint::black_box;
 use std::path::Path;
 use std::sync::RwLock;
@@ -19,7 +18,7 @@ use watchfire_table::{Entry, Lookup, Reader, TableVerdict, Writer, WriterOptions
 use watchfire_testkit::SeededRng;
 use watchfire_wire::{Actor, Cause, NodeId};
 
-use crate::progress;
+use crate::{Result, progress};
 
 /// The number of lookups in one timed batch.
 const BATCH: usize = 1 << 18;
@@ -60,7 +59,7 @@ struct Options {
 /// # Errors
 /// Fails if there is not enough shared memory for the table, or if `--peers` is set and nginx is
 /// unavailable.
-pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<(), Box<dyn Error>> {
+pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<()> {
     let args = std::iter::once("table".to_owned()).chain(args);
     let options = Options::try_parse_from(args).unwrap_or_else(|error| error.exit());
     let folder = tempfile::Builder::new()
@@ -140,7 +139,7 @@ struct Maps {
 }
 
 impl Bench {
-    fn new(path: &Path, names: usize) -> Result<Self, Box<dyn Error>> {
+    fn new(path: &Path, names: usize) -> Result<Self> {
         let mut options = WriterOptions::new(actor(), "bench");
         options.capacity = names;
         let mut writer = Writer::open(path, &options, monotonic_ns())?;
@@ -280,7 +279,7 @@ struct TornReadCounts {
 
 /// Performs `reads` table lookups while another thread writes at full speed, and counts the torn
 /// reads. All fields of an entry are derived from one number, so a torn entry is detectable.
-fn hunt_torn(path: &Path, reads: u64) -> Result<TornReadCounts, Box<dyn Error>> {
+fn hunt_torn(path: &Path, reads: u64) -> Result<TornReadCounts> {
     let mut writer = Writer::open(path, &WriterOptions::new(actor(), "bench"), monotonic_ns())?;
     for n in 0..HUNTED {
         writer.set(&name(n as usize), &entry(n))?;

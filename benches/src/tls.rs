@@ -2,7 +2,6 @@
 //! that an intermediate CA has issued. All CPU times are those of the whole agent process.
 
 use std::collections::HashMap;
-use std::error::Error;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -15,16 +14,14 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use watchfire_testkit::{AgentProcess, ProxyProcess, nginx_config};
+use watchfire_testkit::AgentProcess;
 
+use crate::nginx_origin::NginxOrigin;
 use crate::probe::pairs::median;
 use crate::probe::room;
-use crate::progress;
-
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
+use crate::{Result, progress};
 
 const PORT: u16 = 8443;
 /// The address of the first origin.
@@ -171,15 +168,15 @@ fn measure_cpu_us(
 ) -> Result<f64> {
     let checks = origins.certificates;
     let mut agent = Agent::start(binary, kind, checks, origins)?;
-    let warm = agent.connections()? + 2 * u64::from(checks);
-    while agent.connections()? < warm {
+    let warm = count_connections()? + 2 * u64::from(checks);
+    while count_connections()? < warm {
         agent.wait()?;
     }
     origins.take_requests()?;
-    let (cpu_before, connections_before) = (agent.cpu_us()?, agent.connections()?);
+    let (cpu_before, connections_before) = (agent.cpu_us()?, count_connections()?);
     sleep(window);
     let cpu_us = agent.cpu_us()? - cpu_before;
-    let probes = (agent.connections()? - connections_before) as f64;
+    let probes = (count_connections()? - connections_before) as f64;
     let requests = origins.take_requests()?;
     // A probe that fails early is cheap, so nginx must confirm the handshakes.
     let completed = match kind {
@@ -265,7 +262,7 @@ impl Agent {
         // The agent's table must be on a tmpfs.
         let folder = tempfile::tempdir_in("/dev/shm")?;
         fs::copy(
-            origins.folder.path().join("root.pem"),
+            origins.nginx.root_certificate(),
             folder.path().join("root.pem"),
         )?;
         let config = "[node]\nname = 'bench'\nstate_dir = 'state'\n\
@@ -314,15 +311,6 @@ impl Agent {
         Ok(Duration::from(clock.now()?).as_secs_f64() * 1e6)
     }
 
-    /// Returns the number of outgoing TCP connections in the network namespace so far.
-    fn connections(&self) -> Result<u64> {
-        let snmp = fs::read_to_string("/proc/thread-self/net/snmp")?;
-        let mut rows = snmp.lines().filter(|line| line.starts_with("Tcp:"));
-        let [names, values] = [(); 2].map(|()| rows.next().unwrap_or_default().split(' '));
-        let opens = names.zip(values).find(|(name, _)| *name == "ActiveOpens");
-        Ok(opens.ok_or("/proc/net/snmp lacks ActiveOpens")?.1.parse()?)
-    }
-
     fn resident_kb(&self) -> Result<f64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.id()))?;
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -340,20 +328,17 @@ struct Request {
 
 /// nginx with one virtual server for each certificate.
 struct Origins {
-    _process: ProxyProcess,
+    nginx: NginxOrigin,
     certificates: u32,
     /// The probe rate that the generated checks produce, in probes per second.
     rate: u32,
     log: BufReader<File>,
     /// The part of a log line that nginx has written so far.
     line: String,
-    folder: TempDir,
 }
 
 impl Origins {
     fn start(options: &Options) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        write_certificates(folder.path(), options.certificates)?;
         let mut http = format!(
             "log_format tls '$ssl_session_reused $ssl_server_name';\n\
              access_log access.log tls buffer=64k flush=50ms;\n\
@@ -369,20 +354,15 @@ impl Origins {
                  ssl_certificate {site}.pem; ssl_certificate_key {site}.key; return 200 ok; }}"
             )?;
         }
-        let config = nginx_config(
-            "worker_rlimit_nofile 8400;",
-            "worker_connections 8192;",
-            &http,
-        );
-        let mut process = ProxyProcess::nginx(folder.path(), &config)?;
-        process.await_port(PORT)?;
+        let main = "worker_rlimit_nofile 8400;";
+        let mut nginx = NginxOrigin::start(options.certificates, main, 8_192, &http)?;
+        nginx.process.await_port(PORT)?;
         Ok(Self {
-            _process: process,
             certificates: options.certificates,
             rate: options.rate,
-            log: BufReader::new(File::open(folder.path().join("access.log"))?),
+            log: BufReader::new(File::open(nginx.folder.path().join("access.log"))?),
             line: String::new(),
-            folder,
+            nginx,
         })
     }
 
@@ -432,28 +412,9 @@ impl Origins {
     }
 }
 
-/// Writes `root.pem`, and for each site a key and a chain that includes the intermediate CA.
-pub(crate) fn write_certificates(folder: &Path, count: u32) -> Result<()> {
-    let authority = |name: &str| {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params
-    };
-    let generate_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
-    let root = CertifiedIssuer::self_signed(authority("Root"), generate_key()?)?;
-    let issuer = CertifiedIssuer::signed_by(authority("Intermediate"), generate_key()?, &root)?;
-    fs::write(folder.join("root.pem"), root.pem())?;
-    for site in 0..count {
-        let name = format!("*.site{site}.test");
-        let mut params = CertificateParams::new([name.clone()])?;
-        params.distinguished_name.push(DnType::CommonName, name);
-        let key = generate_key()?;
-        let chain = params.signed_by(&key, &issuer)?.pem() + &issuer.pem();
-        fs::write(folder.join(format!("{site}.pem")), chain)?;
-        fs::write(folder.join(format!("{site}.key")), key.serialize_pem())?;
-    }
-    Ok(())
+/// Returns the number of outgoing TCP connections in the network namespace so far.
+fn count_connections() -> Result<u64> {
+    Ok(watchfire_origin::KernelCounts::read()?.asked)
 }
 
 fn round(figure: f64) -> f64 {

@@ -11,12 +11,12 @@ use super::Result;
 use super::cost::{add_medians, cpu_ratio, measure_agent};
 use super::kind::Kind;
 use super::metrics::fetch_text;
-use super::nginx::SERVER_NAME;
 use super::origins::Origins;
 use super::process::AgentConfig;
 use super::report::{Report, Target};
 use super::testbed::Testbed;
 use super::window::{SAMPLE_INTERVAL, Window};
+use crate::nginx_origin::SERVER_NAME;
 use crate::progress;
 
 const ADMIN_PORT: u16 = 950;

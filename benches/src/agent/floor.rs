@@ -12,10 +12,10 @@ use watchfire_probe_core::limits::{GATHERED, GRIDS_US};
 use super::Result;
 use super::floor_tls::Https;
 use super::kind::Kind;
-use super::nginx::SERVER_NAME;
 use super::origins::Origins;
 use super::testbed::Testbed;
 use super::window::Window;
+use crate::nginx_origin::SERVER_NAME;
 use crate::progress;
 
 /// The time in which every target gets a session or a connection.
@@ -34,7 +34,11 @@ pub(super) fn measure(
     let mut protocol: Box<dyn Protocol + Send> = match origins.root_certificate() {
         _ if kind == Kind::GrpcReuse => return Ok(None),
         _ if kind == Kind::Tcp => Box::new(HalfOpen),
-        Some(root) => Box::new(Https::new(Http::new(kind), &root, kind == Kind::Https)?),
+        Some(root) => Box::new(Https::new(
+            Box::new(Http::new(kind)),
+            &root,
+            kind == Kind::Https,
+        )?),
         None => Box::new(Http::new(kind)),
     };
     let targets = Vec::from_iter((0..checks).map(|origin| origins.address(origin)));
@@ -81,8 +85,8 @@ impl Protocol for HalfOpen {
 }
 
 /// A fixed request, whose response nginx sends in one piece.
-pub(super) struct Http {
-    pub(super) request: Vec<u8>,
+struct Http {
+    request: Vec<u8>,
 }
 
 impl Http {

@@ -22,12 +22,12 @@ use rustls::{
 use watchfire_floor::{IN_FLIGHT_MAX, Protocol};
 
 use super::Result;
-use super::floor::Http;
-use super::nginx::SERVER_NAME;
+use crate::nginx_origin::SERVER_NAME;
 
 /// HTTP over TLS 1.3.
 pub(super) struct Https {
-    http: Http,
+    http: Box<dyn Protocol + Send>,
+    request: Vec<u8>,
     config: Arc<ClientConfig>,
     tickets: Arc<Tickets>,
     /// The connection of each slot, and whether it offered a ticket.
@@ -35,8 +35,15 @@ pub(super) struct Https {
 }
 
 impl Https {
-    /// Creates a client that trusts the certificate in the file `root`.
-    pub(super) fn new(http: Http, root: &Path, resumes: bool) -> Result<Self> {
+    /// Creates a client that trusts the certificate in the file `root`. `http` must have one fixed
+    /// request.
+    pub(super) fn new(
+        mut http: Box<dyn Protocol + Send>,
+        root: &Path,
+        resumes: bool,
+    ) -> Result<Self> {
+        let mut request = Vec::new();
+        http.start(0, true, &mut request)?;
         let provider = Arc::new(build_provider());
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(root)?)?;
@@ -58,6 +65,7 @@ impl Https {
         };
         Ok(Self {
             http,
+            request,
             config: Arc::new(config),
             tickets,
             connections: Vec::new(),
@@ -91,7 +99,7 @@ impl Protocol for Https {
         }
         let (tls, _) = &mut self.connections[slot];
         // rustls holds the request back until the handshake is complete.
-        tls.writer().write_all(&self.http.request)?;
+        tls.writer().write_all(&self.request)?;
         flush(tls, out)
     }
 

@@ -1,21 +1,25 @@
 //! Runs HAProxy's own health checks against the origins of the agent benchmarks.
 
 use std::fmt::Write as _;
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use watchfire_testkit::program;
+use tempfile::TempDir;
+use watchfire_testkit::{ProxyProcess, program};
 
 use super::Result;
 use super::kind::Kind;
-use super::nginx::SERVER_NAME;
 use super::origins::Origins;
 use super::testbed::{Testbed, run_to_end};
 use super::window::Window;
-use crate::probe::haproxy::{HTTP_CHECK, HaProxy};
+use crate::nginx_origin::SERVER_NAME;
 use crate::progress;
 
 const INTERVAL_MS: u32 = 1_000;
+/// The number of servers in one backend. HAProxy's start-up time is quadratic in this number.
+const BACKEND_SERVERS: u32 = 500;
 const HAPROXY_START_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time from HAProxy's first check until every server has a session or a connection.
 const HAPROXY_WARM_UP: Duration = Duration::from_millis(2_500);
@@ -48,7 +52,7 @@ fn build_defaults(origins: &Origins) -> Result<String> {
     let kind = origins.kind;
     let mut lines = match kind {
         Kind::Tcp => String::new(),
-        _ => HTTP_CHECK.to_owned(),
+        _ => " option httpchk GET /health\n".to_owned(),
     };
     if let Some(root) = origins.root_certificate() {
         writeln!(
@@ -78,31 +82,84 @@ fn build_defaults(origins: &Origins) -> Result<String> {
     Ok(lines)
 }
 
+/// A running HAProxy process, which is stopped when this value is dropped.
+pub(super) struct HaProxy {
+    process: ProxyProcess,
+    folder: TempDir,
+}
+
+impl HaProxy {
+    /// Starts HAProxy with one thread on the prober's core. It checks the first `servers` origins.
+    fn start(testbed: &Testbed, origins: &Origins, servers: u32) -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let stats = folder.path().join("stats");
+        // HAProxy reserves a file descriptor per server. `maxconn` and `no strict-limits` let it
+        // start with more servers than the limit on open files.
+        let mut config = format!(
+            "global\n quiet\n nbthread 1\n maxconn 100\n no strict-limits\n spread-checks 20\n \
+             stats socket {}\ndefaults\n mode tcp\n timeout connect 5s\n timeout server 5s\n \
+             timeout client 5s\n timeout check 2s\n",
+            stats.display()
+        );
+        config.push_str(&build_defaults(origins)?);
+        // HAProxy 3.2 would otherwise use the slower P-384, and it ignores `curves` in `default-server`.
+        let has_curves = origins.kind.uses_tls() && has_server_keyword("curves")?;
+        let options = if has_curves { "curves X25519" } else { "" };
+        for index in 0..servers {
+            if index % BACKEND_SERVERS == 0 {
+                writeln!(config, "backend farm{index}")?;
+            }
+            let address = origins.address(index);
+            // HAProxy counts the interval from the end of a check, so the response time is subtracted.
+            let interval_ms = INTERVAL_MS - origins.delay_ms(index);
+            writeln!(
+                config,
+                " server s{index} {address} check inter {interval_ms}ms {options}"
+            )?;
+        }
+        let process =
+            testbed.on_prober_core(|| ProxyProcess::haproxy(folder.path(), &config))??;
+        Ok(Self { process, folder })
+    }
+
+    /// Fails unless every server's last check has passed and no check has ever failed.
+    pub(super) fn ensure_checks_pass(&self) -> Result<()> {
+        let mut socket = UnixStream::connect(self.folder.path().join("stats"))?;
+        socket.write_all(b"show stat -1 4 -1\n")?;
+        let mut csv = String::new();
+        socket.read_to_string(&mut csv)?;
+        let mut rows = csv
+            .trim()
+            .lines()
+            .map(|line| Vec::from_iter(line.split(',')));
+        let header = rows.next().unwrap_or_default();
+        let column = |name| (header.iter().position(|it| *it == name)).ok_or("unknown statistics");
+        let (status, failures) = (column("check_status")?, column("chkfail")?);
+        match rows.find(|row| !row[status].ends_with("OK") || row[failures] != "0") {
+            Some(row) => Err(format!(
+                "the measurement is invalid because HAProxy's check of {} has the status {} and {} \
+                 failures; use an idle machine or a lower --rate-percent",
+                row[1], row[status], row[failures]
+            )
+            .into()),
+            None => Ok(()),
+        }
+    }
+}
+
 /// Starts HAProxy with `servers` servers, each checked once per second, and measures it.
 pub(super) fn measure(
     testbed: &Testbed,
     origins: &mut Origins,
     servers: u32,
 ) -> Result<(HaProxy, Window)> {
-    // HAProxy counts the interval from the end of a check, so the response time is subtracted.
-    let checks = (0..servers).map(|origin| {
-        (
-            origins.address(origin),
-            INTERVAL_MS - origins.delay_ms(origin),
-        )
-    });
-    let defaults = build_defaults(origins)?;
-    // HAProxy 3.2 would otherwise use the slower P-384, and it ignores `curves` in `default-server`.
-    let has_curves = origins.kind.uses_tls() && has_server_keyword("curves")?;
-    let options = if has_curves { "curves X25519" } else { "" };
-    let mut haproxy =
-        testbed.on_prober_core(|| HaProxy::with_checks(&defaults, options, checks))??;
+    let mut haproxy = HaProxy::start(testbed, origins, servers)?;
     let started = Instant::now();
     let poll = Duration::from_millis(100);
     // Delayed probes of the previous process must not count as the first checks.
     std::thread::sleep(Duration::from_millis(300));
-    while Window::measure_for(origins, haproxy.pid(), poll)?.rate == 0.0 {
-        haproxy.ensure_running()?;
+    while Window::measure_for(origins, haproxy.process.pid(), poll)?.rate == 0.0 {
+        haproxy.process.ensure_running()?;
         if started.elapsed() > HAPROXY_START_TIMEOUT {
             return Err(format!(
                 "HAProxy did not load {servers} servers within {HAPROXY_START_TIMEOUT:?}; \
@@ -112,8 +169,8 @@ pub(super) fn measure(
         }
     }
     std::thread::sleep(HAPROXY_WARM_UP);
-    let window = Window::measure_alone(origins, haproxy.pid(), testbed.window())?;
-    haproxy.ensure_running()?;
+    let window = Window::measure_alone(origins, haproxy.process.pid(), testbed.window())?;
+    haproxy.process.ensure_running()?;
     let kind = origins.kind.word();
     progress::log(format_args!(
         "{kind} HAProxy, offered {servers}/s: {window}"

@@ -23,19 +23,16 @@ mod sweep;
 mod testbed;
 mod window;
 
-use std::error::Error;
 use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-use crate::progress;
+use crate::{Result, progress};
 use capacity::Capacities;
 use kind::Kind;
 use origins::Latency;
 use report::Report;
 use testbed::Testbed;
-
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// Benchmark `watchfire run` on one core against test origins on another core.
 ///

@@ -1,35 +1,25 @@
 //! Runs nginx as the origin behind a link, and of HTTPS checks and reused connections on loopback.
 
 use std::fs;
-use std::path::PathBuf;
-
-use tempfile::TempDir;
-use watchfire_testkit::{ProxyProcess, nginx_config};
 
 use super::Result;
 use super::kind::Kind;
 use super::metrics::fetch_text;
-use crate::tls::write_certificates;
+use crate::nginx_origin::NginxOrigin;
 
 pub(super) const PORT: u16 = 443;
 const STATUS_PORT: u16 = 949;
-/// A name that the origin's certificate covers.
-pub(super) const SERVER_NAME: &str = "origin.site0.test";
 /// A gRPC message with the status `SERVING`.
 const SERVING: &[u8] = b"\0\0\0\0\x02\x08\x01";
 
 /// One nginx process on the calling thread's core, with TLS 1.3 and a P-256 certificate.
 pub(super) struct Nginx {
-    process: ProxyProcess,
+    pub(super) origin: NginxOrigin,
     status_requests: u64,
-    folder: TempDir,
 }
 
 impl Nginx {
     pub(super) fn start(kind: Kind) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        write_certificates(folder.path(), 1)?;
-        fs::write(folder.path().join("serving"), SERVING)?;
         let protocol = match kind {
             Kind::GrpcReuse => "http2",
             _ if kind.uses_tls() => "ssl",
@@ -44,22 +34,13 @@ impl Nginx {
              location = /serving {{ default_type application/grpc; add_trailer grpc-status 0; }} }}\n\
              server {{ listen {STATUS_PORT}; location / {{ stub_status; }} }}"
         );
-        let config = nginx_config("master_process off;", "worker_connections 16000;", &http);
-        let mut process = ProxyProcess::nginx(folder.path(), &config)?;
-        process.await_port(STATUS_PORT)?;
+        let mut origin = NginxOrigin::start(1, "master_process off;", 16_000, &http)?;
+        fs::write(origin.folder.path().join("serving"), SERVING)?;
+        origin.process.await_port(STATUS_PORT)?;
         Ok(Self {
-            process,
+            origin,
             status_requests: 0,
-            folder,
         })
-    }
-
-    pub(super) fn pid(&self) -> u32 {
-        self.process.pid()
-    }
-
-    pub(super) fn root_certificate(&self) -> PathBuf {
-        self.folder.path().join("root.pem")
     }
 
     /// Returns the number of probes that nginx has received.

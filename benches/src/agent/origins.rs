@@ -133,7 +133,7 @@ impl Origins {
     pub(super) fn server_pid(&self) -> Option<u32> {
         match &self.server {
             Server::Farm(farm) => Some(farm.pid()),
-            Server::Nginx(nginx) => Some(nginx.pid()),
+            Server::Nginx(nginx) => Some(nginx.origin.process.pid()),
             Server::DelayedTcp(_) => None,
         }
     }
@@ -141,7 +141,7 @@ impl Origins {
     /// Returns the file with the root of the origins' certificate, if they use TLS.
     pub(super) fn root_certificate(&self) -> Option<PathBuf> {
         match &self.server {
-            Server::Nginx(nginx) if self.kind.uses_tls() => Some(nginx.root_certificate()),
+            Server::Nginx(nginx) if self.kind.uses_tls() => Some(nginx.origin.root_certificate()),
             _ => None,
         }
     }

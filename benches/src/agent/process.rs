@@ -15,10 +15,10 @@ use super::Result;
 use super::kind::Kind;
 use super::link::NETWORK;
 use super::metrics::Scrape;
-use super::nginx::SERVER_NAME;
 use super::origins::{Latency, Origins};
 use super::testbed::{Testbed, run_to_end};
 use super::window::{SAMPLE_INTERVAL, Window};
+use crate::nginx_origin::SERVER_NAME;
 use crate::progress;
 
 /// The maximum number of origins that an agent can load.

@@ -1,11 +1,12 @@
 //! The probers under comparison, their workload and their results.
 
-use std::error::Error;
 use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use watchfire_floor::{self as floor, FloorKind, FloorOptions};
 use watchfire_probe::{Backend, BenchPlan, BenchRate, Benchmark, CheckDraft};
+
+use crate::Result;
 
 /// The kind of check that a benchmark runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -55,11 +56,7 @@ pub(super) struct Instructions {
 }
 
 impl Contender {
-    pub(super) fn run(
-        self,
-        kind: BenchKind,
-        load: &Workload,
-    ) -> Result<ContenderRun, Box<dyn Error>> {
+    pub(super) fn run(self, kind: BenchKind, load: &Workload) -> Result<ContenderRun> {
         match self {
             Self::Floor => {
                 let report = floor::run(&FloorOptions {
@@ -101,7 +98,7 @@ impl Contender {
 }
 
 /// Runs the production probe engine at its maximum rate, in a closed loop.
-fn engine(kind: BenchKind, reuse: bool, load: &Workload) -> Result<ContenderRun, Box<dyn Error>> {
+fn engine(kind: BenchKind, reuse: bool, load: &Workload) -> Result<ContenderRun> {
     let result = Benchmark::measure(
         BenchPlan {
             specs: (load.targets.iter())

@@ -1,12 +1,13 @@
 //! Runs the origin farm in a separate process on its own core, so that its CPU time is not charged
 //! to the prober.
 
-use std::error::Error;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use watchfire_origin::{Farm, FarmOptions, Listen, OriginFault};
+
+use crate::Result;
 
 /// Address of the first origin.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 40, 0, 1);
@@ -29,7 +30,7 @@ impl Delays {
 
     /// Applies these response delays to `farm`, with one fault for each range of origins that have
     /// the same delay.
-    fn apply(self, farm: &Farm) -> Result<(), Box<dyn Error>> {
+    fn apply(self, farm: &Farm) -> Result<()> {
         let mut start = 0;
         for end in 1..=self.origins {
             if end == self.origins || self.of(end) != self.of(start) {
@@ -127,7 +128,7 @@ impl Drop for FarmProcess {
 ///
 /// Prints the listening port, and then answers each input line with the number of requests
 /// received. If a line contains the four fields of [`Delays`], those delays are applied first.
-pub(crate) fn serve(mut args: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
+pub(crate) fn serve(mut args: impl Iterator<Item = String>) -> Result<()> {
     let mut argument = || {
         args.next()
             .ok_or("usage: probe-farm COUNT CORE FIRST_ADDRESS")
@@ -149,7 +150,8 @@ pub(crate) fn serve(mut args: impl Iterator<Item = String>) -> Result<(), Box<dy
     println!("{}", address.port());
     for line in io::stdin().lines() {
         let line = line?;
-        let words: Result<Vec<u32>, _> = line.split_whitespace().map(str::parse).collect();
+        let words: std::result::Result<Vec<u32>, _> =
+            line.split_whitespace().map(str::parse).collect();
         if let &[origins, from_ms, to_ms, step_ms] = &*words? {
             let delays = Delays {
                 origins,

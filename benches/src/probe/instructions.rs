@@ -2,7 +2,6 @@
 //! Otherwise, callgrind counts the user-space instructions. An unavailable count is omitted, never
 //! estimated.
 
-use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -11,6 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, gettid};
 
 use super::contender::{BenchKind, Contender, Instructions, Workload};
+use crate::Result;
 
 /// A `perf stat` process that counts CPU instructions until `read` is called.
 pub(super) struct Watch {
@@ -64,7 +64,7 @@ pub(super) fn by_callgrind(contender: Contender, kind: BenchKind, load: &Workloa
 
 /// Runs one workload and prints the number of completed probes. This is the child process that
 /// [`by_callgrind`] starts.
-pub(crate) fn once(mut args: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
+pub(crate) fn once(mut args: impl Iterator<Item = String>) -> Result<()> {
     let mut word = || {
         args.next()
             .ok_or("usage: probe-once floor|engine|engine-reuse tcp|http MS FIRST COUNT IN_FLIGHT")

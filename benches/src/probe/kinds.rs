@@ -1,11 +1,8 @@
 //! Compares the cost of each check kind with a half-open TCP probe, at a fixed rate. The origin is
 //! nginx, except that minimal built-in servers answer gRPC and UDP, and the kernel answers ICMP.
 
-use std::error::Error;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,13 +10,13 @@ use watchfire_probe::{CheckDraft, Kind};
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::stream::tls::TlsOptions;
-use watchfire_testkit::{ProxyProcess, nginx_config};
 
 use super::datagrams::HERE;
 use super::pairs::{median, ratio};
 use super::report::BenchReport;
 use super::{datagrams, room, schedule};
-use crate::progress;
+use crate::nginx_origin::{NginxOrigin, SERVER_NAME};
+use crate::{Result, progress};
 
 /// The load in probes per second. It is typical of a busy agent, and every test server can sustain
 /// it.
@@ -39,20 +36,15 @@ type Row = (
 
 /// Measures the CPU time per probe of each check kind in turn, `rounds` times, and adds the medians
 /// to `report`.
-pub(super) fn measure(
-    report: &mut BenchReport,
-    core: usize,
-    rounds: usize,
-) -> Result<(), Box<dyn Error>> {
+pub(super) fn measure(report: &mut BenchReport, core: usize, rounds: usize) -> Result<()> {
     // The servers inherit the CPU affinity of this thread.
     room::pin(core + 1)?;
-    let folder = tempfile::tempdir()?;
-    let nginx = Nginx::start(folder.path())?;
+    let (nginx, addrs) = start_nginx()?;
     let grpc = serve_grpc()?;
     let datagrams = [datagrams::echo()?, datagrams::dns()?, datagrams::quic()?];
     room::pin(core)?;
-    let ca = std::fs::read_to_string(folder.path().join("ca.pem"))?;
-    let mut rows = rows(nginx.addrs, grpc, &ca);
+    let ca = std::fs::read_to_string(nginx.root_certificate())?;
+    let mut rows = rows(addrs, grpc, &ca);
     rows.extend(rows_by_datagrams(datagrams));
     let mut columns = vec![Vec::new(); rows.len()];
     for round in 1..=rounds {
@@ -134,11 +126,7 @@ fn rows_by_datagrams([echo, dns, quic]: [SocketAddr; 3]) -> Vec<Row> {
 }
 
 /// Builds and validates a check of `kind` for `addr` from the configuration `keys`.
-fn check(
-    kind: &str,
-    addr: SocketAddr,
-    keys: Vec<(&'static str, KeyValue)>,
-) -> Result<CheckDraft, Box<dyn Error>> {
+fn check(kind: &str, addr: SocketAddr, keys: Vec<(&'static str, KeyValue)>) -> Result<CheckDraft> {
     let mut keys = GivenKeys(keys);
     let read = Kind::read(kind, &mut keys, &addr).ok_or("no such kind")?;
     let (kind, in_tls) = read?;
@@ -146,7 +134,7 @@ fn check(
     let spec = CheckDraft {
         kind,
         tls: in_tls.then(|| TlsSpec {
-            server_name: "origin.test".to_owned(),
+            server_name: SERVER_NAME.to_owned(),
             verify: true,
             options: options.map(Arc::new),
         }),
@@ -168,56 +156,25 @@ impl Keys for GivenKeys {
     }
 }
 
-/// An nginx process that serves HTTP/1.1 and HTTP/2, with and without TLS. It is stopped when this
-/// value is dropped.
-struct Nginx {
-    _process: ProxyProcess,
-    /// The listening addresses for plain HTTP/1.1, plain HTTP/2, HTTPS and HTTP/2 over TLS, in that
-    /// order.
-    addrs: [SocketAddr; 4],
-}
-
-impl Nginx {
-    fn start(folder: &Path) -> Result<Self, Box<dyn Error>> {
-        let made = Command::new("sh")
-            .current_dir(folder)
-            .args(["-ec", CERTIFICATES])
-            .stderr(Stdio::null())
-            .status()?;
-        if !made.success() {
-            return Err("openssl made no certificates; install Debian's package openssl".into());
-        }
-        let mut addrs = [SocketAddr::from((HERE, 0)); 4];
-        let mut servers = String::new();
-        for (addr, flags) in addrs.iter_mut().zip(["", "http2", "ssl", "ssl http2"]) {
-            *addr = TcpListener::bind(*addr)?.local_addr()?;
-            servers.push_str(&format!(
-                "server {{ listen {addr} {flags} backlog=4096; location / {{ return 200 ok; }} }}\n"
-            ));
-        }
-        let http = format!(
-            "access_log off; keepalive_requests 1000000; keepalive_timeout 60;\n\
-             ssl_protocols TLSv1.3; ssl_certificate one.pem; ssl_certificate_key one.key;\n{servers}"
-        );
-        let config = nginx_config("", "worker_connections 4096;", &http);
-        let mut process = ProxyProcess::nginx(folder, &config)?;
-        process.await_addr(addrs[3])?;
-        Ok(Self {
-            _process: process,
-            addrs,
-        })
+/// Starts nginx, and returns it with its addresses for plain HTTP/1.1, plain HTTP/2, HTTPS and
+/// HTTP/2 over TLS.
+fn start_nginx() -> Result<(NginxOrigin, [SocketAddr; 4])> {
+    let mut addrs = [SocketAddr::from((HERE, 0)); 4];
+    let mut servers = String::new();
+    for (addr, flags) in addrs.iter_mut().zip(["", "http2", "ssl", "ssl http2"]) {
+        *addr = TcpListener::bind(*addr)?.local_addr()?;
+        servers.push_str(&format!(
+            "server {{ listen {addr} {flags} backlog=4096; location / {{ return 200 ok; }} }}\n"
+        ));
     }
+    let http = format!(
+        "access_log off; keepalive_requests 1000000; keepalive_timeout 60;\n\
+         ssl_protocols TLSv1.3; ssl_certificate 0.pem; ssl_certificate_key 0.key;\n{servers}"
+    );
+    let mut nginx = NginxOrigin::start(1, "", 4_096, &http)?;
+    nginx.process.await_addr(addrs[3])?;
+    Ok((nginx, addrs))
 }
-
-/// A shell script that creates a CA and a server certificate. The keys use P-256, like most of the
-/// web.
-const CERTIFICATES: &str = "\
-    key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
-    openssl req -x509 $key -keyout ca.key -out ca.pem -subj /CN=bench-ca -days 9
-    openssl req -new $key -keyout one.key -out one.csr -subj /CN=origin.test
-    printf 'subjectAltName=DNS:origin.test' > one.ext
-    openssl x509 -req -in one.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 9 \
-        -extfile one.ext -out one.pem";
 
 /// Starts a thread that answers every gRPC health check with the same HTTP/2 frames, and returns
 /// its address.

@@ -1,30 +1,26 @@
-//! Compares the probe engine with HAProxy and with the *floor*, a minimal loop that does the same
-//! kernel work. The probers run alternately on one core, against an origin farm on another core.
+//! Compares the probe engine with the *floor*, a minimal loop that does the same kernel work. The
+//! probers run alternately on one core, against an origin farm on another core.
 
 pub(crate) mod contender;
 mod datagrams;
 pub(crate) mod farm;
-pub(crate) mod haproxy;
 pub(crate) mod instructions;
 mod kinds;
 mod packets;
 pub(crate) mod pairs;
-mod pop_rate;
 mod report;
 pub(crate) mod room;
 mod schedule;
 
-use std::error::Error;
 use std::time::Duration;
 
 use clap::Parser;
 use serde_json::{Map, Value, json};
 use watchfire_origin::KernelCounts;
 
-use crate::progress;
+use crate::{Result, progress};
 use contender::{BenchKind, Contender, ContenderRun, Workload};
 use farm::FarmProcess;
-use haproxy::HaProxy;
 use instructions::Watch;
 use packets::PacketCounter;
 use pairs::{median, ratio};
@@ -34,9 +30,6 @@ use report::BenchReport;
 #[derive(Debug, Parser)]
 #[command(name = "watchfire-benches probe")]
 struct Options {
-    /// Also measure HAProxy
-    #[arg(long)]
-    peers: bool,
     /// Print the result as one JSON object on the last line
     #[arg(long)]
     json: bool,
@@ -56,9 +49,6 @@ struct Options {
     /// checks relative to 1,000
     #[arg(long)]
     schedule: bool,
-    /// Only compare the engine with HAProxy at 120 probes per second, a typical rate for one agent
-    #[arg(long)]
-    pop_rate: bool,
     /// Only measure the cost of each check kind relative to a half-open TCP probe
     #[arg(long)]
     kinds: bool,
@@ -74,9 +64,9 @@ struct Options {
 ///
 /// # Errors
 ///
-/// Fails if the origin farm, HAProxy or `io_uring` cannot be started. Also fails if probes of
+/// Fails if the origin farm or `io_uring` cannot be started. Also fails if probes of
 /// healthy origins fail, because that invalidates the measurement.
-pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
+pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     let name = "watchfire-benches probe".to_owned();
     let options = Options::parse_from(std::iter::once(name).chain(args));
     if room::cores() < 2 {
@@ -110,11 +100,6 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Erro
         bench.report.end(options.json);
         return Ok(());
     }
-    if options.pop_rate {
-        pop_rate::measure(&mut bench.report, options.core, options.rounds)?;
-        bench.report.end(options.json);
-        return Ok(());
-    }
     for kind in [BenchKind::Tcp, BenchKind::Http] {
         bench.against_floor(kind, &options, &mut farm)?;
     }
@@ -123,12 +108,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<(), Box<dyn Erro
         bench.schedule(options.rounds)?;
     }
     if own_room {
-        bench.packets(&options, &mut farm)?;
-    }
-    if options.peers {
-        for kind in [BenchKind::Tcp, BenchKind::Http] {
-            bench.against_haproxy(kind, &options, &mut farm)?;
-        }
+        bench.packets(&farm)?;
     }
     bench.report.end(options.json);
     Ok(())
@@ -147,7 +127,7 @@ impl Bench {
         kind: BenchKind,
         options: &Options,
         farm: &mut FarmProcess,
-    ) -> Result<(), Box<dyn Error>> {
+    ) -> Result<()> {
         let mut floors = Column::default();
         let mut engines = Column::default();
         // One unmeasured run of each prober warms up the caches, the slabs and the farm.
@@ -197,7 +177,7 @@ impl Bench {
 
     /// Compares the cost of HTTP probes on keep-alive connections and on new connections. The
     /// number of origins equals the concurrency limit, so that every connection can stay open.
-    fn reuse(&mut self, rounds: usize) -> Result<(), Box<dyn Error>> {
+    fn reuse(&mut self, rounds: usize) -> Result<()> {
         let mut new = Column::default();
         let mut kept = Column::default();
         let all = self.load.targets.clone();
@@ -213,28 +193,18 @@ impl Bench {
         Ok(())
     }
 
-    /// Measures the packets per connection of the probe engine and, with `--peers`, of HAProxy.
-    /// Counting packets costs CPU time, so it uses separate runs.
-    fn packets(&mut self, options: &Options, farm: &mut FarmProcess) -> Result<(), Box<dyn Error>> {
+    /// Measures the packets per connection of the probe engine. Counting packets costs CPU time, so
+    /// it uses separate runs.
+    fn packets(&mut self, farm: &FarmProcess) -> Result<()> {
         for kind in [BenchKind::Tcp, BenchKind::Http] {
-            let mut who = vec!["engine"];
-            who.extend(options.peers.then_some("haproxy"));
-            for who in who {
-                let packets = PacketCounter::count(farm.address(0).port())?;
-                if who == "engine" {
-                    self.turn(Contender::Engine, kind)?;
-                } else {
-                    watch_haproxy(kind, options, farm, PACKETS_RATE)?;
-                }
-                let counted = packets.read()?;
-                let each = |packets| Some(packets as f64 / counted.connections as f64);
-                let word = kind.word();
-                self.report
-                    .figure(&format!("{who}_{word}_packets_sent"), each(counted.to_farm));
-                self.report.figure(
-                    &format!("{who}_{word}_packets_received"),
-                    each(counted.from_farm),
-                );
+            let counter = PacketCounter::count(farm.address(0).port())?;
+            self.turn(Contender::Engine, kind)?;
+            let counted = counter.read()?;
+            for (direction, packets) in [("sent", counted.to_farm), ("received", counted.from_farm)]
+            {
+                let name = format!("engine_{}_packets_{direction}", kind.word());
+                let each = packets as f64 / counted.connections as f64;
+                self.report.figure(&name, Some(each));
             }
         }
         Ok(())
@@ -242,7 +212,7 @@ impl Bench {
 
     /// Measures the scheduling delay of TCP checks at half the maximum rate, and the cost of
     /// 100,000 checks relative to 1,000.
-    fn schedule(&mut self, rounds: usize) -> Result<(), Box<dyn Error>> {
+    fn schedule(&mut self, rounds: usize) -> Result<()> {
         let greatest = self
             .report
             .figures
@@ -277,54 +247,6 @@ impl Bench {
         Ok(())
     }
 
-    /// Compares the probe engine with HAProxy in alternating runs. HAProxy runs at the offered load
-    /// that gives its highest throughput.
-    fn against_haproxy(
-        &mut self,
-        kind: BenchKind,
-        options: &Options,
-        farm: &mut FarmProcess,
-    ) -> Result<(), Box<dyn Error>> {
-        let offers = match kind {
-            BenchKind::Tcp => OFFERED_TCP,
-            BenchKind::Http => OFFERED_HTTP,
-        };
-        let mut best: Option<(u32, ContenderRun)> = None;
-        for &offered in offers {
-            let run = watch_haproxy(kind, options, farm, offered)?;
-            log_run(
-                &format!("haproxy {} offered {offered}/s", kind.word()),
-                &run,
-            );
-            if best.is_none_or(|(_, so_far)| run.rate() > so_far.rate()) {
-                best = Some((offered, run));
-            }
-        }
-        let (offered, _) = best.ok_or("no rate was offered")?;
-        let mut engines = Column::default();
-        let mut haproxies = Column::default();
-        for _ in 0..options.rounds.min(PEER_ROUNDS_MAX) {
-            engines.push(self.turn(Contender::Engine, kind)?);
-            haproxies.push(watch_haproxy(kind, options, farm, offered)?);
-        }
-        let word = kind.word();
-        self.report.figure(
-            &format!("{word}_cpu_vs_haproxy"),
-            ratio(&engines.cpu, &haproxies.cpu),
-        );
-        self.report.figure(
-            &format!("{word}_rate_vs_haproxy"),
-            ratio(&engines.rate, &haproxies.rate),
-        );
-        self.report
-            .figure(&format!("haproxy_{word}_cpu_us"), median(haproxies.cpu));
-        self.report.figure(
-            &format!("haproxy_{word}_rate_per_s"),
-            median(haproxies.rate),
-        );
-        Ok(())
-    }
-
     /// Runs `contender` once, and fails if the origins counted fewer than 99 % of the probes that
     /// it reported. The origins' count also includes probes outside the measured period.
     fn checked_turn(
@@ -332,7 +254,7 @@ impl Bench {
         contender: Contender,
         kind: BenchKind,
         farm: &mut FarmProcess,
-    ) -> Result<ContenderRun, Box<dyn Error>> {
+    ) -> Result<ContenderRun> {
         let (kernel_before, requests_before) = (KernelCounts::read()?, farm.requests()?);
         let run = self.turn(contender, kind)?;
         let seen = match kind {
@@ -350,7 +272,7 @@ impl Bench {
         Ok(run)
     }
 
-    fn turn(&self, contender: Contender, kind: BenchKind) -> Result<ContenderRun, Box<dyn Error>> {
+    fn turn(&self, contender: Contender, kind: BenchKind) -> Result<ContenderRun> {
         let watch = if self.counts_instructions {
             Some(Watch::start()?)
         } else {
@@ -368,7 +290,12 @@ impl Bench {
             )
             .into());
         }
-        log_run(&format!("{contender:?} {}", kind.word()), &run);
+        progress::log(format_args!(
+            "{contender:?} {}: {:.0}/s, {:.2} us per probe",
+            kind.word(),
+            run.rate(),
+            run.cpu_us_each()
+        ));
         Ok(run)
     }
 }
@@ -378,36 +305,6 @@ const SCHEDULE_FOR: Duration = Duration::from_secs(4);
 /// The maximum number of paired runs that compare 100,000 checks with 1,000. Each run takes several
 /// seconds.
 const SCHEDULE_ROUNDS_MAX: usize = 3;
-/// HAProxy's probe rate per second while its packets are counted.
-const PACKETS_RATE: u32 = 5_000;
-/// The TCP probe rates per second that are offered to HAProxy to find its highest throughput.
-const OFFERED_TCP: &[u32] = &[15_000, 20_000, 25_000, 30_000, 40_000];
-const OFFERED_HTTP: &[u32] = &[8_000, 11_000, 14_000, 17_000, 20_000];
-/// The maximum number of paired runs with HAProxy. Each run takes several seconds.
-const PEER_ROUNDS_MAX: usize = 5;
-/// The time that HAProxy gets to spread its checks evenly before it is measured.
-const HAPROXY_WARMUP: Duration = Duration::from_millis(1_500);
-const HAPROXY_WINDOW: Duration = Duration::from_millis(1_500);
-
-fn log_run(name: &str, run: &ContenderRun) {
-    progress::log(format_args!(
-        "{name}: {:.0}/s, {:.2} us per probe",
-        run.rate(),
-        run.cpu_us_each()
-    ));
-}
-
-fn watch_haproxy(
-    kind: BenchKind,
-    options: &Options,
-    farm: &mut FarmProcess,
-    offered: u32,
-) -> Result<ContenderRun, Box<dyn Error>> {
-    let mut haproxy = HaProxy::start(kind, farm, options.targets, offered)?;
-    haproxy.wait_until_it_checks(kind, farm)?;
-    std::thread::sleep(HAPROXY_WARMUP);
-    haproxy.watch(kind, farm, HAPROXY_WINDOW)
-}
 
 /// The results of one prober's runs. Each vector has one value per run.
 #[derive(Default)]

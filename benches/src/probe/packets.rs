@@ -1,11 +1,12 @@
 //! Counts the packets at the origin farm's port with nftables, independently of the prober's own
 //! counters.
 
-use std::error::Error;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+
+use crate::Result;
 
 /// A set of nftables packet counters in the current network namespace. Dropping the value removes
 /// them.
@@ -28,7 +29,7 @@ impl PacketCounter {
     /// # Errors
     ///
     /// Fails if `nft` is not installed or the process is not permitted to use it.
-    pub(super) fn count(port: u16) -> Result<Self, Box<dyn Error>> {
+    pub(super) fn count(port: u16) -> Result<Self> {
         let mut nft = Command::new("nft")
             .args(["-f", "-"])
             .stdin(Stdio::piped())
@@ -53,7 +54,7 @@ impl PacketCounter {
     }
 
     /// Returns the current values of the packet counters.
-    pub(super) fn read(&self) -> Result<Counted, Box<dyn Error>> {
+    pub(super) fn read(&self) -> Result<Counted> {
         let output = Command::new("nft")
             .args(["-j", "list", "counters", "table", "inet", TABLE])
             .output()?;

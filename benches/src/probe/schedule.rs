@@ -1,7 +1,6 @@
 //! Measures the probe engine on a schedule, as it runs in production: its scheduling delay, how
 //! evenly it starts probes, and the cost of 100,000 checks relative to 1,000.
 
-use std::error::Error;
 use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -10,6 +9,8 @@ use watchfire_origin::KernelCounts;
 use watchfire_probe::{Backend, BenchPlan, BenchRate, BenchReport, Benchmark, CheckDraft, Kind};
 use watchfire_probe_core::TcpSpec;
 use watchfire_probe_core::check::HealthRule;
+
+use crate::Result;
 
 /// The measured scheduling delay and evenness of probe starts.
 pub(super) struct SchedulingAccuracy {
@@ -27,7 +28,7 @@ pub(super) fn at_rate(
     core: Option<usize>,
     rate_per_s: u32,
     duration: Duration,
-) -> Result<SchedulingAccuracy, Box<dyn Error>> {
+) -> Result<SchedulingAccuracy> {
     let over = AtomicBool::new(false);
     let (result, buckets) = std::thread::scope(|scope| {
         let counting = scope.spawn(|| count_starts(&over));
@@ -59,7 +60,7 @@ pub(super) fn many_against_few(
     targets: &[SocketAddrV4],
     core: Option<usize>,
     rounds: usize,
-) -> Result<ScaleComparison, Box<dyn Error>> {
+) -> Result<ScaleComparison> {
     // Both runs use the same addresses, so that the kernel's caches do not affect the comparison.
     let targets = &targets[..targets.len().min(FEW)];
     let (mut many, mut few) = (Vec::new(), Vec::new());
@@ -103,7 +104,7 @@ const ROUND: Duration = Duration::from_secs(2);
 /// The length of the time buckets in which probe starts are counted.
 const BUCKET: Duration = Duration::from_millis(100);
 /// The time that the probe engine gets to start its first checks before a measurement begins.
-pub(super) const WARM_UP: Duration = Duration::from_millis(1_100);
+const WARM_UP: Duration = Duration::from_millis(1_100);
 
 /// Runs the checks `specs` at `rate_per_s` probes per second for `duration`, after the default
 /// warm-up. `interval` is the approximate interval of each check.
@@ -113,7 +114,7 @@ pub(super) fn run(
     rate_per_s: u32,
     interval: Duration,
     duration: Duration,
-) -> Result<BenchReport, Box<dyn Error>> {
+) -> Result<BenchReport> {
     run_after(WARM_UP, specs, core, rate_per_s, interval, duration)
 }
 
@@ -125,7 +126,7 @@ fn run_after(
     rate_per_s: u32,
     interval: Duration,
     duration: Duration,
-) -> Result<BenchReport, Box<dyn Error>> {
+) -> Result<BenchReport> {
     let result = Benchmark::measure(
         BenchPlan {
             specs,

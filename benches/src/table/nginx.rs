@@ -1,7 +1,6 @@
 //! Compares the verdict table with nginx's shared dictionary in one nginx worker. Both are called
 //! from LuaJIT, with the same names in the same order.
 
-use std::error::Error;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -9,6 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use watchfire_testkit::{ProxyProcess, free_port, nginx_lua_config};
+
+use crate::Result;
 
 /// How long nginx may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -124,11 +125,7 @@ end
 
 /// Starts nginx and compares lookups in its shared dictionary with lookups in the file `table`,
 /// which must contain `names` origins.
-pub(crate) fn shared_dict(
-    folder: &Path,
-    table: &Path,
-    names: usize,
-) -> Result<NginxCosts, Box<dyn Error>> {
+pub(crate) fn shared_dict(folder: &Path, table: &Path, names: usize) -> Result<NginxCosts> {
     let port = free_port();
     let worker = WORKER
         .replace("NAMES", &names.to_string())
@@ -185,7 +182,7 @@ fn ask(port: u16) -> std::io::Result<String> {
 }
 
 /// Builds the table's C library with the same Cargo profile as this program, and returns its path.
-fn library() -> Result<PathBuf, Box<dyn Error>> {
+fn library() -> Result<PathBuf> {
     // The path of this program is TARGET/PROFILE/PROGRAM.
     let me = std::env::current_exe()?;
     let profile = me.parent().ok_or("this program lies nowhere")?;
