@@ -206,7 +206,7 @@ def fail_when_quiet(row: Row) -> None:
 
 
 @named("fault after two uncounted reports", NGINX)
-def fail_with_old_module(row: Row) -> None:
+def fail_after_uncounted_reports(row: Row) -> None:
     pool = row.add_pool(rate=20)
     pool.keys = {"interval": "5s"}
     pool.options["no_reports"] = True
