@@ -39,11 +39,15 @@ static bool parse_count(const struct settings *settings, const char *key, const 
 
 static bool parse_when_stale(struct settings *settings, const json_t *value) {
     const char *policy = json_is_string(value) ? json_string_value(value) : "";
-    bool is_open = strcmp(policy, "open") == 0;
-    if (!is_open && strcmp(policy, "static") != 0) {
-        return REJECT(settings, "`when_stale` must be \"static\" or \"open\"");
+    if (strcmp(policy, "last_resort") == 0) {
+        settings->rule.when_stale = WATCHFIRE_LAST_RESORT;
+    } else if (strcmp(policy, "static") == 0) {
+        settings->rule.when_stale = WATCHFIRE_STATIC;
+    } else if (strcmp(policy, "open") == 0) {
+        settings->rule.when_stale = WATCHFIRE_OPEN;
+    } else {
+        return REJECT(settings, "`when_stale` must be \"last_resort\", \"static\" or \"open\"");
     }
-    settings->rule.when_stale = is_open ? WATCHFIRE_OPEN : WATCHFIRE_STATIC;
     return true;
 }
 

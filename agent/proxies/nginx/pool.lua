@@ -29,7 +29,7 @@ function Pool.new(table_, servers, options)
         weights = {},
         pool = table_.pool(names, {
             share_percent = math.floor((options.panic_below or 0.5) * 100 + 0.5),
-            when_stale = options.when_stale or "last_resort",
+            when_stale = options.when_stale,
         }),
         slow_start_ms = options.slow_start_ms or 0,
     }, Pool)

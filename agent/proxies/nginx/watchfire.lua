@@ -82,7 +82,7 @@ local function new_pool(lib, handle, names, rule)
     end
     local asked = ffi.new("watchfire_rule", {
         rule.at_least or 0, rule.share_percent or 0,
-        WHEN_STALE[rule.when_stale or "static"], 0 })
+        WHEN_STALE[rule.when_stale or "last_resort"], 0 })
     local usages = ffi.new("uint8_t[?]", math.max(count, 1))
     local look = lib.watchfire_pool
     -- Keeps the strings that the list points to.
@@ -185,14 +185,14 @@ function _M.open(path, library)
     end
 
     -- Returns whether to use an origin: USE, TRY_LAST or DO_NOT_USE. when_stale
-    -- is "static" (keep the last verdicts) or "open" (use every origin that no
-    -- override excludes).
+    -- is "last_resort" (the default: try Down origins last), "static" (keep the
+    -- last verdicts) or "open" (use every origin that no override excludes).
     function opened.use(name, now_ns, when_stale)
-        return use(handle, name, #name, now_ns, WHEN_STALE[when_stale or "static"], nil)
+        return use(handle, name, #name, now_ns, WHEN_STALE[when_stale or "last_resort"], nil)
     end
 
     -- Creates a pool from a list of origin names and a rule: { at_least = n,
-    -- share_percent = n, when_stale = "static" or "open" }. watchfire.h describes
+    -- share_percent = n, when_stale = policy }. watchfire.h describes
     -- these fields. Create the pool once, and call its look function for each
     -- request.
     function opened.pool(names, rule)

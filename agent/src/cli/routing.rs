@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use watchfire_config::TABLE;
-use watchfire_table::{PoolRule, WhenStale};
+use watchfire_table::{PoolRule, StalePolicy};
 
 #[derive(Args)]
 pub(super) struct RoutingOptions {
@@ -15,16 +15,16 @@ pub(super) struct RoutingOptions {
     #[arg(long, value_name = "PERCENT", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u8).range(..=100))]
     share_percent: u8,
-    /// Policy for a stale table, whose agent has stopped; the default is less strict than an explicit
-    /// `static`, because a Down verdict then also ends
-    /// when the proxy's own check passes or the other servers fail [default:
-    /// static]
-    #[arg(long, value_name = "POLICY", value_enum)]
-    when_stale: Option<StalePolicy>,
+    /// Policy for a stale table, whose agent has stopped
+    #[arg(long, value_name = "POLICY", value_enum, default_value = "last_resort")]
+    when_stale: StaleArgument,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum StalePolicy {
+#[value(rename_all = "snake_case")]
+enum StaleArgument {
+    /// End a Down verdict when the proxy's own check passes or the other servers fail
+    LastResort,
     /// Keep using the last verdicts
     Static,
     /// Use every origin that no override excludes
@@ -37,13 +37,10 @@ impl RoutingOptions {
             at_least,
             share_percent: self.share_percent,
             when_stale: match self.when_stale {
-                Some(StalePolicy::Static) | None => WhenStale::Static,
-                Some(StalePolicy::Open) => WhenStale::Open,
+                StaleArgument::LastResort => StalePolicy::LastResort,
+                StaleArgument::Static => StalePolicy::Static,
+                StaleArgument::Open => StalePolicy::Open,
             },
         }
-    }
-
-    pub(super) const fn is_stale_policy_explicit(&self) -> bool {
-        self.when_stale.is_some()
     }
 }

@@ -112,14 +112,13 @@ pub(super) fn run_serve_command(options: &Options) -> Result<(), Failure> {
         LogFormat::Text
     };
     let _log = start_logging(format, &options.journal);
-    let mut settings = watchfire_serve::Options::new(Settings {
+    let settings = Settings {
         listen: options.listen,
         table: options.routing.table.clone(),
         rule: options.routing.pool_rule(options.at_least),
         forget_after: options.forget_after,
-    });
-    settings.tries_stale_down_last = !options.routing.is_stale_policy_explicit();
-    settings.tls_files = options.tls_certificate.clone().zip(options.tls_key.clone());
+        tls_files: options.tls_certificate.clone().zip(options.tls_key.clone()),
+    };
     if let (None, Some(manager)) = (&listener, manager) {
         let bound = watchfire_serve::listen(options.listen)?;
         if let Err(error) = manager.store_listener(STORED_NAME, &bound) {
@@ -127,5 +126,5 @@ pub(super) fn run_serve_command(options: &Options) -> Result<(), Failure> {
         }
         listener = Some(bound);
     }
-    Ok(watchfire_serve::run_on(listener, settings)?)
+    Ok(watchfire_serve::run(listener, settings)?)
 }

@@ -113,7 +113,6 @@ impl HaproxyOptions {
     fn to_settings(&self) -> Result<sync::Options, Failure> {
         let mut settings = sync::Options::new(self.socket.clone(), self.routing.table.clone());
         settings.rule = self.routing.pool_rule(self.at_least);
-        settings.is_stale_policy_explicit = self.routing.is_stale_policy_explicit();
         for (backend, threshold) in &self.panic {
             if settings.panic.insert(backend.clone(), *threshold).is_some() {
                 return Err(
@@ -164,14 +163,14 @@ pub(super) fn run_sync_command(options: &Options) -> Result<(), Failure> {
     let supervisor = Supervisor::from_environment();
     let feed_watchdog = || supervisor.iter().for_each(Supervisor::feed_watchdog);
     if options.dry_run {
-        return sync::shadow_supervised(&settings, &stop, &feed_watchdog, |report| {
+        return sync::shadow(&settings, &stop, &feed_watchdog, |report| {
             print_report(report, options.format)
         });
     }
     if options.restore {
         return Ok(sync::restore(&settings)?);
     }
-    Ok(sync::run_supervised(&settings, &stop, &feed_watchdog)?)
+    Ok(sync::run(&settings, &stop, &feed_watchdog)?)
 }
 
 /// Returns a channel that receives a message on the first SIGTERM, SIGINT or SIGHUP. Call this

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use watchfire_table::agentcheck::{self, AgentCheckRequest, LINE_BYTES, SentStates};
-use watchfire_table::{Reader, WhenStale, monotonic_ns};
+use watchfire_table::{Reader, StalePolicy, monotonic_ns};
 
 /// The time after which a client that sends nothing is disconnected.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,8 +19,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let (table, address, when_stale) = match &args[..] {
-        [table, address] => (table, address, WhenStale::Static),
-        [table, address, open] if open == "open" => (table, address, WhenStale::Open),
+        [table, address] => (table, address, StalePolicy::Static),
+        [table, address, open] if open == "open" => (table, address, StalePolicy::Open),
         _ => return Err("usage: agentcheck TABLE ADDRESS [open]".into()),
     };
     let table = Reader::open(Path::new(table))?;
@@ -29,7 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Serves agent-check clients from `listener` one at a time, forever.
-pub(crate) fn serve(listener: &TcpListener, table: &Reader, when_stale: WhenStale) {
+pub(crate) fn serve(listener: &TcpListener, table: &Reader, when_stale: StalePolicy) {
     let mut sent = SentStates::default();
     for client in listener.incoming() {
         // Ignore a failed connection, because HAProxy detects the failure and retries.
@@ -40,7 +40,7 @@ pub(crate) fn serve(listener: &TcpListener, table: &Reader, when_stale: WhenStal
 fn handle_client(
     mut client: TcpStream,
     table: &Reader,
-    when_stale: WhenStale,
+    when_stale: StalePolicy,
     sent: &mut SentStates,
 ) -> std::io::Result<()> {
     client.set_read_timeout(Some(READ_TIMEOUT))?;

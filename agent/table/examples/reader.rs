@@ -5,7 +5,7 @@
 use std::error::Error;
 use std::path::Path;
 
-use watchfire_table::{PoolRule, Reader, Usage, WhenStale, monotonic_ns};
+use watchfire_table::{PoolRule, Reader, StalePolicy, Usage, monotonic_ns};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args().skip(1);
@@ -17,7 +17,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // A proxy reads the clock once per request or once per iteration of its event loop.
     let now_ns = monotonic_ns();
     for name in &names {
-        let usage = table.usage(name.as_bytes(), now_ns, WhenStale::Static);
+        let usage = table.usage(name.as_bytes(), now_ns, StalePolicy::default());
         println!("{name}: {}", usage.as_str());
         let found = table.get(name.as_bytes(), now_ns);
         if let Some(entry) = found.entry() {

@@ -40,7 +40,7 @@
 //!
 //! ```
 //! use watchfire_table::{
-//!     Entry, Reader, TableVerdict, Usage, WhenStale, Writer, WriterOptions, monotonic_ns,
+//!     Entry, Reader, TableVerdict, Usage, StalePolicy, Writer, WriterOptions, monotonic_ns,
 //! };
 //! use watchfire_wire::{Actor, NodeId};
 //!
@@ -55,7 +55,7 @@
 //! writer.set(b"origin-7", &down)?;
 //!
 //! let table = Reader::open(&path)?;
-//! let usage = |name| table.usage(name, monotonic_ns(), WhenStale::Static);
+//! let usage = |name| table.usage(name, monotonic_ns(), StalePolicy::Static);
 //! assert_eq!(usage(b"origin-7"), Usage::DoNotUse);
 //! assert_eq!(usage(b"origin-8"), Usage::Use, "an origin that is not in the table is used");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -132,7 +132,7 @@ pub use self::{
     routing::host_index::HostIndex,
     routing::lazy::LazyReader,
     routing::tracker::{Changes, Tracker},
-    rule::{PoolRule, StalePolicy, Usage, WhenStale},
+    rule::{PoolRule, StalePolicy, Usage},
     server::{OriginName, Server, ServerMatch},
     storage::address::{AddressMatch, ProbedAddress},
     storage::entry_name::EntryName,
@@ -141,6 +141,10 @@ pub use self::{
     view::{Freshness, Lookup, View},
     writer::{Writer, WriterOptions},
 };
+
+/// Another name of [`StalePolicy`].
+#[cfg(not(loom))]
+pub type WhenStale = StalePolicy;
 
 /// Returns the current `CLOCK_MONOTONIC` time in nanoseconds, for use as a `now_ns` argument.
 /// Lookups and writes never read the clock themselves.

@@ -39,7 +39,7 @@ INVALID = [
         ({"cluster": "shop", **settings}, message)
         for settings, message in [
             ({"table": 7}, "`table` must be a string"),
-            ({"when_stale": "closed"}, '`when_stale` must be "static" or "open"'),
+            ({"when_stale": "closed"}, '`when_stale` must be "last_resort", "static" or "open"'),
             ({"hold_seconds": 3601}, "`hold_seconds` must be an integer from 0 to 3600"),
             ({"new_host_wait_seconds": "5s"}, "`new_host_wait_seconds` must be an integer"),
             ({"reports": "/" * 108}, "`reports` must be a string of 1 to 107 bytes"),

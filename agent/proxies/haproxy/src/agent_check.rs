@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use watchfire_table::agentcheck::{
     AgentCheckRequest, BAD_ANSWER, LINE_BYTES, SentStates, question,
 };
-use watchfire_table::{Lookup, Reader, WhenStale, monotonic_ns};
+use watchfire_table::{Lookup, Reader, StalePolicy, monotonic_ns};
 
 use crate::limits::{AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS, LINE_PATIENCE};
 use crate::sessions::ConnectionLimiter;
@@ -53,7 +53,7 @@ struct Responder {
 impl Responder {
     fn answer(&mut self, name: &[u8], found: &Lookup) -> String {
         // In a stale table, the reply `up` leaves the server to HAProxy's own check, if it has one.
-        let answer = self.sent.answer(name, found, WhenStale::Open);
+        let answer = self.sent.answer(name, found, StalePolicy::Open);
         self.store.store(&self.sent, name);
         answer
     }

@@ -43,58 +43,21 @@ pub struct Settings {
     pub rule: PoolRule,
     /// How long a server remains part of its pool after the proxy's last health request for it.
     pub forget_after: Duration,
-}
-
-/// The settings of [`run_with`].
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The settings that [`run`] also has.
-    pub settings: Settings,
-    /// Whether a server that is Down in a stale table is reported as degraded.
-    pub tries_stale_down_last: bool,
     /// The PEM files of the certificate chain and of its key, for proxies that connect with TLS.
     /// Without them, the certificate is self-signed.
     pub tls_files: Option<(PathBuf, PathBuf)>,
 }
 
-impl Options {
-    /// Creates the options with which [`run`] applies `settings`.
-    #[must_use]
-    pub const fn new(settings: Settings) -> Self {
-        Self {
-            settings,
-            tries_stale_down_last: false,
-            tls_files: None,
-        }
-    }
-}
-
 /// Answers requests on the current thread until the process receives SIGTERM or SIGINT.
 ///
-/// # Errors
-///
-/// Fails if the address cannot be bound or the runtime cannot start.
-pub fn run(settings: Settings) -> io::Result<()> {
-    run_with(Options::new(settings))
-}
-
-/// Answers requests like [`run`].
+/// If the service manager keeps the listener `inherited` open, it replaces [`Settings::listen`], and the open
+/// connections are drained before this returns.
 ///
 /// # Errors
 ///
-/// Fails like [`run`], or if the TLS files are invalid.
-pub(crate) fn run_with(options: Options) -> io::Result<()> {
-    run_on(None, options)
-}
-
-/// Answers requests like [`run_with`]. If the service manager keeps the listener `inherited` open,
-/// it replaces [`Settings::listen`], and the open connections are drained before this returns.
-///
-/// # Errors
-///
-/// Fails like [`run_with`].
-pub fn run_on(inherited: Option<TcpListener>, options: Options) -> io::Result<()> {
-    let tls = tls::Acceptor::new(options.tls_files.as_ref())?;
+/// Fails if the address cannot be bound, the TLS files are invalid or the runtime cannot start.
+pub fn run(inherited: Option<TcpListener>, settings: Settings) -> io::Result<()> {
+    let tls = tls::Acceptor::new(settings.tls_files.as_ref())?;
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     LocalSet::new().block_on(&runtime.enable_all().build()?, async {
         let mut terminate = signal(SignalKind::terminate())?;
@@ -102,12 +65,12 @@ pub fn run_on(inherited: Option<TcpListener>, options: Options) -> io::Result<()
         let is_activated = inherited.is_some();
         let listener = match inherited {
             Some(listener) => listener,
-            None => listen(options.settings.listen)?,
+            None => listen(settings.listen)?,
         };
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
         tracing::info!(address = %listener.local_addr()?, "listening for HTTP health requests");
-        let responder = Rc::new(RefCell::new(Responder::new(options)));
+        let responder = Rc::new(RefCell::new(Responder::new(settings)));
         let slots = connections::Slots::new();
         let mut accepting = Box::pin(connections::accept(listener, &tls, &responder, &slots));
         tokio::select! {

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use watchfire_table::{Changes, Lookup, PoolRule, Reader, Tracker, Usage, rule};
+use watchfire_table::{Changes, PoolRule, Reader, Tracker, Usage};
 
 use crate::limits::SERVE_SERVERS;
 use crate::request::ServerId;
@@ -79,14 +79,12 @@ impl Pools {
         false
     }
 
-    /// Returns whether the proxy should use `server`, given the health of its whole pool. `find`
-    /// looks up a server in `table`.
+    /// Returns whether the proxy should use `server`, given the health of its whole pool.
     pub(crate) fn route(
         &mut self,
         server: &ServerId,
         table: &Reader,
         rule: &PoolRule,
-        find: impl Fn(&ServerId) -> Option<Lookup>,
         now_ns: u64,
     ) -> Option<Route> {
         let pool = self.by_name.get_mut(&server.pool)?;
@@ -94,9 +92,9 @@ impl Pools {
             (pool.tracker).watch(0, pool.members.keys().map(ServerId::as_server));
         }
         if pool.tracker.poll(table, now_ns, drop) != Changes::None || !pool.is_evaluated {
-            let found: Vec<_> = pool.members.keys().map(find).collect();
-            let mut usages = vec![Usage::Use; found.len()];
-            pool.panic = rule::pool(rule, |at| found[at], &mut usages);
+            let servers = Vec::from_iter(pool.members.keys().map(ServerId::as_server));
+            let mut usages = vec![Usage::Use; servers.len()];
+            pool.panic = table.route_servers(&servers, now_ns, rule, &mut usages);
             pool.has_usable_member = usages.contains(&Usage::Use);
             pool.is_evaluated = true;
             for (member, usage) in pool.members.values_mut().zip(usages) {

@@ -7,16 +7,15 @@ use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use serde_json::{Value, json};
-use watchfire_table::{LazyReader, Lookup, Usage, monotonic_ns, rule};
+use watchfire_table::{LazyReader, TableVerdict, Usage, monotonic_ns, rule};
 
+use crate::Settings;
 use crate::limits::{SERVE_SERVERS, SERVE_UNMATCHED_LISTED, SERVE_UNMATCHED_LOGGED};
 use crate::pools::Pools;
 use crate::request::{HealthRequest, ServerId};
-use crate::{Options, Settings};
 
 pub(crate) struct Responder {
     settings: Settings,
-    tries_stale_down_last: bool,
     table: LazyReader,
     pools: Pools,
     hasher: RandomState,
@@ -27,11 +26,10 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    pub(crate) fn new(options: Options) -> Self {
+    pub(crate) fn new(settings: Settings) -> Self {
         Self {
-            table: open_table(&options.settings),
-            settings: options.settings,
-            tries_stale_down_last: options.tries_stale_down_last,
+            table: open_table(&settings),
+            settings,
             pools: Pools::default(),
             hasher: RandomState::new(),
             logged_unmatched: None,
@@ -66,15 +64,12 @@ impl Responder {
         let (server, pool_rule, now_ns) = (&request.server, &self.settings.rule, monotonic_ns());
         let table = self.table.opened();
         let found = table.and_then(|table| table.find_server_origin(&server.as_server(), now_ns));
-        let apply_policy = |found: Lookup| match self.tries_stale_down_last {
-            true => found.with_stale_down_as_last_resort(),
-            false => found,
-        };
-        let entry = found.and_then(|it| it.1.entry());
-        let own = found.map(|it| apply_policy(it.1));
+        let lookup = found.map(|(_, lookup)| lookup);
+        let entry = lookup.and_then(|lookup| lookup.entry());
+        let own = rule::usage(lookup.as_ref(), pool_rule.when_stale);
         // A proxy that cannot try a server last would never find out that it has recovered.
-        let is_stale_down = own.is_some_and(|it| it.entry() != entry);
-        let own = rule::usage(own.as_ref(), pool_rule.when_stale);
+        let is_stale_down =
+            own == Usage::TryLast && entry.is_some_and(|entry| entry.verdict == TableVerdict::Down);
         // Without a table, no name can be identified as a typo.
         let is_matched = found.is_some() || table.is_none();
         let has_pool = self
@@ -82,14 +77,7 @@ impl Responder {
             .record_request(server, is_matched, Instant::now());
         // The pool rule never excludes a usable server.
         let routed = table.filter(|_| has_pool && own != Usage::Use);
-        let routed = routed.and_then(|table| {
-            let find = |server: &ServerId| {
-                Some(apply_policy(
-                    table.find_server_origin(&server.as_server(), now_ns)?.1,
-                ))
-            };
-            self.pools.route(server, table, pool_rule, find, now_ns)
-        });
+        let routed = routed.and_then(|table| self.pools.route(server, table, pool_rule, now_ns));
         let (usage, panic) = routed
             .as_ref()
             .map_or((own, false), |it| (it.usage, it.panic));

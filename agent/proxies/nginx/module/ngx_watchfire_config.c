@@ -97,10 +97,13 @@ ngx_watchfire_enable(ngx_conf_t *cf, ngx_command_t *cmd, void *conf)
             upstream->rule.when_stale = WATCHFIRE_STATIC;
         } else if (ngx_strcmp(args[i].data, "when_stale=open") == 0) {
             upstream->rule.when_stale = WATCHFIRE_OPEN;
+        } else if (ngx_strcmp(args[i].data, "when_stale=last_resort") == 0) {
+            upstream->rule.when_stale = WATCHFIRE_LAST_RESORT;
         } else {
             ngx_conf_log_error(NGX_LOG_EMERG, cf, 0,
                                "invalid parameter \"%V\"; \"watchfire\" accepts at_least=NUMBER, "
-                               "share_percent=0..100 and when_stale=static|open, or only \"off\"",
+                               "share_percent=0..100 and when_stale=static|open|last_resort, or "
+                               "only \"off\"",
                                &args[i]);
             return NGX_CONF_ERROR;
         }

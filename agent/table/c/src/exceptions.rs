@@ -18,7 +18,8 @@ pub extern "C" fn watchfire_awaits_failure(
     now_ns: u64,
     when_stale: c_int,
 ) -> c_int {
-    c_int::from(policy_from_c(when_stale).awaits_failure(table, now_ns))
+    let freshness = table.map(|table| table.freshness(now_ns));
+    c_int::from(policy_from_c(when_stale).awaits_failure(freshness))
 }
 
 /// Returns 1 if a try is evidence against the verdicts of a stale table, and otherwise 0.

@@ -148,7 +148,7 @@ pub unsafe extern "C" fn watchfire_use(
     // SAFETY: The caller guarantees that `table` is open or null.
     let table = unsafe { table.as_ref() };
     let found = table.map(|table| table.get(name, now_ns));
-    let usage = policy_from_c(when_stale).usage(found);
+    let usage = rule::usage(found.as_ref(), policy_from_c(when_stale));
     // SAFETY: The caller guarantees that `answer` is writable or null.
     unsafe { write_answer(found.map_or(NO_TABLE, Answer::from), answer) };
     c_int::from(usage as u8)
@@ -293,14 +293,8 @@ unsafe fn apply_pool_rule(
         let usages = slice::from_raw_parts_mut(usages.cast::<Usage>(), count);
         (table.as_ref(), *pool_rule, usages)
     };
-    let policy = policy_from_c(pool_rule.when_stale.into());
     let lookup = |at| lookup_at(table?, at);
-    c_int::from(rule::pool_with_policy(
-        &pool_rule.to_pool_rule(),
-        policy,
-        lookup,
-        usages,
-    ))
+    c_int::from(rule::pool(&pool_rule.to_pool_rule(), lookup, usages))
 }
 
 /// Returns a value that changes whenever the result of a lookup may have changed.
@@ -485,22 +479,21 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Returns the thresholds, without the stale policy.
     fn to_pool_rule(self) -> PoolRule {
         PoolRule {
             at_least: self.at_least,
             share_percent: self.share_percent,
-            ..PoolRule::default()
+            when_stale: policy_from_c(self.when_stale.into()),
         }
     }
 }
 
-/// Converts the C value `number` of `when_stale`. An unknown value selects `WATCHFIRE_STATIC`.
+/// Converts the C value `number` of `when_stale`. An unknown value selects the default.
 const fn policy_from_c(number: c_int) -> StalePolicy {
     match number {
+        0 => StalePolicy::Static,
         1 => StalePolicy::Open,
-        2 => StalePolicy::LastResort,
-        _ => StalePolicy::Static,
+        _ => StalePolicy::LastResort,
     }
 }
 

@@ -165,8 +165,7 @@ fn parse_statuses(list: &str) -> Option<Vec<u16>> {
 /// The [`PoolOptions`] in the form that a pool stores.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
-    pub(super) panic: PoolRule,
-    pub(super) when_stale: StalePolicy,
+    pub(super) pool: PoolRule,
     pub(super) avoids: bool,
     /// One bit for each status from 400.
     failure_statuses: [u8; 25],
@@ -183,12 +182,11 @@ impl Rules {
             failure_statuses[usize::from(status - 400) / 8] |= 1 << (status % 8);
         }
         Self {
-            panic: PoolRule {
+            pool: PoolRule {
                 at_least: options.at_least,
                 share_percent: options.share_percent,
-                ..PoolRule::default()
+                when_stale: options.when_stale,
             },
-            when_stale: options.when_stale,
             avoids: options.avoid,
             failure_statuses,
         }

@@ -90,7 +90,7 @@ impl Scratch {
         find_origin: impl Fn(&Member) -> Option<ServerMatch>,
     ) -> Evaluation {
         let mut result = Evaluation::default();
-        let has_panic_mode = rules.panic.at_least > 0 || rules.panic.share_percent > 0;
+        let has_panic_mode = rules.pool.at_least > 0 || rules.pool.share_percent > 0;
         self.facts.clear();
         for member in members {
             let found = find_origin(member);
@@ -112,7 +112,7 @@ impl Scratch {
             0 => Some(disabled_server()),
             _ => facts[index].lookup,
         };
-        let is_panic = rule::pool_with_policy(&rules.panic, rules.when_stale, look_up, usages);
+        let is_panic = rule::pool(&rules.pool, look_up, usages);
 
         // The primary servers and the backups are spared separately. A weight of 0 hides the other group.
         let weigh = |index: usize, is_backup: bool| match &members[index].server {
@@ -132,7 +132,7 @@ impl Scratch {
             let weight = |index| weigh(index, false);
             let is_avoided = |index: usize| facts[index].is_avoided;
             result.has_avoided =
-                avoidance.apply_weighted(&rules.panic, 0, usages, now_ns, weight, is_avoided);
+                avoidance.apply_weighted(&rules.pool, 0, usages, now_ns, weight, is_avoided);
         }
 
         for ((member, facts), usage) in members.iter().zip(facts).zip(&*usages) {

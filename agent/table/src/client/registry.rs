@@ -117,9 +117,12 @@ impl Registry {
         let pool = &*entry.pool;
         let table = client.table.opened();
         let mut rules = pool.rules;
-        let awaits_failure = rules.when_stale.awaits_failure(table, now_ns);
+        let awaits_failure = rules
+            .pool
+            .when_stale
+            .awaits_failure(table.map(|table| table.freshness(now_ns)));
         if pool.begin_evaluation(client.epoch.load(Relaxed), awaits_failure) {
-            rules.when_stale = StalePolicy::Open;
+            rules.pool.when_stale = StalePolicy::Open;
         }
         let memory = (client.shared.paths(), &mut entry.avoidance);
         let result =

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use watchfire_wire::{Cause, Unmeasured};
 
 use crate::limits::{DOWNS_TRACKED_MAX, DRAINS_TRACKED_MAX, NAME_BYTES};
-use crate::routing::rule::{self, Usage, WhenStale};
+use crate::routing::rule::{self, StalePolicy, Usage};
 use crate::storage::entry::{Entry, Flags, TableVerdict};
 use crate::storage::view::Lookup;
 
@@ -116,11 +116,11 @@ impl SentStates {
     ///
     /// HAProxy has no "try last" state, so a degraded origin is reported as up. If the verdict is
     /// Unknown, the reply only reverts earlier replies. If the table is stale under
-    /// [`WhenStale::Static`], the reply leaves the server's state unchanged. The text after `#`
+    /// [`StalePolicy::Static`], the reply leaves the server's state unchanged. The text after `#`
     /// appears in HAProxy's log and statistics.
     #[doc(alias = "build_reply")]
     #[must_use]
-    pub fn answer(&mut self, name: &[u8], lookup: &Lookup, when_stale: WhenStale) -> String {
+    pub fn answer(&mut self, name: &[u8], lookup: &Lookup, when_stale: StalePolicy) -> String {
         let weight = if self.drained.contains(name) {
             " 100%"
         } else {
@@ -130,7 +130,7 @@ impl SentStates {
             !weight.is_empty() || self.down.contains(name) || self.down.len() >= DOWNS_TRACKED_MAX;
         let stale = !lookup.freshness().fresh;
         let usage = rule::usage(Some(lookup), when_stale);
-        if stale && (when_stale == WhenStale::Static || usage == Usage::DoNotUse) {
+        if stale && (when_stale == StalePolicy::Static || usage == Usage::DoNotUse) {
             return "#the table is stale\n".to_owned();
         }
         let remark = match lookup {
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_fresh_table_is_reported_under_either_stale_policy() {
-        for when in [WhenStale::Static, WhenStale::Open] {
+        for when in [StalePolicy::Static, StalePolicy::Open] {
             let mut sent = SentStates::default();
             let mut answer = |verdict| sent.answer(b"a", &found_lookup(verdict, FRESH), when);
             assert_eq!(answer(TableVerdict::Up), "up\n");
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn a_missing_verdict_leaves_the_state_unchanged() {
         let mut sent = SentStates::default();
-        let mut answer = |lookup| sent.answer(b"a", &lookup, WhenStale::Static);
+        let mut answer = |lookup| sent.answer(b"a", &lookup, StalePolicy::Static);
         let unknown = answer(found_lookup(TableVerdict::Unknown, FRESH));
         assert!(unknown.starts_with("#unknown"), "{unknown}");
         let absent = answer(Lookup::NotInTable { freshness: FRESH });
@@ -268,7 +268,7 @@ mod tests {
     fn removing_an_origin_reverts_its_down_or_drain() {
         let mut sent = SentStates::default();
         let gone = Lookup::NotInTable { freshness: FRESH };
-        let mut answer = |name: &[u8], lookup| sent.answer(name, &lookup, WhenStale::Static);
+        let mut answer = |name: &[u8], lookup| sent.answer(name, &lookup, StalePolicy::Static);
         assert!(answer(b"a", found_lookup(TableVerdict::Down, FRESH)).starts_with("down"));
         assert!(answer(b"b", found_lookup(TableVerdict::Draining, FRESH)).starts_with("up 0%"));
         assert_eq!(answer(b"a", gone), "up #not in the table any more\n");
@@ -284,14 +284,14 @@ mod tests {
     fn an_unknown_verdict_reverts_down_and_drain_also_after_a_restart() {
         let mut sent = SentStates::default();
         for (name, verdict) in [(b"a", TableVerdict::Down), (b"b", TableVerdict::Draining)] {
-            let _ = sent.answer(name, &found_lookup(verdict, FRESH), WhenStale::Static);
+            let _ = sent.answer(name, &found_lookup(verdict, FRESH), StalePolicy::Static);
         }
         let restored = SentStates::again(sent.drained().map(<[u8]>::to_vec))
             .with_down_names(sent.down_names().map(<[u8]>::to_vec));
         let unknown = found_lookup(TableVerdict::Unknown, FRESH);
         for mut sent in [sent, restored] {
             for (name, start) in [(b"a", "up #"), (b"b", "up 100% #"), (b"c", "#")] {
-                let reply = sent.answer(name, &unknown, WhenStale::Static);
+                let reply = sent.answer(name, &unknown, StalePolicy::Static);
                 assert!(reply.starts_with(start), "{reply}");
             }
         }
@@ -308,7 +308,11 @@ mod tests {
                 ..Entry::default()
             };
             let freshness = FRESH;
-            sent.answer(b"a", &Lookup::Found { entry, freshness }, WhenStale::Static)
+            sent.answer(
+                b"a",
+                &Lookup::Found { entry, freshness },
+                StalePolicy::Static,
+            )
         };
         assert_eq!(
             answer(Cause::from_code(1)),
@@ -321,7 +325,7 @@ mod tests {
     fn a_down_beyond_the_limit_is_reverted_too() {
         let names = (0..DOWNS_TRACKED_MAX).map(|number| number.to_string().into_bytes());
         let mut sent = SentStates::default().with_down_names(names);
-        let mut answer = |lookup| sent.answer(b"one more", &lookup, WhenStale::Static);
+        let mut answer = |lookup| sent.answer(b"one more", &lookup, StalePolicy::Static);
         assert!(answer(found_lookup(TableVerdict::Down, FRESH)).starts_with("down"));
         assert!(answer(Lookup::NotInTable { freshness: FRESH }).starts_with("up"));
         assert_eq!(sent.down_names().len(), DOWNS_TRACKED_MAX);
@@ -332,10 +336,10 @@ mod tests {
         let mut sent = SentStates::default();
         let mut answer = |verdict, when| sent.answer(b"a", &found_lookup(verdict, STALE), when);
         for verdict in [TableVerdict::Up, TableVerdict::Down, TableVerdict::Draining] {
-            assert!(answer(verdict, WhenStale::Static).starts_with('#'));
+            assert!(answer(verdict, StalePolicy::Static).starts_with('#'));
         }
-        assert!(answer(TableVerdict::Down, WhenStale::Open).starts_with("up #"));
-        assert!(answer(TableVerdict::Draining, WhenStale::Open).starts_with('#'));
+        assert!(answer(TableVerdict::Down, StalePolicy::Open).starts_with("up #"));
+        assert!(answer(TableVerdict::Draining, StalePolicy::Open).starts_with('#'));
     }
 
     #[test]
@@ -343,13 +347,13 @@ mod tests {
         let mut sent = SentStates::default();
         let draining = found_lookup(TableVerdict::Draining, FRESH);
         assert_eq!(
-            sent.answer(b"a", &draining, WhenStale::Static),
+            sent.answer(b"a", &draining, StalePolicy::Static),
             "up 0% #draining\n"
         );
         let mut restored = SentStates::again(sent.drained().map(<[u8]>::to_vec));
         let up = found_lookup(TableVerdict::Up, FRESH);
-        assert_eq!(restored.answer(b"a", &up, WhenStale::Static), "up 100%\n");
-        assert_eq!(restored.answer(b"b", &up, WhenStale::Static), "up\n");
+        assert_eq!(restored.answer(b"a", &up, StalePolicy::Static), "up 100%\n");
+        assert_eq!(restored.answer(b"b", &up, StalePolicy::Static), "up\n");
     }
 
     #[test]
@@ -358,10 +362,10 @@ mod tests {
         let draining = found_lookup(TableVerdict::Draining, FRESH);
         for number in 0..DRAINS_TRACKED_MAX {
             let name = number.to_string();
-            let answer = sent.answer(name.as_bytes(), &draining, WhenStale::Static);
+            let answer = sent.answer(name.as_bytes(), &draining, StalePolicy::Static);
             assert!(answer.starts_with("up 0%"));
         }
-        let mut answer = |name| sent.answer(name, &draining, WhenStale::Static);
+        let mut answer = |name| sent.answer(name, &draining, StalePolicy::Static);
         assert!(answer(b"one more").starts_with('#'));
         assert!(answer(b"0").starts_with("up 0%"));
     }

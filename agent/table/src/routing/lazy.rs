@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::limits::OPEN_RETRY_NS;
 use crate::routing::reader::Reader;
-use crate::routing::rule::{StalePolicy, Usage};
+use crate::routing::rule::{self, StalePolicy, Usage};
 use crate::storage::error::TableError;
 
 type Observer = Box<dyn Fn(Option<&TableError>) + Send + Sync>;
@@ -68,7 +68,7 @@ impl LazyReader {
     #[must_use]
     pub fn usage(&self, name: &[u8], now_ns: u64) -> Usage {
         let found = self.table(now_ns).map(|table| table.get(name, now_ns));
-        StalePolicy::LastResort.usage(found)
+        rule::usage(found.as_ref(), StalePolicy::default())
     }
 
     /// Returns the error of the last attempt to open the table, if that attempt failed.

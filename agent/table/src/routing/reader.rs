@@ -20,7 +20,7 @@ use watchfire_wire::NodeId;
 use crate::limits::{
     CAPACITY_MAX, FOLLOW_MOVED_NS, FOLLOW_STALE_NS, MAPPED_RANGES_MAX, MOVE_TRIES, NAME_BYTES,
 };
-use crate::routing::rule::{self, PoolRule, Usage, WhenStale};
+use crate::routing::rule::{self, PoolRule, StalePolicy, Usage};
 use crate::seqlock;
 use crate::storage::entry::Entry;
 use crate::storage::error::TableError;
@@ -142,7 +142,7 @@ impl Reader {
     /// Returns whether to use the origin `name`, according to the [routing rule](crate::rule).
     #[inline]
     #[must_use]
-    pub fn usage(&self, name: &[u8], now_ns: u64, when_stale: WhenStale) -> Usage {
+    pub fn usage(&self, name: &[u8], now_ns: u64, when_stale: StalePolicy) -> Usage {
         rule::usage(Some(&self.get(name, now_ns)), when_stale)
     }
 

@@ -11,12 +11,12 @@
 //! | Draining, or Down by an override | do not use, even in panic mode or if the table is stale |
 //! | Unknown, or not in the table | use |
 //! | the entry is unreadable because of concurrent writes | try last |
-//! | the table is stale | the last verdicts apply, unless the caller chooses [`WhenStale::Open`] |
+//! | the table is stale | the [`StalePolicy`] decides; by default, Down becomes try last |
 //! | the table is missing, invalid or has an untrusted owner | use |
 //! | the table moved to a new file | the old file applies until the reader switches, within a millisecond |
 
 use crate::storage::entry::{Entry, Flags, TableVerdict};
-use crate::storage::view::Lookup;
+use crate::storage::view::{Freshness, Lookup};
 
 /// Whether a proxy should send requests to an origin.
 ///
@@ -46,65 +46,36 @@ impl Usage {
 }
 
 /// How to treat a stale table, whose agent has crashed or stopped.
+///
+/// The numeric values are part of the C API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 #[repr(u8)]
-pub enum WhenStale {
-    /// Keep using the last verdicts (fail static).
+pub enum StalePolicy {
+    /// Try the origins that were Down last, because they may have recovered. A [`Pool`](crate::Pool) also
+    /// changes to [`Open`](Self::Open) when a try fails, because the other verdicts may be outdated too.
     #[default]
+    LastResort = 2,
+    /// Keep using the last verdicts (fail static).
     Static = 0,
     /// Use every origin, except those that an override marks Down or draining (fail open).
     Open = 1,
 }
 
-/// How to treat a stale table. It succeeds [`WhenStale`], and has every policy of the C library.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum StalePolicy {
-    /// Try the origins that were Down last, because they may have recovered. A [`Pool`](crate::Pool) also
-    /// changes to [`Open`](Self::Open) when a try fails, because the other verdicts may be outdated too.
-    #[default]
-    LastResort,
-    /// Keep using the last verdicts.
-    Static,
-    /// Use every origin, except those that an override marks Down or draining.
-    Open,
-}
-
 impl StalePolicy {
-    /// Returns whether to use an origin, like [`usage`].
+    /// Returns whether a pool with this policy must watch its tries, because a failure is the only evidence
+    /// against the verdicts of a stale table. `freshness` is `None` without a table.
+    #[doc(hidden)]
     #[must_use]
-    pub fn usage(self, found: Option<Lookup>) -> Usage {
-        usage(
-            found.map(|found| self.adjust(found)).as_ref(),
-            self.when_stale(),
-        )
-    }
-
-    /// Returns whether a pool with this policy must watch its tries, because `table` is stale and a failure
-    /// is the only evidence against its verdicts.
-    #[must_use]
-    pub fn awaits_failure(self, table: Option<&crate::Reader>, now_ns: u64) -> bool {
-        self == Self::LastResort && table.is_some_and(|table| !table.freshness(now_ns).fresh)
+    pub fn awaits_failure(self, freshness: Option<Freshness>) -> bool {
+        self == Self::LastResort && freshness.is_some_and(|freshness| !freshness.fresh)
     }
 
     /// Returns whether a try is such evidence. `status` is 0 unless it has received an HTTP response.
+    #[doc(hidden)]
     #[must_use]
     pub const fn ends_verdicts(has_failed: bool, status: u16) -> bool {
         has_failed || status >= 500
-    }
-
-    fn adjust(self, found: Lookup) -> Lookup {
-        match self {
-            Self::LastResort => found.with_stale_down_as_last_resort(),
-            Self::Static | Self::Open => found,
-        }
-    }
-
-    const fn when_stale(self) -> WhenStale {
-        match self {
-            Self::LastResort | Self::Static => WhenStale::Static,
-            Self::Open => WhenStale::Open,
-        }
     }
 }
 
@@ -123,7 +94,15 @@ pub struct PoolRule {
     /// that an override excludes do not count toward the size of the pool.
     pub share_percent: u8,
     /// How to treat a stale table.
-    pub when_stale: WhenStale,
+    pub when_stale: StalePolicy,
+}
+
+impl PoolRule {
+    /// Returns whether the pool can enter panic mode.
+    #[must_use]
+    pub const fn has_panic_mode(&self) -> bool {
+        self.at_least > 0 || self.share_percent > 0
+    }
 }
 
 /// The classification of an origin for routing.
@@ -146,23 +125,24 @@ impl OriginClass {
         }
     }
 
-    fn from_lookup(found: Option<&Lookup>, when_stale: WhenStale) -> Self {
+    fn from_lookup(found: Option<&Lookup>, when_stale: StalePolicy) -> Self {
         match found {
             None | Some(Lookup::NotInTable { .. }) => Self::Good,
             Some(Lookup::Busy { .. }) => Self::Doubtful,
-            Some(Lookup::Found { entry, freshness }) => {
-                let fails_open = !freshness.fresh && when_stale == WhenStale::Open;
-                Self::from_entry(entry, fails_open)
+            Some(Lookup::Found { entry, freshness }) if freshness.fresh => {
+                Self::from_entry(entry, StalePolicy::Static)
             }
+            Some(Lookup::Found { entry, .. }) => Self::from_entry(entry, when_stale),
         }
     }
 
-    fn from_entry(entry: &Entry, fails_open: bool) -> Self {
+    fn from_entry(entry: &Entry, policy: StalePolicy) -> Self {
         let forced = entry.flags.contains(Flags::FORCED);
         match entry.verdict {
             TableVerdict::Draining => Self::Excluded,
             TableVerdict::Down if forced => Self::Excluded,
-            _ if fails_open => Self::Good,
+            _ if policy == StalePolicy::Open => Self::Good,
+            TableVerdict::Down if policy == StalePolicy::LastResort => Self::Doubtful,
             TableVerdict::Down => Self::Bad,
             TableVerdict::Up if !forced && entry.flags.contains(Flags::DEGRADED) => Self::Doubtful,
             TableVerdict::Up | TableVerdict::Unknown => Self::Good,
@@ -172,7 +152,7 @@ impl OriginClass {
 
 /// Returns whether to use an origin, given its lookup result. Pass `None` if there is no table.
 #[must_use]
-pub fn usage(found: Option<&Lookup>, when_stale: WhenStale) -> Usage {
+pub fn usage(found: Option<&Lookup>, when_stale: StalePolicy) -> Usage {
     OriginClass::from_lookup(found, when_stale).usage()
 }
 
@@ -207,18 +187,4 @@ pub fn pool(
         }
     }
     panic
-}
-
-/// Decides like [`pool`], with `policy` in place of the rule's `when_stale`.
-pub fn pool_with_policy(
-    rule: &PoolRule,
-    policy: StalePolicy,
-    mut lookup: impl FnMut(usize) -> Option<Lookup>,
-    usages: &mut [Usage],
-) -> bool {
-    let rule = PoolRule {
-        when_stale: policy.when_stale(),
-        ..*rule
-    };
-    pool(&rule, |index| Some(policy.adjust(lookup(index)?)), usages)
 }

@@ -54,21 +54,6 @@ impl Lookup {
         }
     }
 
-    /// Returns this result, but reports an origin that probes found Down as degraded if the table
-    /// is stale. The [routing rule](crate::rule) then tries the origin last, so that an origin that
-    /// has recovered since the agent stopped can still serve when the others fail.
-    #[must_use]
-    pub fn with_stale_down_as_last_resort(mut self) -> Self {
-        if let Self::Found { entry, freshness } = &mut self
-            && !freshness.fresh
-            && entry.verdict == TableVerdict::Down
-            && !entry.flags.contains(Flags::FORCED)
-        {
-            (entry.verdict, entry.flags) = (TableVerdict::Up, entry.flags | Flags::DEGRADED);
-        }
-        self
-    }
-
     /// Returns the freshness of the table at the time of the lookup.
     #[must_use]
     pub const fn freshness(&self) -> Freshness {

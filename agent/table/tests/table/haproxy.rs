@@ -14,7 +14,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::common::{open_fresh_writer, temp_table, tmpfs_dir};
-use watchfire_table::{Entry, Reader, TableVerdict, WhenStale};
+use watchfire_table::{Entry, Reader, StalePolicy, TableVerdict};
 use watchfire_testkit::{ProxyProcess, has_haproxy, program};
 use watchfire_wire::Cause;
 
@@ -130,7 +130,7 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("bound").port();
     let reader = Reader::open(&path).expect("a table");
-    std::thread::spawn(move || agentcheck::serve(&listener, &reader, WhenStale::Static));
+    std::thread::spawn(move || agentcheck::serve(&listener, &reader, StalePolicy::Static));
     let haproxy = Haproxy::start(folder.path(), port);
 
     haproxy.await_state("origin-a", UP);

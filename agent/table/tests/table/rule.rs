@@ -2,12 +2,13 @@
 
 use crate::common::{rule_cases, temp_table, write_rule_table};
 use watchfire_table::rule;
-use watchfire_table::{PoolRule, Reader, Usage, WhenStale};
+use watchfire_table::{PoolRule, Reader, StalePolicy, Usage};
 
-fn parse_when_stale(word: &str) -> WhenStale {
+fn parse_when_stale(word: &str) -> StalePolicy {
     match word {
-        "static" => WhenStale::Static,
-        "open" => WhenStale::Open,
+        "last_resort" => StalePolicy::default(),
+        "static" => StalePolicy::Static,
+        "open" => StalePolicy::Open,
         other => panic!("{other}"),
     }
 }
@@ -18,27 +19,6 @@ fn parse_usage(word: &str) -> Usage {
         "last" => Usage::TryLast,
         "not" => Usage::DoNotUse,
         other => panic!("{other}"),
-    }
-}
-
-#[test]
-fn only_a_measured_down_in_a_stale_table_is_a_last_resort() {
-    let (_folder, path) = temp_table();
-    write_rule_table(&path);
-    let reader = Reader::open(&path).expect("a table");
-    for (name, now_ns, expected) in [
-        ("down", crate::common::RULE_STALE_NS, Usage::TryLast),
-        ("down", crate::common::RULE_FRESH_NS, Usage::DoNotUse),
-        ("forced-down", crate::common::RULE_STALE_NS, Usage::DoNotUse),
-        ("up", crate::common::RULE_STALE_NS, Usage::Use),
-    ] {
-        let found = reader.get(name.as_bytes(), now_ns);
-        let found = found.with_stale_down_as_last_resort();
-        assert_eq!(
-            rule::usage(Some(&found), WhenStale::Static),
-            expected,
-            "{name}"
-        );
     }
 }
 

@@ -11,8 +11,8 @@ use tracing::{info, warn};
 use watchfire_table::arbiter::{Arbiter, Found};
 use watchfire_table::link::Link;
 use watchfire_table::{
-    AddressMatch, Changes, ExtensionState, LazyReader, Reader, ReportError, Reporter, Tracker,
-    WhenStale, monotonic_ns,
+    AddressMatch, Changes, ExtensionState, LazyReader, PoolRule, ReportError, Reporter,
+    StalePolicy, Tracker, monotonic_ns,
 };
 
 use self::logging::Reported;
@@ -28,28 +28,17 @@ use super::plan::{Action, Command, Outcome, Planner};
 use super::reports::Counters;
 use super::servers;
 use super::socket::{Process, Session};
-use super::target::Rule;
 use super::{load, state_file, statistics, watchdog};
 
 /// Applies the table to HAProxy until `stop` receives a message or is disconnected, and then undoes
 /// all changes. While it runs, failures are logged and retried.
 ///
-/// # Errors
-/// Fails if the state file is unusable at the start, or if the changes cannot be undone.
-pub fn run(options: &Options, stop: &Receiver<()>) -> Result<(), Error> {
-    run_supervised(options, stop, &|| {})
-}
-
-/// Runs like [`run`], and calls `feed_watchdog` as long as it makes progress. Two calls are at most
-/// [`SOCKET_TIMEOUT`] plus [`HEARTBEAT_INTERVAL`](super::limits::HEARTBEAT_INTERVAL) apart.
+/// Calls `feed_watchdog` as long as it makes progress. Two calls are at most [`SOCKET_TIMEOUT`] plus
+/// [`HEARTBEAT_INTERVAL`] apart.
 ///
 /// # Errors
-/// Fails like [`run`].
-pub fn run_supervised(
-    options: &Options,
-    stop: &Receiver<()>,
-    feed_watchdog: &dyn Fn(),
-) -> Result<(), Error> {
+/// Fails if the state file is unusable at the start, or if the changes cannot be undone.
+pub fn run(options: &Options, stop: &Receiver<()>, feed_watchdog: &dyn Fn()) -> Result<(), Error> {
     let feed_watchdog = &watchdog::throttle(feed_watchdog);
     let mut driver = Driver::new(options, feed_watchdog)?;
     loop {
@@ -217,9 +206,9 @@ impl<'a> Driver<'a> {
         }
         if !table.freshness(monotonic_ns()).fresh {
             let effect = match self.options.rule.when_stale {
-                _ if self.stale_down_yields() => "HAProxy's own checks resume",
-                WhenStale::Static => "only the checks of the servers that are in use resume",
-                WhenStale::Open => "only overrides apply",
+                StalePolicy::Static => "only the checks of the servers that are in use resume",
+                StalePolicy::Open => "only overrides apply",
+                _ => "HAProxy's own checks resume",
             };
             self.table_problem.report(format_args!(
                 "the table {} is stale, so {effect}; check that the agent is running",
@@ -228,10 +217,6 @@ impl<'a> Driver<'a> {
         } else if self.table_problem.clear() {
             info!("the table {} is fresh", path.display());
         }
-    }
-
-    fn stale_down_yields(&self) -> bool {
-        !self.options.is_stale_policy_explicit && self.options.rule.when_stale == WhenStale::Static
     }
 
     fn open_session(&mut self) -> Result<Session<'a>, SocketError> {
@@ -247,7 +232,7 @@ impl<'a> Driver<'a> {
             cause,
             SocketError::Unexpected { .. } | SocketError::TooLarge
         ) {
-            let commands = self.planner.plan(|_| Rule::default(), |_| None);
+            let commands = self.planner.plan(|_| PoolRule::default(), |_| None);
             // A failure is retried after the next unexpected response.
             let _ = self.send_commands(&commands);
         }
@@ -375,20 +360,13 @@ impl<'a> Driver<'a> {
         includes: impl Fn(usize) -> bool,
     ) -> Result<(), SocketError> {
         self.is_reported = false;
-        let (options, table, yields) =
-            (self.options, self.table.opened(), self.stale_down_yields());
+        let (options, table) = (self.options, self.table.opened());
         let rule_of = |backend: &str| {
-            let (mut pool, is_failing) = (
-                options.rule_of(backend),
-                self.failing_backends.contains(backend),
-            );
-            if is_failing {
-                pool.when_stale = WhenStale::Open;
+            let mut rule = options.rule_of(backend);
+            if self.failing_backends.contains(backend) {
+                rule.when_stale = StalePolicy::Open;
             }
-            Rule {
-                pool,
-                stale_down_yields: yields && !is_failing,
-            }
+            rule
         };
         let commands = self.planner.plan_backends(includes, rule_of, |server| {
             let found = options.find_origin(table?, server, now_ns)?;
@@ -405,8 +383,9 @@ impl<'a> Driver<'a> {
     /// While the table is stale, finds the backends whose requests fail although a Down verdict
     /// keeps one of their servers out. Returns `true` if there is a new one.
     fn poll_failures(&mut self) -> Result<bool, SocketError> {
-        let is_fresh = |table: &Reader| table.freshness(monotonic_ns()).fresh;
-        if !self.stale_down_yields() || self.table.opened().is_none_or(is_fresh) {
+        let table = self.table.opened();
+        let freshness = table.map(|table| table.freshness(monotonic_ns()));
+        if !self.options.rule.when_stale.awaits_failure(freshness) {
             self.failures_before.clear();
             self.failing_backends.clear();
             return Ok(false);
@@ -561,7 +540,7 @@ impl<'a> Driver<'a> {
             }
             // A server is removed from the state file in the first round that finds nothing to undo
             // for it.
-            let commands = self.planner.plan(|_| Rule::default(), |_| None);
+            let commands = self.planner.plan(|_| PoolRule::default(), |_| None);
             self.send_commands(&commands)?;
             if commands.is_empty() {
                 break;

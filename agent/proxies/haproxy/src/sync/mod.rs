@@ -26,8 +26,8 @@ mod target;
 mod trial;
 mod watchdog;
 
-pub use self::driver::{restore, run, run_supervised};
+pub use self::driver::{restore, run};
 pub use self::error::{Error, SocketError};
 pub use self::inventory::{ListedServer, list_servers};
 pub use self::options::{Options, PanicThreshold};
-pub use self::shadow::{Disagreement, LeftServer, Report, compare, shadow_supervised};
+pub use self::shadow::{Disagreement, LeftServer, Report, compare, shadow};

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use watchfire_table::PoolRule;
 use watchfire_table::ServerMatch;
 use watchfire_table::arbiter::Found;
 
 use super::plan::{Action, Planner};
 use super::servers::{Check, Health, LastProbe, Server};
-use super::target::Rule;
 
 /// A server that has its own check.
 #[derive(Clone, Debug)]
@@ -134,10 +134,7 @@ impl ModelledSync {
         if scope == Scope::Due && due.is_empty() {
             return Vec::new();
         }
-        let rule = Rule {
-            stale_down_yields: true,
-            ..Rule::default()
-        };
+        let rule = PoolRule::default();
         let includes = |backend| scope == Scope::All || due.contains(&backend);
         let commands = planner.plan_backends(includes, |_| rule, |server| find(&server.describe()));
         let changes = commands.into_iter().map(|command| {

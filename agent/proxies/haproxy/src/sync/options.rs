@@ -20,9 +20,6 @@ pub struct Options {
     pub table: PathBuf,
     /// The panic thresholds and the stale-table policy that apply to each HAProxy backend.
     pub rule: PoolRule,
-    /// Whether the operator chose `rule.when_stale`. If not, a stale table's Down verdict ends when
-    /// HAProxy's own check passes or, for a server without one, when the backend's requests fail.
-    pub is_stale_policy_explicit: bool,
     /// The panic thresholds that replace those of `rule` for some backends, by backend name.
     pub panic: BTreeMap<String, PanicThreshold>,
     /// The origin names that the operator assigned to HAProxy servers, keyed by `backend/server`.
@@ -54,7 +51,6 @@ impl Options {
             socket,
             table,
             rule: PoolRule::default(),
-            is_stale_policy_explicit: false,
             panic: BTreeMap::new(),
             origins: BTreeMap::new(),
             state_file: None,

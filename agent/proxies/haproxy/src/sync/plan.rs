@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use watchfire_table::Avoidance;
+use watchfire_table::PoolRule;
 use watchfire_table::arbiter::{Found, Ruling};
 
 use self::authority::Authority;
@@ -11,7 +12,7 @@ use super::limits::REJECTED_RECONCILIATIONS;
 use super::own_check::OwnCheck;
 use super::servers::{Check, Health, Server};
 use super::statistics::Keywords;
-use super::target::{Exception, Rule, avoid_members, evaluate_backend};
+use super::target::{Exception, avoid_members, evaluate_backend};
 
 mod authority;
 mod effect;
@@ -210,7 +211,7 @@ impl Planner {
     /// Watchfire's changes.
     pub(super) fn plan(
         &mut self,
-        rule_of: impl Fn(&str) -> Rule,
+        rule_of: impl Fn(&str) -> PoolRule,
         find: impl FnMut(&Server) -> Option<Found>,
     ) -> Vec<Command> {
         self.plan_backends(|_| true, rule_of, find)
@@ -226,7 +227,7 @@ impl Planner {
     pub(super) fn plan_backends(
         &mut self,
         includes: impl Fn(usize) -> bool,
-        rule_of: impl Fn(&str) -> Rule,
+        rule_of: impl Fn(&str) -> PoolRule,
         mut find: impl FnMut(&Server) -> Option<Found>,
     ) -> Vec<Command> {
         let mut steps = Vec::new();

@@ -86,23 +86,11 @@ fn compare_supervised(
 
 /// Repeats the comparison at the reconciliation interval, until `stop` receives a message or is
 /// disconnected. Calls `print` with the first report and with each changed one. Failures are
-/// logged.
+/// logged. Calls `feed_watchdog` like [`run`](super::run).
 ///
 /// # Errors
 /// Returns the first error of `print`.
 pub(crate) fn shadow<E>(
-    options: &Options,
-    stop: &Receiver<()>,
-    print: impl FnMut(&Report) -> Result<(), E>,
-) -> Result<(), E> {
-    shadow_supervised(options, stop, &|| {}, print)
-}
-
-/// Compares like [`shadow`], and calls `feed_watchdog` like [`run_supervised`](super::run_supervised).
-///
-/// # Errors
-/// Returns the first error of `print`.
-pub fn shadow_supervised<E>(
     options: &Options,
     stop: &Receiver<()>,
     feed_watchdog: &dyn Fn(),

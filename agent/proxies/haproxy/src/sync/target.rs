@@ -3,8 +3,8 @@
 use watchfire_table::agentcheck::is_down_while_draining;
 use watchfire_table::arbiter::Found;
 use watchfire_table::{
-    AddressMatch, Avoidance, Entry, Flags, Freshness, Lookup, PoolRule, TableVerdict, Usage,
-    WhenStale, rule,
+    AddressMatch, Avoidance, Entry, Flags, Freshness, Lookup, PoolRule, StalePolicy, TableVerdict,
+    Usage, rule,
 };
 
 use super::servers::{Check, Health, Server};
@@ -93,28 +93,28 @@ impl Exception {
     }
 }
 
-/// The rule for one backend.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Rule {
-    pub(super) pool: PoolRule,
-    /// Whether a stale table's Down verdict applies only to a server without its own check, and
-    /// only while the backend has another usable server.
-    pub(super) stale_down_yields: bool,
+/// Returns the policy with which the entries of a stale table are read. HAProxy cannot try a server last, so
+/// with `LastResort`, a Down verdict applies, but only to a server without its own check, and only while the
+/// backend has another usable server.
+const fn entry_policy(rule: PoolRule) -> StalePolicy {
+    match rule.when_stale {
+        StalePolicy::Open => StalePolicy::Open,
+        _ => StalePolicy::Static,
+    }
 }
 
-impl Rule {
-    /// Returns whether `server` stays in use, if this rule keeps its entry `found` of a stale table.
-    pub(super) fn pin_stale(self, server: &Server, found: &Found) -> Option<bool> {
-        let usage = rule::usage(Some(&found.lookup), self.pool.when_stale);
-        let has_check = server.check != Check::Absent;
-        let is_kept = match usage {
-            _ if found.lookup.freshness().fresh || found.is_unverified && has_check => false,
-            Usage::Use => false,
-            Usage::TryLast => !self.stale_down_yields,
-            Usage::DoNotUse => !(self.stale_down_yields && has_check),
-        };
-        is_kept.then_some(usage != Usage::DoNotUse)
-    }
+/// Returns whether `server` stays in use, if `rule` keeps its entry `found` of a stale table.
+pub(super) fn pin_stale(rule: PoolRule, server: &Server, found: &Found) -> Option<bool> {
+    let usage = rule::usage(Some(&found.lookup), entry_policy(rule));
+    let has_check = server.check != Check::Absent;
+    let yields = rule.when_stale == StalePolicy::LastResort;
+    let is_kept = match usage {
+        _ if found.lookup.freshness().fresh || found.is_unverified && has_check => false,
+        Usage::Use => false,
+        Usage::TryLast => !yields,
+        Usage::DoNotUse => !(yields && has_check),
+    };
+    is_kept.then_some(usage != Usage::DoNotUse)
 }
 
 /// One server of a backend, and the decision for it.
@@ -146,12 +146,12 @@ impl Member {
     }
 
     /// Makes `found` determine the server's health.
-    pub(super) fn apply(&mut self, found: &Found, has_exception: bool, rule: Rule) {
+    pub(super) fn apply(&mut self, found: &Found, has_exception: bool, rule: PoolRule) {
         // A drain must not return sticky sessions to a server that its own check found dead.
         self.stays_out &= has_exception;
         self.entry = Some(found.lookup);
         // The pool rule replaces this, except for a drained server.
-        self.usage = rule::usage(Some(&found.lookup), rule.pool.when_stale);
+        self.usage = rule::usage(Some(&found.lookup), entry_policy(rule));
         self.is_avoided = found.is_avoided;
     }
 
@@ -187,8 +187,8 @@ impl Member {
     /// Returns whether a stale table's Down verdict keeps the server out.
     pub(super) fn has_stale_down(&self) -> bool {
         self.entry.is_some_and(|found| {
-            rule::usage(Some(&found), WhenStale::Static) == Usage::DoNotUse
-                && rule::usage(Some(&found), WhenStale::Open) == Usage::Use
+            rule::usage(Some(&found), StalePolicy::Static) == Usage::DoNotUse
+                && rule::usage(Some(&found), StalePolicy::Open) == Usage::Use
         })
     }
 }
@@ -197,7 +197,7 @@ impl Member {
 /// that Watchfire controls. `scratch` is a reusable buffer.
 pub(super) fn evaluate_backend(
     members: &mut [Member],
-    rule: Rule,
+    rule: PoolRule,
     scratch: &mut (Vec<usize>, Vec<Usage>),
 ) -> bool {
     let (pool, usages) = scratch;
@@ -208,7 +208,8 @@ pub(super) fn evaluate_backend(
         let member = &members[pool[at]];
         member.entry.or(member.stays_out.then_some(FAILED))
     };
-    let is_in_panic = rule::pool(&rule.pool, lookup, usages);
+    let when_stale = entry_policy(rule);
+    let is_in_panic = rule::pool(&PoolRule { when_stale, ..rule }, lookup, usages);
     for (at, usage) in pool.iter().zip(&*usages) {
         members[*at].usage = *usage;
     }
@@ -222,7 +223,7 @@ pub(super) fn evaluate_backend(
             }
         }
     }
-    if rule.stale_down_yields && !members.iter().any(Member::is_usable) {
+    if rule.when_stale == StalePolicy::LastResort && !members.iter().any(Member::is_usable) {
         for member in members.iter_mut().filter(|it| it.has_stale_down()) {
             member.entry = None;
         }
@@ -234,7 +235,7 @@ pub(super) fn evaluate_backend(
 pub(super) fn avoid_members(
     members: &mut [Member],
     state: &mut Avoidance,
-    rule: Rule,
+    rule: PoolRule,
     now_ns: u64,
     usages: &mut Vec<Usage>,
 ) {
@@ -254,7 +255,7 @@ pub(super) fn avoid_members(
             0
         }
     };
-    state.apply_weighted(&rule.pool, 0, usages, now_ns, weight, |index| {
+    state.apply_weighted(&rule, 0, usages, now_ns, weight, |index| {
         members[index].is_avoided
     });
     for (member, usage) in members.iter_mut().zip(usages) {

@@ -37,8 +37,9 @@ int main(int argc, char **argv) {
             strcmp(words[1], "none") == 0 ? NULL : table;
         uint64_t now_ns =
             strcmp(words[1], "stale") == 0 ? UINT64_C(1) << 60 : 2000;
-        int when = strcmp(words[2], "open") == 0 ? WATCHFIRE_OPEN
-                                                 : WATCHFIRE_STATIC;
+        int when = strcmp(words[2], "open") == 0     ? WATCHFIRE_OPEN
+                   : strcmp(words[2], "static") == 0 ? WATCHFIRE_STATIC
+                                                     : WATCHFIRE_LAST_RESORT;
         int same = 1;
         if (strcmp(words[0], "one") == 0) {
             same = watchfire_use(asked, words[3], strlen(words[3]), now_ns,

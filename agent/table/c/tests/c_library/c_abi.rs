@@ -10,7 +10,7 @@ use crate::common::{env_count, numbered_entry, temp_table, tmpfs_dir, writer_opt
 use watchfire_table::answer::{Answer, BUSY, NOT_IN_TABLE};
 use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{
-    Condition, Cursor, Entry, Flags, PopState, Reader, TableVerdict, Usage, WhenStale, Writer,
+    Condition, Cursor, Entry, Flags, PopState, Reader, StalePolicy, TableVerdict, Usage, Writer,
     monotonic_ns,
 };
 use watchfire_testkit::SeededRng;
@@ -94,8 +94,8 @@ fn header_constants_match_the_library() {
         Usage::DoNotUse as usize,
         Usage::TryLast as usize,
         Usage::Use as usize,
-        WhenStale::Static as usize,
-        WhenStale::Open as usize,
+        StalePolicy::Static as usize,
+        StalePolicy::Open as usize,
         Condition::Normal as usize,
         Condition::Braked as usize,
         Condition::Frozen as usize,

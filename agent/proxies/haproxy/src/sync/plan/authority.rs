@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use watchfire_table::PoolRule;
 use watchfire_table::arbiter::{Arbiter, Candidate, Found, Ruling};
 
 use super::{BlockReason, Planner, ServerState, is_same_backend, needs_health_restored};
@@ -11,7 +12,7 @@ use crate::sync::limits::{
     CONNECTION_REPLY_MS, RECONCILE_INTERVAL_PER_SERVER, RESULT_POLL_MS, RESULTS_PER_MS,
 };
 use crate::sync::servers::{Check, Health, Server};
-use crate::sync::target::{Exception, Member, Rule};
+use crate::sync::target::{Exception, Member, pin_stale};
 
 /// A backend that must be planned again even if the table does not change.
 #[derive(Debug)]
@@ -50,7 +51,7 @@ fn classify(
     server: &Server,
     state: &mut ServerState,
     found: Option<&Found>,
-    rule: Rule,
+    rule: PoolRule,
 ) -> Candidate {
     let keywords = state.keywords.unwrap_or_default();
     state.exception = match found {
@@ -73,7 +74,7 @@ fn classify(
         // A stale verdict of a converted check can stay in place, but cannot take a server over.
         && (state.is_claimed || !has_check || found.check.is_none())
     {
-        candidate.pinned = candidate.pinned.or(rule.pin_stale(server, found));
+        candidate.pinned = candidate.pinned.or(pin_stale(rule, server, found));
     }
     candidate.own_result = state
         .own_check
@@ -100,7 +101,7 @@ impl Authority {
         servers: &[Server],
         states: &mut [ServerState],
         entries: &[Option<Found>],
-        rule: Rule,
+        rule: PoolRule,
     ) -> (Vec<Member>, Option<u64>) {
         let mut candidates = Vec::from_iter(
             (0..servers.len())
@@ -115,7 +116,7 @@ impl Authority {
             }
         }
         // Panic mode keeps a pool in use whatever the verdicts are.
-        let is_serving = rule.pool.at_least > 0 || rule.pool.share_percent > 0;
+        let is_serving = rule.has_panic_mode();
         let name = servers[0].backend().as_bytes();
         let due_ms = self
             .arbiter

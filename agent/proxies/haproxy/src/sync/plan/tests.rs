@@ -1,5 +1,5 @@
 use watchfire_table::{
-    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, TableVerdict, WhenStale,
+    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, StalePolicy, TableVerdict,
 };
 use watchfire_wire::Unmeasured;
 
@@ -7,21 +7,16 @@ use super::*;
 use crate::sync::servers::from_rows;
 
 /// The rule of `--at-least 1 --when-stale static`.
-const RULE: Rule = Rule {
-    pool: PoolRule {
-        at_least: 1,
-        share_percent: 0,
-        when_stale: WhenStale::Static,
-    },
-    stale_down_yields: false,
+const RULE: PoolRule = PoolRule {
+    at_least: 1,
+    share_percent: 0,
+    when_stale: StalePolicy::Static,
 };
 
-const WITHOUT_OPTIONS: Rule = Rule {
-    pool: PoolRule {
-        at_least: 0,
-        ..RULE.pool
-    },
-    stale_down_yields: true,
+const WITHOUT_OPTIONS: PoolRule = PoolRule {
+    at_least: 0,
+    share_percent: 0,
+    when_stale: StalePolicy::LastResort,
 };
 
 /// Returns servers that are described by an ID and by words such as `check`, `down` and `maint`.
@@ -104,7 +99,7 @@ fn make_lookup(description: &str) -> Option<Found> {
 
 /// Plans with one of `entries` per server, records each command as successful, and returns the
 /// commands. Also asserts that a second plan is empty.
-fn apply_rule(planner: &mut Planner, rule: &Rule, entries: &[&str]) -> Vec<String> {
+fn apply_rule(planner: &mut Planner, rule: &PoolRule, entries: &[&str]) -> Vec<String> {
     let plan = |planner: &mut Planner| {
         let mut entries = entries.iter();
         planner.plan(|_| *rule, |_| make_lookup(entries.next().unwrap_or(&"-")))
@@ -172,7 +167,7 @@ fn a_verdict_that_is_not_current_applies_only_to_a_server_without_a_check() {
     let mut planner = make_planner(&["b/1", "b/2", "b/3 check", "b/4 check down"]);
     let entries = ["up", "down unverified", "down unverified", "up unverified"];
     assert_eq!(
-        apply_rule(&mut planner, &Rule::default(), &entries),
+        apply_rule(&mut planner, &PoolRule::default(), &entries),
         ["set server b/2 health down"]
     );
 }
@@ -221,7 +216,7 @@ fn a_degraded_server_is_out_while_enough_others_are_up() {
         ["set server b/1 health stopping"]
     );
     let mut rule = RULE;
-    rule.pool.share_percent = 60;
+    rule.share_percent = 60;
     assert_eq!(
         apply_rule(&mut planner, &rule, &entries),
         ["set server b/1 health up"]
@@ -249,7 +244,7 @@ fn a_stale_table_resumes_the_checks_of_the_servers_in_use() {
         ["enable health b/1"]
     );
     let mut open = RULE;
-    open.pool.when_stale = WhenStale::Open;
+    open.when_stale = StalePolicy::Open;
     assert_eq!(
         apply_rule(&mut planner, &open, &stale),
         ["enable health b/2"]
