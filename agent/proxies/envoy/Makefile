@@ -25,4 +25,4 @@ $(OUT)/libwatchfire.so: $(INPUTS)
 $(OUT)/test_host: $(INPUTS) test_host.c
 	mkdir -p $(OUT)
 	$(COMPILE) -fsanitize=$(SANITIZERS) -fno-sanitize-recover=all \
-		-Wl,--wrap=watchfire_route,--wrap=watchfire_tracker_poll -o $@ $(SOURCES) test_host.c $(LIBS)
+		-Wl,--wrap=watchfire_rank,--wrap=watchfire_tracker_poll -o $@ $(SOURCES) test_host.c $(LIBS)

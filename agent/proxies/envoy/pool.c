@@ -144,7 +144,7 @@ void pool_free(struct pool *pool) {
     settings_free(&pool->settings);
     free(pool->hosts);
     free(pool->servers);
-    free(pool->usages);
+    free(pool->members);
     free(pool);
 }
 
@@ -164,11 +164,11 @@ static bool reserve_host(struct pool *pool) {
         return false;
     }
     pool->servers = servers;
-    uint8_t *usages = realloc(pool->usages, capacity);
-    if (!usages) {
+    watchfire_member *members = realloc(pool->members, capacity * sizeof *members);
+    if (!members) {
         return false;
     }
-    pool->usages = usages;
+    pool->members = members;
     pool->capacity = capacity;
     return true;
 }
@@ -191,7 +191,7 @@ struct host *pool_add_host(struct pool *pool, void *envoy_session) {
     host->reported = ENVOY_UNHEALTHY;
     pool->hosts[host->index] = host;
     pool->servers[host->index] = settings_describe_host(&pool->settings, host->address);
-    pool->usages[host->index] = WATCHFIRE_USE;
+    pool->members[host->index] = (watchfire_member){.weight = 1, .rank = WATCHFIRE_RANK_PREFERRED};
     pool->has_new_hosts = true;
     /* A host is new if it joins a running cluster, which the replacement of a cluster is too. */
     if (pool->settings.new_host_wait_seconds && (pool->has_results || pool->predecessors)) {
@@ -210,7 +210,7 @@ void pool_remove_host(struct host *host) {
     size_t last = --pool->count;
     pool->hosts[host->index] = pool->hosts[last];
     pool->servers[host->index] = pool->servers[last];
-    pool->usages[host->index] = pool->usages[last];
+    pool->members[host->index] = pool->members[last];
     pool->hosts[host->index]->index = host->index;
     pool->has_lost_hosts = true;
     pool->serving -= host->reported != ENVOY_UNHEALTHY;
@@ -304,24 +304,28 @@ static bool is_enough(const struct pool *pool, size_t usable) {
     return usable >= rule->at_least && 100 * usable >= pool->count * rule->share_percent;
 }
 
-/* Updates `usages`, and returns whether the pool is in panic mode. */
-static bool route(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
-    const watchfire_rule no_minimum = {.when_stale = pool->settings.rule.when_stale};
-    uint64_t chunks = pool->is_adjusted ? ALL_CHUNKS : pool->chunks_to_route;
-    for (size_t first = 0; first < pool->count; first += chunk_size(pool), chunks >>= 1) {
-        if (chunks & 1) {
-            watchfire_route(table, &pool->servers[first], chunk_length(pool, first), now_ns,
-                            &no_minimum, &pool->usages[first]);
+/* Returns every host to service, and discards the lookups in the chunks that have changed. */
+static void reset_members(struct pool *pool) {
+    for (size_t first = 0; first < pool->count; first += chunk_size(pool), pool->chunks_to_route >>= 1) {
+        for (size_t i = first, end = first + chunk_length(pool, first); i < end; i++) {
+            pool->members[i].state = WATCHFIRE_IN_SERVICE;
+            pool->members[i].is_looked_up &= !(pool->chunks_to_route & 1);
         }
     }
-    size_t usable = 0;
-    for (size_t i = 0; i < pool->count; i++) {
-        usable += pool->usages[i] == WATCHFIRE_USE;
-    }
     pool->chunks_to_route = 0;
-    pool->is_adjusted = !is_enough(pool, usable);
-    return pool->is_adjusted && watchfire_route(table, pool->servers, pool->count, now_ns,
-                                                &pool->settings.rule, pool->usages) == 1;
+}
+
+static watchfire_evaluation rank(struct pool *pool, const watchfire_table *table,
+                                 watchfire_avoidance *avoidance, uint64_t now_ns) {
+    const watchfire_ranking ranking = {.rule = pool->settings.rule,
+                                       .avoidance = avoidance,
+                                       .has_own_panic_mode = pool->settings.has_envoy_panic};
+    return watchfire_rank(&ranking, table, pool->servers, pool->members, pool->count, now_ns);
+}
+
+static bool is_preferred(const struct pool *pool, size_t index) {
+    const watchfire_member *member = &pool->members[index];
+    return member->rank == WATCHFIRE_RANK_PREFERRED && member->state == WATCHFIRE_IN_SERVICE;
 }
 
 /* Excludes the new hosts that have no verdict yet, if the other hosts satisfy the pool rule. A host
@@ -337,15 +341,14 @@ static void exclude_new_hosts(struct pool *pool, const watchfire_table *table, u
             (watchfire_match(table, &pool->servers[i], now_ns, name, &answer) > 0 &&
              answer.verdict != WATCHFIRE_UNKNOWN && answer.verdict != WATCHFIRE_BUSY)) {
             host->waits_until_ns = 0;
-            usable += pool->usages[i] == WATCHFIRE_USE;
+            usable += is_preferred(pool, i);
         }
         pool->needs_polling |= host->waits_until_ns != 0;
     }
     bool has_enough = !pool->is_in_panic && usable > 0 && is_enough(pool, usable);
     for (size_t i = 0; i < pool->count && has_enough; i++) {
         if (pool->hosts[i]->waits_until_ns) {
-            pool->usages[i] = WATCHFIRE_DO_NOT_USE;
-            pool->is_adjusted = true;
+            pool->members[i].state = WATCHFIRE_WITHHELD;
         }
     }
 }
@@ -361,7 +364,7 @@ static void retire_unchecked_hosts(struct pool *pool, const watchfire_table *tab
         struct host *host = pool->hosts[i];
         host->is_checked = is_fresh && watchfire_match(table, &pool->servers[i], now_ns, name, NULL) > 0;
         checked += host->is_checked;
-        usable += host->is_checked && pool->usages[i] == WATCHFIRE_USE;
+        usable += host->is_checked && is_preferred(pool, i);
     }
     if (!is_fresh || pool->announced_at_ns == UINT64_MAX) {
         pool->announced_at_ns = is_fresh ? now_ns + RECONNECTION_NS : UINT64_MAX;
@@ -375,10 +378,9 @@ static void retire_unchecked_hosts(struct pool *pool, const watchfire_table *tab
     for (const struct host *host = LIST_FIRST(&pool->newest_first); host;
          host = LIST_NEXT(host, age_link)) {
         if (!host->is_checked && (has_enough || newer >= pool->usual_count)) {
-            pool->usages[host->index] = WATCHFIRE_DO_NOT_USE;
-            pool->is_adjusted = true;
+            pool->members[host->index].state = WATCHFIRE_WITHHELD;
         }
-        newer += pool->usages[host->index] == WATCHFIRE_USE;
+        newer += is_preferred(pool, host->index);
     }
 }
 
@@ -394,10 +396,10 @@ static bool fails_to_connect(const struct host *host) {
 }
 
 /* While every usable primary host is unreachable, also uses the pool's last resorts. */
-static void admit_refusing_hosts(struct pool *pool, const watchfire_table *table, uint64_t now_ns) {
+static void admit_refusing_hosts(struct pool *pool, uint64_t now_ns) {
     size_t usable = 0, reported = 0, unreachable = 0;
     for (size_t i = 0; i < pool->count; i++) {
-        if (pool->usages[i] == WATCHFIRE_DO_NOT_USE) {
+        if (!pool_uses(pool, i)) {
             continue;
         }
         usable++;
@@ -409,17 +411,16 @@ static void admit_refusing_hosts(struct pool *pool, const watchfire_table *table
     /* Envoy does not reveal a host's priority, so the reachable hosts are taken for the backups. */
     size_t primaries = usable > pool->settings.backups ? usable - pool->settings.backups : 1;
     bool was_unreachable = pool->is_unreachable;
-    bool has_panic_mode = pool->settings.has_envoy_panic || !is_enough(pool, 0);
     pool->is_unreachable =
         watchfire_needs_last_resort(unreachable, primaries > unreachable ? primaries - unreachable : 0);
     for (size_t i = 0; i < pool->count && reported >= primaries; i++) {
         struct host *host = pool->hosts[i];
-        if (!watchfire_is_last_resort(table, &pool->servers[i], now_ns, has_panic_mode)) {
+        if (!pool->members[i].is_last_resort) {
             continue;
         }
         /* The counts change without a write to the table. */
         pool->chunks_to_route = ALL_CHUNKS;
-        if (!pool->is_unreachable || pool->usages[i] != WATCHFIRE_DO_NOT_USE) {
+        if (!pool->is_unreachable || pool_uses(pool, i)) {
             continue;
         }
         if (!was_unreachable && host->unconnected_tries) {
@@ -427,7 +428,7 @@ static void admit_refusing_hosts(struct pool *pool, const watchfire_table *table
         }
         /* A host that still refuses connections would take the backups' share of the requests. */
         if (unreachable == usable || !fails_to_connect(host)) {
-            pool->usages[i] = WATCHFIRE_USE;
+            pool->members[i].rank = WATCHFIRE_RANK_PREFERRED;
         }
     }
 }
@@ -461,7 +462,10 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
             first += length;
         }
     }
-    bool is_in_panic = route(pool, table, now_ns);
+    /* The first ranking decides which hosts can be withheld. Avoidance must know them, so it waits for
+     * the second, which repeats no lookup. */
+    reset_members(pool);
+    bool is_in_panic = rank(pool, table, NULL, now_ns).is_in_panic;
     if (is_in_panic && !pool->is_in_panic) {
         log_line(ENVOY_WARNING, pool->settings.cluster,
                  "entered panic mode: too few hosts are usable, so Down hosts receive requests");
@@ -473,15 +477,12 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     if (pool->settings.keeps_removed_hosts) {
         retire_unchecked_hosts(pool, table, now_ns);
     }
-    if (!is_in_panic && watchfire_avoid(&pool->avoidance, table, pool->servers, pool->count, 0, now_ns,
-                                        &pool->settings.rule, pool->usages)) {
-        pool->is_adjusted = pool->needs_polling = true;
-    }
-    admit_refusing_hosts(pool, table, now_ns);
+    pool->needs_polling |= rank(pool, table, &pool->avoidance, now_ns).has_avoided;
+    admit_refusing_hosts(pool, now_ns);
     pool->is_dirty = true;
     pool->has_usable_host = false;
     for (size_t i = 0; i < pool->count && !pool->has_usable_host; i++) {
-        pool->has_usable_host = pool->usages[i] != WATCHFIRE_DO_NOT_USE;
+        pool->has_usable_host = pool_uses(pool, i);
     }
     pool->has_new_hosts = pool->has_lost_hosts = false;
     /* The gap starts now, so that an evaluation that takes longer than the gap is not repeated. */
@@ -490,10 +491,10 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
 
 envoy_health pool_decide_health(const struct host *host) {
     const struct pool *pool = host->pool;
-    switch (pool->usages[host->index]) {
-    case WATCHFIRE_USE:
+    switch (pool->members[host->index].rank) {
+    case WATCHFIRE_RANK_PREFERRED:
         return ENVOY_HEALTHY;
-    case WATCHFIRE_TRY_LAST:
+    case WATCHFIRE_RANK_TRY_LAST:
         return ENVOY_DEGRADED;
     default:
         /* Envoy checks each host on its own timer. The last serving host stays until its

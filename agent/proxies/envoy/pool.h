@@ -50,10 +50,10 @@ struct pool {
     struct settings settings;
     struct table *table;
 
-    /* Parallel arrays, because watchfire_route takes the last two. */
+    /* Parallel arrays, because watchfire_rank takes the last two. */
     struct host **hosts;
     watchfire_server *servers;
-    uint8_t *usages;
+    watchfire_member *members;
     size_t count;
     size_t capacity;
     LIST_HEAD(host_list, host) newest_first;
@@ -71,11 +71,9 @@ struct pool {
     bool has_usable_host;
     /* Whether the connections to all usable primary hosts fail. */
     bool is_unreachable;
-    /* Bit sets of the chunks of hosts that must be routed and matched again. */
+    /* Bit sets of the chunks of hosts that must be looked up and matched again. */
     uint64_t chunks_to_route;
     uint64_t chunks_to_match;
-    /* Whether `usages` differs from what the hosts' own entries give. */
-    bool is_adjusted;
     bool has_new_hosts;
     bool has_lost_hosts;
     /* Whether a result can change without a write that the tracker reports. */
@@ -105,6 +103,10 @@ struct pool {
     /* The last error of a failure report that was logged. */
     int report_error;
 };
+
+static inline bool pool_uses(const struct pool *pool, size_t index) {
+    return pool->members[index].rank < WATCHFIRE_RANK_LAST_RESORT;
+}
 
 /* Every pool, oldest first. */
 extern TAILQ_HEAD(pool_list, pool) pools;

@@ -121,7 +121,7 @@ static void answer_held(struct pool *pool, uint64_t now_ns) {
     for (int pass = 0; pass < 2; pass++) {
         for (size_t i = 0; i < pool->count; i++) {
             struct host *host = pool->hosts[i];
-            if ((pool->usages[i] == WATCHFIRE_DO_NOT_USE) != pass || host->check != CHECK_HELD) {
+            if (pool_uses(pool, i) == pass || host->check != CHECK_HELD) {
                 continue;
             }
             envoy_health health = pool_decide_health(host);

@@ -32,15 +32,15 @@ int __wrap_watchfire_tracker_poll(watchfire_tracker *tracker, const watchfire_ta
     return table ? WATCHFIRE_ALL_CHANGED : WATCHFIRE_NO_CHANGE;
 }
 
-int __real_watchfire_route(const watchfire_table *, const watchfire_server *, size_t, uint64_t,
-                           const watchfire_rule *, uint8_t *);
+__typeof__(watchfire_rank) __real_watchfire_rank;
 
-int __wrap_watchfire_route(const watchfire_table *table, const watchfire_server *servers,
-                           size_t count, uint64_t now_ns, const watchfire_rule *rule,
-                           uint8_t *usages) {
-    /* Each evaluation begins with the chunk that contains the first host. */
-    evaluations += count > 0 && strcmp(servers[0].address.bytes, "127.0.1.1:8080") == 0;
-    return __real_watchfire_route(table, servers, count, now_ns, rule, usages);
+watchfire_evaluation __wrap_watchfire_rank(const watchfire_ranking *ranking,
+                                           const watchfire_table *table,
+                                           const watchfire_server *servers,
+                                           watchfire_member *members, size_t count, uint64_t now_ns) {
+    /* Each evaluation has one ranking with avoidance. */
+    evaluations += count > 0 && ranking->avoidance;
+    return __real_watchfire_rank(ranking, table, servers, members, count, now_ns);
 }
 
 void envoy_dynamic_module_callback_log(envoy_log_level level, envoy_buffer message) {

@@ -29,7 +29,7 @@ void wf_pool_add(struct vmod_watchfire_pool *pool, struct wf_member *member) {
         pool->capacity = pool->capacity ? 2 * pool->capacity : 4;
         pool->members = resize(pool->members, pool->capacity, sizeof *pool->members);
         pool->servers = resize(pool->servers, pool->capacity, sizeof *pool->servers);
-        pool->usages = resize(pool->usages, pool->capacity, sizeof *pool->usages);
+        pool->ranked = resize(pool->ranked, pool->capacity, sizeof *pool->ranked);
     }
     pool->members[pool->count++] = member;
     atomic_store(&pool->polled_ns, 0);
@@ -83,13 +83,18 @@ static watchfire_server match_member(struct wf_member *member, const watchfire_t
     return member->is_left_to_probe ? unmatched : server;
 }
 
-/* Returns the preference for a member with the given usage. Only the highest rank is selected. */
-static int rank_member(const struct wf_member *member, uint8_t usage) {
-    if (usage == WATCHFIRE_DO_NOT_USE) {
+/* Returns the preference for the member at index, or 0 if it is unusable. Only the highest is selected. */
+static int get_preference(const struct vmod_watchfire_pool *pool, size_t index) {
+    const struct wf_member *member = pool->members[index];
+    uint8_t rank = pool->ranked[index].rank;
+    if (!member->available || rank >= WATCHFIRE_RANK_LAST_RESORT) {
         return 0;
     }
     /* Among failing members, any may be the first to recover. */
-    return member->is_failing && atomic_load(&member->pool->observes_fetches) ? 1 : 1 + usage;
+    if (member->is_failing && atomic_load(&pool->observes_fetches)) {
+        return 1;
+    }
+    return rank == WATCHFIRE_RANK_PREFERRED ? 3 : 2;
 }
 
 /* Matches each member and sets its `selected` field. Returns true in panic mode.
@@ -100,30 +105,24 @@ static bool select_members(struct vmod_watchfire_pool *pool, const watchfire_tab
                            uint64_t now_ns) {
     atomic_store(&pool->observes_fetches,
                  watchfire_awaits_failure(table, now_ns, pool->rule.when_stale) == 1);
-    size_t count = 0;
     for (size_t i = 0; i < pool->count; i++) {
-        watchfire_server server = match_member(pool->members[i], table, now_ns);
-        if (pool->members[i]->available) {
-            pool->servers[count++] = server;
-        }
+        pool->servers[i] = match_member(pool->members[i], table, now_ns);
+        pool->ranked[i] = (watchfire_member){
+            .weight = 1,
+            .state = pool->members[i]->available ? WATCHFIRE_IN_SERVICE : WATCHFIRE_OUT_OF_SERVICE,
+        };
     }
-
-    bool panic = watchfire_route(table, pool->servers, count, now_ns, &pool->rule, pool->usages) > 0;
-    if (!panic) {
-        watchfire_avoid(&pool->avoidance, table, pool->servers, count, pool->count - count, now_ns,
-                        &pool->rule, pool->usages);
-    }
+    const watchfire_ranking ranking = {.rule = pool->rule, .avoidance = &pool->avoidance};
+    watchfire_evaluation result =
+        watchfire_rank(&ranking, table, pool->servers, pool->ranked, pool->count, now_ns);
     int best = 1;
-    for (size_t i = 0, next = 0; i < pool->count; i++) {
-        const struct wf_member *member = pool->members[i];
-        int rank = member->available ? rank_member(member, pool->usages[next++]) : 0;
-        best = rank > best ? rank : best;
+    for (size_t i = 0; i < pool->count; i++) {
+        best = get_preference(pool, i) > best ? get_preference(pool, i) : best;
     }
-    for (size_t i = 0, next = 0; i < pool->count; i++) {
-        struct wf_member *member = pool->members[i];
-        member->selected = member->available && rank_member(member, pool->usages[next++]) == best;
+    for (size_t i = 0; i < pool->count; i++) {
+        pool->members[i]->selected = get_preference(pool, i) == best;
     }
-    return panic;
+    return result.is_in_panic;
 }
 
 /* Sets `used` to value for the members whose `selected` field has that value. */

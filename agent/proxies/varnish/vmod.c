@@ -215,7 +215,7 @@ VCL_VOID vmod_pool__fini(struct vmod_watchfire_pool **pointer) {
     watchfire_reporter_close(pool->reports.reporter);
     free(pool->members);
     free(pool->servers);
-    free(pool->usages);
+    free(pool->ranked);
     watchfire_tracker_free(pool->tracker);
     free(pool->full_name);
     free(pool->name);

@@ -172,7 +172,7 @@ struct vmod_watchfire_pool {
     /* Protects the fields below. */
     pthread_mutex_t lock;
     watchfire_server *servers;
-    uint8_t *usages;
+    watchfire_member *ranked;
     watchfire_tracker *tracker;
     watchfire_avoidance avoidance;
     uint64_t evaluated_ns;

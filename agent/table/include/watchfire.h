@@ -479,6 +479,53 @@ int watchfire_avoid_weighted(watchfire_avoidance *state, const watchfire_table *
                              size_t count, uint64_t lost_weight, uint64_t now_ns,
                              const watchfire_rule *rule, uint8_t *usages);
 
+/* The proxy's own view of a server. In every state but the first, the pool counts
+ * the server's weight as lost. */
+#define WATCHFIRE_IN_SERVICE 0
+#define WATCHFIRE_FAILING 1        /* the proxy skips it for a while after failed tries */
+#define WATCHFIRE_WITHHELD 2       /* it is not used, but its verdict counts for panic mode */
+#define WATCHFIRE_OUT_OF_SERVICE 3 /* it does not count, and only its verdict ranks it */
+
+/* One server for watchfire_rank. Start with zeros. Each flag must be 0 or 1. */
+typedef struct watchfire_member {
+    uint64_t opaque_key;
+    uint32_t weight;
+    uint8_t state; /* WATCHFIRE_IN_SERVICE ... WATCHFIRE_OUT_OF_SERVICE */
+    uint8_t is_backup;
+    /* A ranking sets this flag, and the next one then reuses the lookup. Clear it if
+     * the server's entry, the table's freshness or has_failed_try has changed. */
+    uint8_t is_looked_up;
+    uint8_t rank;           /* the result: WATCHFIRE_RANK_PREFERRED ... _UNUSED */
+    uint8_t is_last_resort; /* it has that rank unless the pool uses it */
+    uint8_t opaque[7];
+} watchfire_member;
+
+/* The settings and the state with which a pool is ranked. */
+typedef struct watchfire_ranking {
+    watchfire_rule rule;
+    const watchfire_paths *paths;   /* NULL skips the rule for a missing health path */
+    watchfire_avoidance *avoidance; /* NULL skips early avoidance */
+    uint8_t has_failed_try;         /* since awaits_failure was first set */
+    uint8_t has_own_panic_mode;     /* the proxy has one, which allows a last resort */
+} watchfire_ranking;
+
+typedef struct watchfire_evaluation {
+    size_t matched; /* the number of servers that match an origin */
+    uint8_t is_in_panic;
+    uint8_t has_avoided;    /* rank the pool again about once a second */
+    uint8_t needs_statuses; /* do that too, and call watchfire_record_status */
+    uint8_t awaits_failure; /* see watchfire_ends_stale_verdicts */
+} watchfire_evaluation;
+
+/* Sets the rank of each of a pool's count members, whose names are in servers. It
+ * applies the rules above in their order: the stale policy, panic mode, the missing
+ * health path, early avoidance and the last resort. Prefer it to the calls for single
+ * rules. It allocates memory, and aborts the process if none is left. */
+watchfire_evaluation watchfire_rank(const watchfire_ranking *ranking,
+                                    const watchfire_table *table,
+                                    const watchfire_server *servers,
+                                    watchfire_member *members, size_t count, uint64_t now_ns);
+
 /* Returns a value that changes whenever the result of a lookup may have
  * changed: after a write, a move to another file, a restart of the agent, or a
  * change of freshness. Read the version before the lookups whose results you

@@ -109,14 +109,14 @@ pub use self::{
 #[doc(hidden)]
 pub use self::{
     connection::outcome_table,
-    routing::{last_resort, missing_path},
+    routing::{last_resort, missing_path, ranking},
 };
 
 #[cfg(not(loom))]
 pub use self::{
     client::{
-        Client, ClientOptions, InvalidSetting, Picked, Pool, PoolOptions, PoolServer, Rank,
-        ServerStatus, TestAgent, TestState, Tried, Try,
+        Client, ClientOptions, InvalidSetting, Picked, Pool, PoolOptions, PoolServer, ServerStatus,
+        TestAgent, TestState, Tried, Try,
     },
     connection::heartbeat::ReaderHeartbeat,
     connection::outcomes::{Outcomes, Tries},
@@ -131,6 +131,7 @@ pub use self::{
     routing::avoidance::Avoidance,
     routing::host_index::HostIndex,
     routing::lazy::LazyReader,
+    routing::ranking::Rank,
     routing::tracker::{Changes, Tracker},
     rule::{PoolRule, StalePolicy, Usage},
     server::{OriginName, Server, ServerMatch},

@@ -149,7 +149,7 @@ struct ngx_watchfire_upstream_s {
     unsigned is_scanned:1; /* unmatched_hash is current */
     unsigned has_avoided:1;    /* a server qualifies for early avoidance, which depends on the time */
     unsigned needs_statuses:1; /* a server has lost its health path, so the responses of all workers decide */
-    unsigned awaits_failure:1; /* the table is stale, and the operator chose no policy */
+    unsigned awaits_failure:1; /* the table is stale, and the policy is last_resort */
     unsigned panic:1;
     unsigned logged_panic:1;
 };
@@ -176,8 +176,7 @@ struct ngx_watchfire_s {
     /* Scratch space for the upstream that is locked. */
     ngx_array_t peers;   /* ngx_watchfire_peer_t */
     ngx_array_t servers; /* watchfire_server */
-    ngx_array_t usages;  /* uint8_t */
-    ngx_array_t weights; /* uint32_t */
+    ngx_array_t members; /* watchfire_member */
     ngx_array_t lifted;  /* pointers to the `down` fields that one selection has cleared */
 
     /* The state that the log last reported. */

@@ -24,9 +24,8 @@ ngx_watchfire_create(ngx_conf_t *cf, const ngx_watchfire_protocol_t *protocol)
         || ngx_array_init(&module->upstreams, pool, n, sizeof(void *)) != NGX_OK
         || ngx_array_init(&module->peers, pool, n, sizeof(ngx_watchfire_peer_t)) != NGX_OK
         || ngx_array_init(&module->servers, pool, n, sizeof(watchfire_server)) != NGX_OK
-        || ngx_array_init(&module->weights, pool, n, sizeof(uint32_t)) != NGX_OK
-        || ngx_array_init(&module->lifted, pool, n, sizeof(ngx_uint_t *)) != NGX_OK
-        || ngx_array_init(&module->usages, pool, n, sizeof(uint8_t)) != NGX_OK)
+        || ngx_array_init(&module->members, pool, n, sizeof(watchfire_member)) != NGX_OK
+        || ngx_array_init(&module->lifted, pool, n, sizeof(ngx_uint_t *)) != NGX_OK)
     {
         return NULL;
     }

@@ -69,12 +69,19 @@ get_configured_bits(const ngx_watchfire_peer_t *peer)
     return *peer->down & ~own;
 }
 
-/* Returns whether the peer counts towards the pool. A server that nginx's configuration marks
- * `down` or `drain` takes no new clients, so its healthy origin must not prevent panic mode. */
-static ngx_flag_t
-is_in_pool(const ngx_watchfire_peer_t *peer)
+/* Describes a peer for the ranking. A server that nginx's configuration marks `down` or `drain` takes
+ * no new clients, so its healthy origin must not prevent panic mode. */
+static watchfire_member
+to_member(const ngx_watchfire_peer_t *peer)
 {
-    return get_configured_bits(peer) == 0;
+    if (get_configured_bits(peer) != 0) {
+        return (watchfire_member) {.state = WATCHFIRE_OUT_OF_SERVICE};
+    }
+    return (watchfire_member) {
+        .weight = peer->weight,
+        .state = peer->has_failed ? WATCHFIRE_FAILING : WATCHFIRE_IN_SERVICE,
+        .is_backup = peer->backup,
+    };
 }
 
 /* Returns whether a request begins with a try for a peer. In `http`, free_peer adds the try for a
@@ -109,7 +116,7 @@ set_mark(const ngx_watchfire_t *module, const ngx_watchfire_peer_t *peer, ngx_ui
 /* Returns the mark of a peer that must receive no new clients. */
 static ngx_uint_t
 get_exclusion(const ngx_watchfire_upstream_t *upstream, const ngx_watchfire_peer_t *peer,
-              uint64_t now_ns)
+              uint8_t rank, uint64_t now_ns)
 {
     char origin[WATCHFIRE_NAME_BYTES];
     watchfire_answer answer = {0};
@@ -120,11 +127,7 @@ get_exclusion(const ngx_watchfire_upstream_t *upstream, const ngx_watchfire_peer
     {
         return NGX_WATCHFIRE_DRAINING;
     }
-    int has_panic_mode = upstream->rule.at_least > 0 || upstream->rule.share_percent > 0;
-
-    return watchfire_is_last_resort(upstream->module->table, &peer->server, now_ns, has_panic_mode)
-               ? NGX_WATCHFIRE_REFUSING
-               : NGX_WATCHFIRE_EXCLUDED;
+    return rank == WATCHFIRE_RANK_LAST_RESORT ? NGX_WATCHFIRE_REFUSING : NGX_WATCHFIRE_EXCLUDED;
 }
 
 /* Allocates the slots, or takes over `previous` after a reload. */
@@ -212,72 +215,53 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
     ngx_watchfire_t *module = upstream->module;
     const ngx_watchfire_peer_t *peers = module->peers.elts;
     ngx_uint_t count = module->peers.nelts;
-    ngx_uint_t members = 0, primaries = 0;
-    uint64_t lost_weight = 0;
-    watchfire_rule rule = upstream->rule;
 
     if (*upstream->peers_version != upstream->marked_peers_version && watch_peers(upstream) != NGX_OK) {
         return NGX_ERROR;
     }
     module->servers.nelts = 0;
-    module->usages.nelts = 0;
-    module->weights.nelts = 0;
+    module->members.nelts = 0;
     watchfire_server *servers = ngx_array_push_n(&module->servers, count);
-    uint8_t *usages = ngx_array_push_n(&module->usages, count);
-    uint32_t *weights = ngx_array_push_n(&module->weights, count);
-    if (servers == NULL || usages == NULL || weights == NULL) {
+    watchfire_member *members = ngx_array_push_n(&module->members, count);
+    if (servers == NULL || members == NULL) {
         return NGX_ERROR;
     }
-
-    upstream->awaits_failure = watchfire_awaits_failure(module->table, now_ns, rule.when_stale) == 1;
-    if (!upstream->awaits_failure) {
-        upstream->marks->is_open = 0;
-    } else if (upstream->marks->is_open) {
-        rule.when_stale = WATCHFIRE_OPEN;
-    }
     for (ngx_uint_t i = 0; i < count; i++) {
-        if (is_in_pool(&peers[i])) {
-            weights[members] = peers[i].has_failed ? 0 : peers[i].weight;
-            lost_weight += peers[i].has_failed && !peers[i].backup ? peers[i].weight : 0;
-            servers[members++] = peers[i].server;
-            primaries += !peers[i].backup;
-        }
+        servers[i] = peers[i].server;
+        members[i] = to_member(&peers[i]);
     }
-    upstream->panic = watchfire_route(module->table, servers, members, now_ns, &rule, usages) == 1;
-    upstream->needs_statuses =
-        watchfire_keep_without_path(&module->paths, module->table, servers, weights, primaries,
-                                    lost_weight, now_ns, usages);
-    upstream->needs_statuses |=
-        watchfire_keep_without_path(&module->paths, module->table, servers + primaries,
-                                    weights + primaries, members - primaries, 0, now_ns,
-                                    usages + primaries);
-    upstream->has_avoided = !upstream->panic
-                            && watchfire_avoid_weighted(&upstream->avoidance, module->table,
-                                                        servers, weights, primaries, lost_weight,
-                                                        now_ns, &rule, usages);
-
-    /* nginx uses backup servers only if no other is available, so they displace no primary. */
-    const ngx_flag_t has_better[] = {
-        memchr(usages, WATCHFIRE_USE, primaries) != NULL,
-        memchr(usages + primaries, WATCHFIRE_USE, members - primaries) != NULL,
+    const watchfire_ranking ranking = {
+        .rule = upstream->rule,
+        .paths = &module->paths,
+        .avoidance = &upstream->avoidance,
+        .has_failed_try = upstream->marks->is_open != 0,
     };
+    watchfire_evaluation result = watchfire_rank(&ranking, module->table, servers, members, count, now_ns);
+
+    upstream->panic = result.is_in_panic;
+    upstream->has_avoided = result.has_avoided;
+    upstream->needs_statuses = result.needs_statuses;
+    upstream->awaits_failure = result.awaits_failure;
+    if (!result.awaits_failure) {
+        upstream->marks->is_open = 0;
+    }
+
+    /* A peer needs a mark only beside a better one of its own list, because nginx uses backup servers
+     * only if no other is available. A server marked `drain` keeps its sticky sessions unless it is dead. */
+    ngx_flag_t has_rank[WATCHFIRE_RANK_UNUSED + 1] = {0};
     ngx_flag_t has_tried_last = 0;
 
     for (ngx_uint_t i = 0; i < count; i++) {
-        uint8_t usage;
+        has_rank[members[i].rank] |= members[i].state != WATCHFIRE_OUT_OF_SERVICE;
+    }
+    for (ngx_uint_t i = 0; i < count; i++) {
+        uint8_t rank = members[i].rank;
+        ngx_flag_t has_better = (rank == WATCHFIRE_RANK_TRY_LAST && has_rank[WATCHFIRE_RANK_PREFERRED])
+                                || (rank == WATCHFIRE_RANK_BACKUP_TRY_LAST && has_rank[WATCHFIRE_RANK_BACKUP]);
 
-        if (is_in_pool(&peers[i])) {
-            usage = *usages++;
-        } else {
-            /* A server marked `drain` still receives its sticky sessions, unless it is dead. */
-            watchfire_rule no_panic = {.when_stale = rule.when_stale};
-
-            watchfire_route(module->table, &peers[i].server, 1, now_ns, &no_panic, &usage);
-            usage = usage == WATCHFIRE_DO_NOT_USE ? usage : WATCHFIRE_USE;
-        }
-        if (usage == WATCHFIRE_DO_NOT_USE) {
-            set_mark(module, &peers[i], get_exclusion(upstream, &peers[i], now_ns));
-        } else if (usage == WATCHFIRE_TRY_LAST && has_better[peers[i].backup]) {
+        if (rank >= WATCHFIRE_RANK_LAST_RESORT) {
+            set_mark(module, &peers[i], get_exclusion(upstream, &peers[i], rank, now_ns));
+        } else if (has_better && members[i].state != WATCHFIRE_OUT_OF_SERVICE) {
             set_mark(module, &peers[i], NGX_WATCHFIRE_TRIED_LAST);
             has_tried_last = 1;
         } else {

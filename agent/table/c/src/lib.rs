@@ -7,14 +7,13 @@
 // caller's guarantees it relies on.
 #![allow(unsafe_code)]
 
-pub mod avoidance;
 pub mod client;
 pub mod controller;
-pub mod exceptions;
 pub mod host_index;
 pub mod lazy;
 pub mod link;
 pub mod outcomes;
+pub mod ranking;
 pub mod report;
 pub mod tracker;
 

@@ -4,7 +4,6 @@
 mod announcer;
 mod options;
 mod pool;
-mod ranks;
 mod registry;
 mod server;
 mod shared;
@@ -18,7 +17,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 pub use self::options::{ClientOptions, InvalidSetting, PoolOptions};
 pub use self::pool::Pool;
-pub use self::ranks::Rank;
 use self::registry::Registry;
 pub use self::server::{PoolServer, ServerStatus};
 use self::shared::SharedMemory;

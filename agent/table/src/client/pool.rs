@@ -8,11 +8,12 @@ use arc_swap::ArcSwap;
 
 use super::ClientState;
 use super::options::{PoolOptions, Rules};
-use super::ranks::{Rank, path_server};
 use super::server::{Member, PoolServer, ServerStatus};
 use super::tried::{Picked, Tried, Try};
 use crate::routing::last_resort::needs_last_resort;
-use crate::{Finding, Outcomes, StalePolicy, Tries, monotonic_ns};
+use crate::routing::missing_path::PathKey;
+use crate::routing::ranking::Evaluation;
+use crate::{Finding, Outcomes, Rank, StalePolicy, Tries, monotonic_ns};
 
 /// A set of servers that can replace each other. Threads share it by reference, or in an [`Arc`].
 ///
@@ -38,7 +39,7 @@ pub(super) struct PoolState {
     /// The position in the rotation over the weights.
     cursor: AtomicU64,
     pub(super) rules: Rules,
-    pub(super) needs_statuses: AtomicBool,
+    needs_statuses: AtomicBool,
     staleness: AtomicU8,
     _padding: [u8; 16],
 }
@@ -176,7 +177,7 @@ impl Pool {
             && self.state.needs_statuses.load(Relaxed)
             && shared
                 .paths()
-                .record_status(&path_server(&key.to_ne_bytes()), status)
+                .record_status(PathKey::from_hash(key), status)
         {
             self.state.mark_outdated();
         }
@@ -297,14 +298,19 @@ impl PoolState {
         self.evaluated_in.store(0, Relaxed);
     }
 
-    /// Records that an evaluation begins in `epoch`. Returns whether it must ignore a stale table.
-    pub(super) fn begin_evaluation(&self, epoch: u64, awaits_failure: bool) -> bool {
+    /// Records that an evaluation begins in `epoch`. Returns whether a try has failed in the stale table.
+    pub(super) fn begin_evaluation(&self, epoch: u64) -> bool {
         self.evaluated_in.store(epoch, Relaxed);
-        if !awaits_failure {
+        self.staleness.load(Relaxed) == FAILED_OPEN
+    }
+
+    pub(super) fn end_evaluation(&self, result: &Evaluation) {
+        self.needs_statuses.store(result.needs_statuses, Relaxed);
+        if result.awaits_failure {
+            self.staleness.fetch_max(AWAITS_FAILURE, Relaxed);
+        } else {
             self.staleness.store(FRESH, Relaxed);
-            return false;
         }
-        self.staleness.fetch_max(AWAITS_FAILURE, Relaxed) == FAILED_OPEN
     }
 
     fn fail_open_if_stale(&self) {

@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::ClientState;
 use super::announcer::Announcer;
 use super::pool::{PoolState, Servers};
-use super::ranks::Scratch;
 use super::server::AddressText;
 use crate::limits::POOLS_PER_TICK;
-use crate::{Avoidance, Changes, Reader, StalePolicy, Tracker};
+use crate::routing::missing_path::PathKey;
+use crate::routing::ranking::{self, Ranking};
+use crate::{Avoidance, Changes, Rank, Reader, Tracker, Usage};
 
 #[derive(Debug, Default)]
 pub(super) struct Registry {
@@ -23,7 +24,9 @@ pub(super) struct Registry {
     pending: Vec<usize>,
     /// The number of IDs that no tick has visited since all pools became outdated.
     unvisited: usize,
-    scratch: Scratch,
+    /// The buffers for an evaluation, which must not allocate because a request can cause it.
+    ranked: Vec<ranking::Member>,
+    usages: Vec<Usage>,
     pub(super) announcer: Announcer,
     /// The number of servers in all pools, and of those that match an origin.
     pub(super) servers: usize,
@@ -85,7 +88,10 @@ impl Registry {
             .zip(&addresses)
             .map(|(member, text)| member.describe(&pool.name, text));
         self.tracker.watch(pool.id, names);
-        self.scratch.reserve(servers.members.len());
+        self.ranked.clear();
+        self.ranked.reserve(servers.members.len());
+        self.usages.clear();
+        self.usages.reserve(servers.members.len());
         self.announcer.update(pool, &servers.members);
     }
 
@@ -116,22 +122,29 @@ impl Registry {
         };
         let pool = &*entry.pool;
         let table = client.table.opened();
-        let mut rules = pool.rules;
-        let awaits_failure = rules
-            .pool
-            .when_stale
-            .awaits_failure(table.map(|table| table.freshness(now_ns)));
-        if pool.begin_evaluation(client.epoch.load(Relaxed), awaits_failure) {
-            rules.pool.when_stale = StalePolicy::Open;
+        let ranking = Ranking {
+            rule: pool.rules.pool,
+            paths: Some(client.shared.paths()),
+            avoidance: pool.rules.avoids.then_some(&mut entry.avoidance),
+            has_failed_try: pool.begin_evaluation(client.epoch.load(Relaxed)),
+            has_own_panic_mode: false,
+        };
+        self.ranked.clear();
+        self.ranked.extend(servers.members.iter().map(|member| {
+            let key = PathKey::from_hash(member.key);
+            ranking::Member::new(key, member.server.weight, member.server.is_backup)
+        }));
+        let freshness = table.map(|table| table.freshness(now_ns));
+        let find = |index: usize| servers.members[index].find_origin(&pool.name, table, now_ns);
+        let result = ranking.rank(&mut self.ranked, freshness, now_ns, &mut self.usages, find);
+        pool.end_evaluation(&result);
+        for (member, ranked) in servers.members.iter().zip(&self.ranked) {
+            member.set_rank(match ranked.weight {
+                0 => Rank::Unused,
+                _ => ranked.rank,
+            });
         }
-        let memory = (client.shared.paths(), &mut entry.avoidance);
-        let result =
-            self.scratch
-                .rank_members(&servers.members, &rules, memory, now_ns, |member| {
-                    member.find_origin(&pool.name, table, now_ns)
-                });
         servers.update_schedule();
-        pool.needs_statuses.store(result.needs_statuses, Relaxed);
 
         self.servers = self.servers + servers.members.len() - entry.servers as usize;
         self.matched = self.matched + result.matched - entry.matched as usize;

@@ -7,9 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use super::options::{InvalidSetting, parse};
-use super::ranks::Rank;
 use crate::storage::layout::hash_name;
-use crate::{AddressMatch, Lookup, Reader, Server, ServerMatch};
+use crate::{Lookup, Rank, Reader, Server, ServerMatch};
 
 /// One server of a [`Pool`](super::Pool). Its address identifies it.
 ///
@@ -155,7 +154,6 @@ impl Member {
         now_ns: u64,
     ) -> Option<ServerMatch> {
         let address = AddressText::new(self.server.address);
-        let found = table?.match_server(&self.describe(pool, &address), now_ns)?;
-        (found.address != AddressMatch::Other).then_some(found)
+        table?.find_match(&self.describe(pool, &address), now_ns)
     }
 }

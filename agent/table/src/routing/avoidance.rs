@@ -22,33 +22,17 @@ pub struct Avoidance {
 }
 
 impl Avoidance {
-    /// The end of a suspension while too many servers qualify. The released C struct has no field
-    /// for that state.
+    /// The end of a suspension while too many servers qualify.
     const NO_END: u64 = u64::MAX;
 
     /// Changes the `usages` of avoided servers to [`Usage::TryLast`], if the pool can spare them all.
     ///
-    /// `usages` has the results of the [pool rule](crate::rule::pool) for primary servers, of which the
-    /// pool has `primaries`, including any lost ones that `usages` omits. `is_avoided` returns
-    /// [`ServerMatch::is_avoided`](crate::ServerMatch::is_avoided) for an index. Returns whether a
-    /// server qualifies, in which case the call must be repeated about once a second.
-    pub fn apply(
-        &mut self,
-        rule: &PoolRule,
-        primaries: usize,
-        usages: &mut [Usage],
-        now_ns: u64,
-        is_avoided: impl Fn(usize) -> bool,
-    ) -> bool {
-        let lost = primaries.saturating_sub(usages.len()) as u64;
-        self.apply_weighted(rule, lost, usages, now_ns, |_| 1, is_avoided)
-    }
-
-    /// Applies avoidance like [`apply`](Self::apply), to a pool whose servers have a `weight`.
+    /// `usages` has the results of the [pool rule](crate::rule::pool). `lost_weight` is the weight of the
+    /// primary servers that the proxy itself has taken out. They and the backups must have the `weight` 0.
+    /// `is_avoided` returns [`ServerMatch::is_avoided`](crate::ServerMatch::is_avoided) for an index.
     ///
-    /// `lost_weight` is the weight of the primary servers that the proxy itself has taken out. They
-    /// must either be missing from `usages`, or have the weight 0.
-    pub fn apply_weighted(
+    /// Returns whether a server qualifies, in which case the call must be repeated about once a second.
+    pub fn apply(
         &mut self,
         rule: &PoolRule,
         lost_weight: u64,
@@ -135,9 +119,10 @@ mod tests {
         }));
         state.apply(
             &PoolRule::default(),
-            pool.len(),
+            0,
             &mut usages,
             now_s * SECOND_NS,
+            |_| 1,
             |index| pool.as_bytes()[index] == b'a',
         );
         usages.iter().filter(|usage| **usage == Usage::Use).count()
@@ -174,14 +159,9 @@ mod tests {
         ] {
             let mut usages = [Usage::Use; 3];
             let (rule, weight) = (PoolRule::default(), |index: usize| weights[index]);
-            Avoidance::default().apply_weighted(
-                &rule,
-                lost_weight,
-                &mut usages,
-                0,
-                weight,
-                |index| index == 0,
-            );
+            Avoidance::default().apply(&rule, lost_weight, &mut usages, 0, weight, |index| {
+                index == 0
+            });
             assert_eq!(usages[0] == Usage::TryLast, is_spared, "{weights:?}");
         }
     }
@@ -195,7 +175,14 @@ mod tests {
                 ..PoolRule::default()
             };
             let mut usages = [Usage::Use; 3];
-            assert!(Avoidance::default().apply(&rule, 3, &mut usages, 0, |index| index == 0));
+            assert!(Avoidance::default().apply(
+                &rule,
+                0,
+                &mut usages,
+                0,
+                |_| 1,
+                |index| index == 0
+            ));
             assert_eq!(usages, [Usage::Use; 3]);
         }
     }

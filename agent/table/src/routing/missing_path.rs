@@ -23,18 +23,19 @@ const COUNT_MASK: u64 = 0xff;
 const SEARCHED_SLOTS: usize = 16;
 
 /// The result of a server's probes, as far as it concerns the path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
 pub enum PathResult {
+    #[default]
+    Other,
     Passes,
     Missing,
-    Other,
 }
 
 impl PathResult {
     /// Classifies the entry that a server has matched.
     #[must_use]
-    pub fn of(found: Option<ServerMatch>) -> Self {
+    pub fn of(found: Option<&ServerMatch>) -> Self {
         match found.map(|found| (found.lacks_health_path, found.lookup.entry())) {
             Some((true, _)) => Self::Missing,
             Some((_, Some(entry)))
@@ -55,8 +56,21 @@ impl PathResult {
 #[derive(Clone, Copy, Debug)]
 pub struct PathMemory<'a>(pub &'a [AtomicU64]);
 
-fn key_of(server: &Server<'_>) -> u64 {
-    (hash_name(hash_name(0, server.pool), server.address) & !COUNT_MASK).max(COUNT_MASK + 1)
+/// Identifies a server in a [`PathMemory`].
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(transparent)]
+pub struct PathKey(u64);
+
+impl PathKey {
+    /// Returns the key for the pool and the address of `server`.
+    #[must_use]
+    pub fn of(server: &Server<'_>) -> Self {
+        Self::from_hash(hash_name(hash_name(0, server.pool), server.address))
+    }
+
+    pub(crate) fn from_hash(hash: u64) -> Self {
+        Self((hash & !COUNT_MASK).max(COUNT_MASK + 1))
+    }
 }
 
 impl<'a> PathMemory<'a> {
@@ -70,7 +84,7 @@ impl<'a> PathMemory<'a> {
             .find(|slot| slot.load(Relaxed) & !COUNT_MASK == key)
     }
 
-    fn record_pass(self, key: u64) {
+    fn record_pass(self, PathKey(key): PathKey) {
         let slot = self
             .find(key)
             .or_else(|| self.search(key).find(|slot| slot.load(Relaxed) == 0))
@@ -80,16 +94,15 @@ impl<'a> PathMemory<'a> {
         }
     }
 
-    /// Returns whether `server` rejects its clients, or `None` if it has never passed its path.
-    fn rejects(self, server: &Server<'_>) -> Option<bool> {
-        let slot = self.find(key_of(server))?;
+    /// Returns whether a server rejects its clients, or `None` if it has never passed its path.
+    fn rejects(self, PathKey(key): PathKey) -> Option<bool> {
+        let slot = self.find(key)?;
         Some(slot.load(Relaxed) & COUNT_MASK >= REJECTIONS)
     }
 
-    /// Records the `status` of a response of `server`. Returns `true` if its pool must be evaluated again.
+    /// Records the `status` of a server's response. Returns `true` if its pool must be evaluated again.
     #[must_use]
-    pub fn record_status(self, server: &Server<'_>, status: u16) -> bool {
-        let key = key_of(server);
+    pub fn record_status(self, PathKey(key): PathKey, status: u16) -> bool {
         let Some(slot) = self.find(key) else {
             return false;
         };
@@ -103,16 +116,16 @@ impl<'a> PathMemory<'a> {
     }
 
     /// Changes the `usages` of the servers without the path that the pool cannot spare. `describe` returns
-    /// the server with an index, its weight and its result. `lost_weight` is that of further servers which
+    /// the key, the weight and the result for an index. `lost_weight` is that of further servers which
     /// the proxy has taken out.
     ///
     /// Returns `true` if the result depends on the pool's responses, which the caller must then
     /// [record](Self::record_status).
-    pub fn apply<'s>(
+    pub fn apply(
         self,
         usages: &mut [Usage],
         lost_weight: u64,
-        describe: impl Fn(usize) -> (Server<'s>, u32, PathResult),
+        describe: impl Fn(usize) -> (PathKey, u32, PathResult),
     ) -> bool {
         let mut total = lost_weight;
         let mut used = 0;
@@ -120,11 +133,11 @@ impl<'a> PathMemory<'a> {
         let mut serving = 0;
         let mut needs_statuses = false;
         for (index, usage) in usages.iter().enumerate() {
-            let (server, weight, result) = describe(index);
+            let (key, weight, result) = describe(index);
             total += u64::from(weight);
             match (usage, result) {
                 (Usage::TryLast, PathResult::Missing) => {
-                    let rejects = self.rejects(&server);
+                    let rejects = self.rejects(key);
                     needs_statuses |= rejects.is_some();
                     if rejects != Some(true) {
                         serving += u64::from(weight);
@@ -134,7 +147,7 @@ impl<'a> PathMemory<'a> {
                 _ => {}
             }
             if result == PathResult::Passes {
-                self.record_pass(key_of(&server));
+                self.record_pass(key);
             }
         }
         if 2 * used > total {
@@ -143,8 +156,8 @@ impl<'a> PathMemory<'a> {
         let can_spare_rejecting = 2 * (used + serving) >= total;
         for (index, usage) in usages.iter_mut().enumerate() {
             if *usage == Usage::TryLast
-                && let (server, _, PathResult::Missing) = describe(index)
-                && !(can_spare_rejecting && self.rejects(&server) == Some(true))
+                && let (key, _, PathResult::Missing) = describe(index)
+                && !(can_spare_rejecting && self.rejects(key) == Some(true))
             {
                 *usage = Usage::Use;
             }

@@ -106,8 +106,10 @@ impl PoolRule {
 }
 
 /// The classification of an origin for routing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OriginClass {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum OriginClass {
+    #[default]
     Good,
     /// The origin is used only if too few good origins are available.
     Doubtful,
@@ -117,7 +119,7 @@ enum OriginClass {
 }
 
 impl OriginClass {
-    const fn usage(self) -> Usage {
+    pub(super) const fn usage(self) -> Usage {
         match self {
             Self::Good => Usage::Use,
             Self::Doubtful => Usage::TryLast,
@@ -125,7 +127,7 @@ impl OriginClass {
         }
     }
 
-    fn from_lookup(found: Option<&Lookup>, when_stale: StalePolicy) -> Self {
+    pub(super) fn from_lookup(found: Option<&Lookup>, when_stale: StalePolicy) -> Self {
         match found {
             None | Some(Lookup::NotInTable { .. }) => Self::Good,
             Some(Lookup::Busy { .. }) => Self::Doubtful,
@@ -166,9 +168,19 @@ pub fn pool(
     mut lookup: impl FnMut(usize) -> Option<Lookup>,
     usages: &mut [Usage],
 ) -> bool {
+    let classify = |at| OriginClass::from_lookup(lookup(at).as_ref(), rule.when_stale);
+    apply_thresholds(rule, classify, usages)
+}
+
+/// Decides like [`pool`], from the class that `classify` returns for an index.
+pub(super) fn apply_thresholds(
+    rule: &PoolRule,
+    mut classify: impl FnMut(usize) -> OriginClass,
+    usages: &mut [Usage],
+) -> bool {
     let (mut good, mut doubtful, mut size) = (0, 0, 0);
     for (at, usage) in usages.iter_mut().enumerate() {
-        let class = OriginClass::from_lookup(lookup(at).as_ref(), rule.when_stale);
+        let class = classify(at);
         *usage = class.usage();
         size += usize::from(class != OriginClass::Excluded);
         good += usize::from(class == OriginClass::Good);
@@ -181,8 +193,7 @@ pub fn pool(
     }
     let panic = good + doubtful < needed;
     for (at, usage) in usages.iter_mut().enumerate() {
-        let mut class = || OriginClass::from_lookup(lookup(at).as_ref(), rule.when_stale);
-        if *usage != Usage::DoNotUse || panic && class() != OriginClass::Excluded {
+        if *usage != Usage::DoNotUse || panic && classify(at) != OriginClass::Excluded {
             *usage = Usage::Use;
         }
     }

@@ -169,8 +169,16 @@ impl Reader {
         server: &Server<'_>,
         now_ns: u64,
     ) -> Option<(OriginName, Lookup)> {
-        let found = self.match_server(server, now_ns)?;
-        (found.address != AddressMatch::Other).then_some((found.origin, found.lookup))
+        let found = self.find_match(server, now_ns)?;
+        Some((found.origin, found.lookup))
+    }
+
+    /// Returns the whole match of the origin that [`find_server_origin`](Self::find_server_origin) finds.
+    #[inline]
+    #[must_use]
+    pub fn find_match(&self, server: &Server<'_>, now_ns: u64) -> Option<ServerMatch> {
+        self.match_server(server, now_ns)
+            .filter(|found| found.address != AddressMatch::Other)
     }
 
     /// Returns the origin that `server` matches by name, and whether it probes the server's

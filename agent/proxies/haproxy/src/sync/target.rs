@@ -255,7 +255,7 @@ pub(super) fn avoid_members(
             0
         }
     };
-    state.apply_weighted(&rule, 0, usages, now_ns, weight, |index| {
+    state.apply(&rule, 0, usages, now_ns, weight, |index| {
         members[index].is_avoided
     });
     for (member, usage) in members.iter_mut().zip(usages) {

@@ -15,7 +15,7 @@ use watchfire_table::{
 };
 use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::NODE_NAME_BYTES;
-use watchfire_wire::{Cause, NodeId};
+use watchfire_wire::{Cause, NodeId, Reason};
 
 /// The form of the library that a test program is linked with.
 #[derive(Clone, Copy)]
@@ -229,6 +229,29 @@ fn c_follows_the_routing_rule() {
         stdout_of_success(&output),
         format!("{} cases\n", lines.len())
     );
+}
+
+#[test]
+fn c_ranks_pools() {
+    let (folder, path) = temp_table();
+    let mut writer = crate::common::write_rule_table(&path);
+    for (name, verdict, flags) in [
+        ("refusing", TableVerdict::Down, Flags::NONE),
+        ("avoided", TableVerdict::Up, Flags::NONE),
+        ("pathless", TableVerdict::Up, Flags::DEGRADED),
+    ] {
+        let entry = Entry {
+            verdict,
+            flags,
+            reason: Reason::ConnectRefused.cause(),
+            ..Entry::default()
+        };
+        writer.set(name.as_bytes(), &entry).expect("it fits");
+    }
+    writer.set_avoided(b"avoided", true);
+    writer.set_lacks_health_path(b"pathless", true);
+    let program = compile_c_program(folder.path(), "ranking", Link::Shared, &[]);
+    stdout_of_success(&Command::new(program).arg(path).output().expect("it runs"));
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub(super) fn avoid(
         _ => Usage::DoNotUse,
     };
     let mut usages = Vec::from_iter(members.iter().zip(&*controls).map(usage));
-    let has_avoided = state.apply_weighted(
+    let has_avoided = state.apply(
         &PoolRule::default(),
         0,
         &mut usages,

@@ -2,8 +2,8 @@ use super::*;
 
 const ADDRESSES: [&[u8]; 3] = [b"192.0.2.1:80", b"192.0.2.2:80", b"192.0.2.3:80"];
 
-fn server(index: usize) -> Server<'static> {
-    Server::new(b"shop", b"", ADDRESSES[index])
+fn server(index: usize) -> PathKey {
+    PathKey::of(&Server::new(b"shop", b"", ADDRESSES[index]))
 }
 
 /// Evaluates equal servers, of which `+` passes the path and `-` lacks it. Returns `u` for each that is
@@ -23,7 +23,7 @@ fn route(memory: PathMemory<'_>, probes: &str) -> String {
 }
 
 fn respond<const N: usize>(memory: PathMemory<'_>, index: usize, statuses: [u16; N]) -> [bool; N] {
-    statuses.map(|status| memory.record_status(&server(index), status))
+    statuses.map(|status| memory.record_status(server(index), status))
 }
 
 #[test]

@@ -150,7 +150,7 @@ pub(crate) const RULE_FRESH_NS: u64 = 2_000;
 pub(crate) const RULE_STALE_NS: u64 = 1 << 60;
 
 /// Writes the table that the test cases in `rule.txt` refer to.
-pub(crate) fn write_rule_table(path: &std::path::Path) {
+pub(crate) fn write_rule_table(path: &std::path::Path) -> Writer {
     use watchfire_table::TableVerdict::{Down, Draining, Unknown, Up};
     let mut writer =
         Writer::open(path, &writer_options(64), 1_000).expect("the folder is writable");
@@ -173,6 +173,7 @@ pub(crate) fn write_rule_table(path: &std::path::Path) {
         };
         writer.set(name.as_bytes(), &entry).expect("it fits");
     }
+    writer
 }
 
 /// Returns the test cases in `rule.txt`, one per line.
