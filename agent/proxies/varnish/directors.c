@@ -3,12 +3,6 @@
 
 #include "vmod_watchfire.h"
 
-_Thread_local VCL_BACKEND wf_listed_director;
-
-bool wf_director_balances(VCL_BACKEND director) {
-    return fnmatch("@(round-robin|random|shard)", director->vdir->methods->type, FNM_EXTMATCH) == 0;
-}
-
 #if WF_CAN_HOOK
 
 #if VRT_MAJOR_VERSION >= 21

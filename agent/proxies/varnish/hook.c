@@ -4,10 +4,18 @@
  * to match. After a resumption, the hook keeps that health until the first result. */
 #include "vmod_watchfire.h"
 
+#include <fnmatch.h>
 #include <vtim.h>
 
 /* The time for which a fetch may still use a backend that was selected before it became sick. */
 #define SELECTION_GRACE_S 0.5
+
+_Thread_local VCL_BACKEND wf_listed_director;
+
+/* Returns whether a standard director can move requests away from an avoided backend. */
+static bool balances(VCL_BACKEND director) {
+    return fnmatch("@(round-robin|random|shard)", director->vdir->methods->type, FNM_EXTMATCH) == 0;
+}
 
 static struct wf_backend *backend_of(VCL_BACKEND director) {
     return TRUST_ME(director->vdir->methods);
@@ -90,7 +98,7 @@ static VCL_BOOL hook_healthy(VRT_CTX, VCL_BACKEND director, VCL_TIME *changed) {
     }
     if (!ctx->bo && wf_listed_director) {
         wf_backend_join(backend, wf_listed_director);
-        backend->is_balanced |= wf_director_balances(wf_listed_director);
+        backend->is_balanced |= balances(wf_listed_director);
         return false;
     }
     bool is_connecting = ctx->bo && ctx->method == 0 && ctx->bo->director_state == DIR_S_HDRS;

@@ -209,10 +209,6 @@ void wf_backends_free(struct wf_vcl *vcl);
 
 /* directors.c */
 
-/* The director whose members this thread is listing, or NULL. */
-extern _Thread_local VCL_BACKEND wf_listed_director;
-/* Returns whether a standard director can move requests away from an avoided backend. */
-bool wf_director_balances(VCL_BACKEND director);
 /* Returns the first backend that the VCL of ctx declares, or NULL. */
 struct vcldir *wf_directors_first(VRT_CTX);
 /* Attaches the declared backends if that is pending, and groups them by their directors. */
@@ -232,6 +228,8 @@ void wf_observe_retry(VRT_CTX);
 
 /* hook.c */
 
+/* The director whose members this thread is listing, or NULL. */
+extern _Thread_local VCL_BACKEND wf_listed_director;
 void wf_hook_install(struct wf_backend *backend);
 /* Returns the health of backend, regardless of backend.set_health. */
 bool wf_hook_is_healthy(const struct wf_backend *backend);

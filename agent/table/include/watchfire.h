@@ -209,7 +209,7 @@ void watchfire_test_agent_free(watchfire_test_agent *agent);
 /* Values of when_stale, which selects how a stale table is treated. */
 #define WATCHFIRE_STATIC 0 /* keep using the last verdicts */
 #define WATCHFIRE_OPEN 1   /* use every origin that no override excludes */
-#define WATCHFIRE_LAST_RESORT 2 /* try Down origins last; the default elsewhere */
+#define WATCHFIRE_LAST_RESORT 2 /* like STATIC, but try Down origins last */
 
 /* Results of watchfire_coverage. */
 #define WATCHFIRE_NO_ORIGIN 0       /* no origin has one of the server's names */

@@ -25,53 +25,29 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! A proxy's tests set verdicts with a [`TestAgent`]. The rest of this crate is the low level.
+//! The [`Pool`] applies every routing rule, and reports failures to the agent. A proxy's tests set verdicts
+//! with a [`TestAgent`].
+//!
+//! # The low level
 //!
 //! The table maps origin names to verdicts. One agent writes it, and any process on the server with
 //! read permission can read it. A lookup normally takes no lock, makes no system call and reads no
 //! clock. It never returns a partially written entry, even if the writer crashes.
-//! [`LazyReader::table`] returns the [`Reader`], which also evaluates pools and returns the reason
-//! for a verdict.
+//!
+//! A [`LazyReader`] looks up one origin by its name, and its [`Reader`] also returns the reason for a
+//! verdict. A [`Tracker`] finds the pools that have changed, and a [`Reporter`] reports failures.
 //!
 //! A reader needs no default feature. With `default-features = false`, the crate does not depend on
-//! rkyv or on any cryptography.
-//!
-//! The agent uses a [`Writer`]:
-//!
-//! ```
-//! use watchfire_table::{
-//!     Entry, Reader, TableVerdict, Usage, StalePolicy, Writer, WriterOptions, monotonic_ns,
-//! };
-//! use watchfire_wire::{Actor, NodeId};
-//!
-//! # let folder = tempfile::tempdir()?;
-//! # let path = folder.path().join("table");
-//! let agent = Actor { node: NodeId::of_name("server-1"), epoch: 1, boot: 7 };
-//! let options = WriterOptions::new(agent, "server-1");
-//! # // Allows this example to run without a tmpfs.
-//! # let options = WriterOptions { any_filesystem: true, ..options };
-//! let mut writer = Writer::open(&path, &options, monotonic_ns())?;
-//! let down = Entry { verdict: TableVerdict::Down, ..Entry::default() };
-//! writer.set(b"origin-7", &down)?;
-//!
-//! let table = Reader::open(&path)?;
-//! let usage = |name| table.usage(name, monotonic_ns(), StalePolicy::Static);
-//! assert_eq!(usage(b"origin-7"), Usage::DoNotUse);
-//! assert_eq!(usage(b"origin-8"), Usage::Use, "an origin that is not in the table is used");
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! `LAYOUT.md` specifies the file format, and `include/watchfire.h` declares the C API.
-//!
-//! The source has five parts, of which each uses only the earlier ones:
-//!
-//! | folder | purpose | main modules |
-//! | --- | --- | --- |
-//! | `storage/` | stores the verdicts in shared memory | [`entry`], [`layout`], [`view`], [`writer`] |
-//! | `routing/` | decides which servers of a pool are used | [`reader`], [`server`], [`rule`] |
-//! | `connection/` | talks to the agent | [`link`], [`report`] |
-//! | `control/` | decides between a verdict and the proxy's own check | [`arbiter`], [`controller`] |
-//! | `client/` | combines the rules for a proxy that selects its own servers | [`Client`], [`Pool`] |
+//! rkyv or on any cryptography. `LAYOUT.md` specifies the file format, and `include/watchfire.h` declares
+//! the C API.
+
+// The source has five parts, of which each uses only the earlier ones:
+//
+// - `storage/` stores the verdicts in shared memory.
+// - `routing/` decides which servers of a pool are used.
+// - `connection/` talks to the agent.
+// - `control/` decides between a verdict and the proxy's own check.
+// - `client/` combines the rules for a proxy that selects its own servers.
 
 // This crate shares memory between processes, which safe Rust cannot express. Each unsafe block
 // states the invariant that makes it sound.
@@ -90,57 +66,48 @@ mod connection;
 #[cfg(not(loom))]
 mod control;
 #[cfg(not(loom))]
+#[doc(hidden)]
 pub mod limits;
 #[cfg(not(loom))]
 mod routing;
 #[cfg(not(loom))]
 mod storage;
 
-// The released paths of these modules do not include their folders.
 #[cfg(not(loom))]
-pub use self::{
-    connection::{link, report},
-    control::{arbiter, controller, trial},
-    routing::{agentcheck, answer, reader, rule, server},
-    storage::{entry, error, file, home, layout, notice, pop_state, verify, view, writer},
-};
-
-#[cfg(not(loom))]
-#[doc(hidden)]
-pub use self::{
-    connection::outcome_table,
-    routing::{last_resort, missing_path, ranking},
-};
-
-#[cfg(not(loom))]
+#[doc(inline)]
 pub use self::{
     client::{
         Client, ClientOptions, InvalidSetting, Picked, Pool, PoolOptions, PoolServer, ServerStatus,
         TestAgent, TestState, Tried, Try,
     },
-    connection::heartbeat::ReaderHeartbeat,
     connection::outcomes::{Outcomes, Tries},
-    entry::{Entry, Flags, TableVerdict},
-    error::TableError,
-    file::FileStorage,
-    home::{HeapReader, HeapStorage, Storage},
-    notice::Notice,
-    pop_state::{Condition, PopState},
-    reader::{Cursor, Moved, Reader},
-    report::{ReportError, Reporter},
-    routing::avoidance::Avoidance,
-    routing::host_index::HostIndex,
+    connection::report::{ReportError, Reporter},
     routing::lazy::LazyReader,
     routing::ranking::Rank,
+    routing::reader::{Cursor, Moved, Reader},
+    routing::rule::{self, PoolRule, StalePolicy, Usage},
+    routing::server::{self, OriginName, Server, ServerMatch},
     routing::tracker::{Changes, Tracker},
-    rule::{PoolRule, StalePolicy, Usage},
-    server::{OriginName, Server, ServerMatch},
-    storage::address::{AddressMatch, ProbedAddress},
-    storage::entry_name::EntryName,
-    storage::extension::ExtensionState,
-    verify::{Stat, Verification},
-    view::{Freshness, Lookup, View},
-    writer::{Writer, WriterOptions},
+    storage::address::AddressMatch,
+    storage::entry::{Entry, Flags, TableVerdict},
+    storage::error::TableError,
+    storage::pop_state::{Condition, PopState},
+    storage::view::{Freshness, Lookup},
+};
+
+// Only the agent, its integrations and its tools use these items.
+#[cfg(not(loom))]
+#[doc(hidden)]
+pub use self::{
+    connection::{heartbeat::ReaderHeartbeat, link, outcome_table},
+    control::{arbiter, controller, trial},
+    routing::{answer, last_resort, missing_path, ranking},
+    routing::{avoidance::Avoidance, host_index::HostIndex},
+    storage::backend::{HeapReader, HeapStorage, Storage},
+    storage::verify::{Stat, Verification},
+    storage::writer::{Writer, WriterOptions},
+    storage::{address::ProbedAddress, entry_name::EntryName, extension::ExtensionState},
+    storage::{file, file::FileStorage, layout, notice::Notice, view::View},
 };
 
 /// Another name of [`StalePolicy`].

@@ -8,14 +8,6 @@ pub const NAME_BYTES: usize = 255;
 /// name is stored separately and costs each lookup one more cache miss.
 pub(crate) const INLINE_NAME_BYTES: usize = 72;
 
-/// Maximum number of origins that the agent-check listener tracks as draining. At the limit,
-/// HAProxy is not told to drain further origins and keeps their current state.
-pub(crate) const DRAINS_TRACKED_MAX: usize = 65_536;
-
-/// Maximum number of origins that the agent-check listener tracks as reported down. At the limit,
-/// the listener reports `up` for every name that is Unknown or not in the table.
-pub(crate) const DOWNS_TRACKED_MAX: usize = 65_536;
-
 /// Maximum number of owners that one table can record. At the limit, the writer moves to a new file
 /// that lists only the owners still in use. If that file is also full, further owners are recorded
 /// as unknown (zero).
@@ -58,7 +50,7 @@ pub(crate) const FOLLOW_STALE_NS: u64 = 1_000_000_000;
 
 /// Interval at which the writer checks that the table's path still names its file, in nanoseconds.
 /// The writer recreates a deleted file within this interval plus one heartbeat.
-pub const PATH_LOOK_NS: u64 = 1_000_000_000;
+pub const PATH_CHECK_NS: u64 = 1_000_000_000;
 
 /// Maximum time that the table's heartbeat may be ahead of the reader's clock, in nanoseconds. A
 /// later heartbeat is assumed to date from a previous boot, and the table counts as stale.
@@ -104,10 +96,10 @@ pub(crate) const MAINTENANCE_GRACE_MS: u32 = 10_000;
 
 /// Time for which a pool first suspends early avoidance after too many of its origins have qualified, in
 /// seconds. It doubles with each further suspension.
-pub const AVOIDANCE_SUSPENSION_MIN_S: u32 = 5;
+pub(crate) const AVOIDANCE_SUSPENSION_MIN_S: u32 = 5;
 
 /// Maximum time for which a pool suspends early avoidance, in seconds.
-pub const AVOIDANCE_SUSPENSION_MAX_S: u32 = 320;
+pub(crate) const AVOIDANCE_SUSPENSION_MAX_S: u32 = 320;
 
 /// Time in which an origin that is Down must accept a connection after a reload of HAProxy, if a backup
 /// can serve its pool. Otherwise, the origin stays Down.

@@ -9,8 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use watchfire_config::AgentConfig;
-use watchfire_haproxy::agent_check::SentStore;
-use watchfire_table::agentcheck::SentStates;
+use watchfire_haproxy::agent_check::{SentStates, SentStore};
 use watchfire_table::{Reader, TableVerdict};
 
 use super::{background, write_atomically};
@@ -46,7 +45,7 @@ impl SentFiles {
 
 impl SentStore for SentFiles {
     fn load(&mut self) -> SentStates {
-        let sent = SentStates::again(self.drains.read()).with_down_names(self.downs.read());
+        let sent = SentStates::from_drained(self.drains.read()).with_down_names(self.downs.read());
         self.drains.adopt(sent.drained());
         self.downs.adopt(sent.down_names());
         let sent = sent.with_down_names(std::mem::take(&mut self.inherited_downs));

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use watchfire_core::overrides::{Op, Override};
-use watchfire_table::agentcheck::is_down_while_draining;
 use watchfire_table::{Entry, Flags, TableVerdict};
 use watchfire_wire::{Cause, Unmeasured};
 
@@ -93,7 +92,7 @@ impl ActiveOverrides {
         let is_pending = measured.verdict == TableVerdict::Unknown
             && (measured.reason == not_yet || measured.reason.reason().is_some());
         // After a restart, only the table has the previous verdict.
-        if let Some(current) = current.filter(|it| is_pending && is_down_while_draining(it)) {
+        if let Some(current) = current.filter(|it| is_pending && it.is_down_while_draining()) {
             return current.reason;
         }
         let frozen = self.frozen.as_ref().map(|freeze| {
@@ -419,7 +418,7 @@ pub(super) mod tests {
             };
             assert_eq!(shown.verdict, TableVerdict::Draining);
             current = Some(shown);
-            is_down_while_draining(&shown)
+            shown.is_down_while_draining()
         };
         let shown =
             [pending, down, pending, unknown, down, up].map(|it| is_down(&mut overrides, it));

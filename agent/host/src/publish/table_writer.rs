@@ -235,7 +235,7 @@ impl<H: Storage> TableWriter<H> {
     /// Stores the `name` of the member `id` in the table, so that readers can print the name
     /// instead of the ID.
     pub(crate) fn register_node_name(&mut self, id: NodeId, name: &str) {
-        if let Err(error) = self.table.name_node(id, name) {
+        if let Err(error) = self.table.set_node_name(id, name) {
             let node = name.to_owned();
             self.problems.push(TableProblem::Name { node, error });
         }

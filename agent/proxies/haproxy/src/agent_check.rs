@@ -1,5 +1,7 @@
 //! The listener for HAProxy's agent checks. It receives an origin's name and replies with `up`,
-//! `down` or a weight from the table. [`watchfire_table::agentcheck`] implements the protocol.
+//! `down` or a weight from the table.
+
+mod protocol;
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,12 +9,11 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use watchfire_table::agentcheck::{
-    AgentCheckRequest, BAD_ANSWER, LINE_BYTES, SentStates, question,
-};
-use watchfire_table::{Lookup, Reader, StalePolicy, monotonic_ns};
+use watchfire_table::{Lookup, Reader, monotonic_ns};
 
-use crate::limits::{AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS, LINE_PATIENCE};
+pub use self::protocol::SentStates;
+use self::protocol::{INVALID_REQUEST_REPLY, LINE_BYTES, Request, parse_request};
+use crate::limits::{AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS, AGENT_CHECK_TIMEOUT};
 use crate::sessions::ConnectionLimiter;
 
 /// Persistent storage for the server states that agent-check replies have sent to HAProxy. HAProxy
@@ -51,11 +52,10 @@ struct Responder {
 }
 
 impl Responder {
-    fn answer(&mut self, name: &[u8], found: &Lookup) -> String {
-        // In a stale table, the reply `up` leaves the server to HAProxy's own check, if it has one.
-        let answer = self.sent.answer(name, found, StalePolicy::Open);
+    fn reply(&mut self, name: &[u8], found: &Lookup) -> String {
+        let reply = self.sent.build_reply(name, found);
         self.store.store(&self.sent, name);
-        answer
+        reply
     }
 }
 
@@ -72,9 +72,11 @@ async fn accept(listener: TcpListener, reader: Arc<Reader>, responder: Responder
         let (reader, responder) = (reader.clone(), responder.clone());
         let task = tokio::spawn(async move {
             // After a timeout or a disconnect, HAProxy keeps the server's current state.
-            let _ =
-                tokio::time::timeout(LINE_PATIENCE, serve_connection(stream, &reader, &responder))
-                    .await;
+            let _ = tokio::time::timeout(
+                AGENT_CHECK_TIMEOUT,
+                serve_connection(stream, &reader, &responder),
+            )
+            .await;
         });
         connections.add(peer.ip().to_canonical(), task.abort_handle());
     }
@@ -88,14 +90,14 @@ async fn serve_connection(
     let mut received = [0; LINE_BYTES];
     let mut length = 0;
     let reply = loop {
-        match question(&received[..length]) {
-            AgentCheckRequest::Name(name) => {
+        match parse_request(&received[..length]) {
+            Request::Name(name) => {
                 let found = reader.get(name, monotonic_ns());
                 let mut responder = responder.lock().unwrap_or_else(PoisonError::into_inner);
-                break responder.answer(name, &found);
+                break responder.reply(name, &found);
             }
-            AgentCheckRequest::Bad => break BAD_ANSWER.to_owned(),
-            AgentCheckRequest::Incomplete => {}
+            Request::Invalid => break INVALID_REQUEST_REPLY.to_owned(),
+            Request::Incomplete => {}
         }
         let count = stream.read(&mut received[length..]).await?;
         if count == 0 {

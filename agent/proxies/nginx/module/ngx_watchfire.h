@@ -195,7 +195,6 @@ extern ngx_watchfire_t *ngx_stream_watchfire_worker;
 
 /* ngx_watchfire_link.c */
 
-uint64_t ngx_watchfire_wall_ms(void);
 /* Prepares the report of this load, in the master. */
 ngx_int_t ngx_watchfire_record_load(ngx_watchfire_t *module, ngx_cycle_t *cycle);
 void ngx_watchfire_close_link(void *module);
@@ -302,6 +301,15 @@ ngx_buf_t *ngx_watchfire_status(ngx_pool_t *pool, ngx_watchfire_t *http,
                                 ngx_watchfire_t *stream);
 
 #pragma GCC visibility pop
+
+static ngx_inline uint64_t
+ngx_watchfire_wall_ms(void)
+{
+    struct timeval now;
+
+    ngx_gettimeofday(&now);
+    return (uint64_t) now.tv_sec * 1000 + (uint64_t) now.tv_usec / 1000;
+}
 
 /* Returns the outcomes of the peer of `connection`. Two peers can have the same address, and
  * `resolve` can reuse the memory of a peer, so the key covers both. */

@@ -6,15 +6,6 @@
 
 #include "ngx_watchfire.h"
 
-uint64_t
-ngx_watchfire_wall_ms(void)
-{
-    struct timeval now;
-
-    ngx_gettimeofday(&now);
-    return (uint64_t) now.tv_sec * 1000 + (uint64_t) now.tv_usec / 1000;
-}
-
 void
 ngx_watchfire_close_link(void *data)
 {

@@ -80,12 +80,12 @@ pub extern "C" fn watchfire_controller_poll(
     let observe = |id| {
         let flags = observe(with_exposed_provenance_mut(id));
         let has = |flag| flags & flag != 0;
-        let mut observed = Observation::default();
-        observed.own_result = has(PROBE_PASSED | PROBE_FAILED).then(|| has(PROBE_PASSED));
-        observed.is_up = has(SERVER_UP);
-        observed.is_disabled = has(SERVER_DISABLED);
-        observed.has_second_address = has(SECOND_ADDRESS);
-        observed
+        Observation {
+            own_result: has(PROBE_PASSED | PROBE_FAILED).then(|| has(PROBE_PASSED)),
+            is_up: has(SERVER_UP),
+            is_disabled: has(SERVER_DISABLED),
+            has_second_address: has(SECOND_ADDRESS),
+        }
     };
     controller.is_replaced = is_replaced != 0;
     controller

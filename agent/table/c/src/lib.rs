@@ -119,7 +119,7 @@ pub unsafe extern "C" fn watchfire_lookup_hashed(
     unsafe { watchfire_lookup(table, name, name_bytes, now_ns, answer) }
 }
 
-/// Returns the hash of the origin `name` with seed 0, as version 1 of the table layout computed it.
+/// Returns the hash of the origin `name` with seed 0.
 ///
 /// # Safety
 /// `name` must point to `name_bytes` readable bytes.

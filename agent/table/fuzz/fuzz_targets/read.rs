@@ -66,5 +66,5 @@ fuzz_target!(|input: &[u8]| {
     }
     let cut = input.len().min(NAME_BYTES);
     let _ = view.get(&input[..cut], 1);
-    let _ = (Verification::of(&view), Stat::of(&view, 1), view.freshness(0));
+    let _ = (Verification::verify(&view), Stat::compute(&view, 1), view.freshness(0));
 });

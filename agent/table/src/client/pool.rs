@@ -110,8 +110,8 @@ impl Pool {
     /// Returns the server for the next try of a request, by weighted round robin among the untried ones
     /// with the best [`Rank`].
     ///
-    /// Returns `None` if no server is left, or after [`TRIES_PER_REQUEST`](crate::limits::TRIES_PER_REQUEST)
-    /// tries. The proxy should then pass on the last response that it has received, if any.
+    /// Returns `None` if no server is left, or after 15 tries. The proxy should then pass on the last
+    /// response that it has received, if any.
     #[inline]
     pub fn pick(&self, tried: &mut Tried) -> Option<Picked> {
         self.refresh();

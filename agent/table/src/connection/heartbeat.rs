@@ -9,7 +9,6 @@ use crate::routing::lazy::LazyReader;
 
 /// The state of an integration that reads the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReaderHeartbeat {
     /// The description that identifies the integration on this server.
     pub name: String,

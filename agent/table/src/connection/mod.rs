@@ -8,4 +8,4 @@ pub mod link;
 #[doc(hidden)]
 pub mod outcome_table;
 pub(crate) mod outcomes;
-pub mod report;
+pub(crate) mod report;

@@ -48,7 +48,7 @@ impl LazyReader {
     }
 
     /// Returns the table, or `None` while it cannot be opened. A failed attempt is repeated after
-    /// [`OPEN_RETRY_NS`], and concurrent calls wait for an attempt to end.
+    /// half a second, and concurrent calls wait for an attempt to end.
     #[inline]
     #[must_use]
     pub fn table(&self, now_ns: u64) -> Option<&Reader> {

@@ -26,9 +26,12 @@ const SEARCHED_SLOTS: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum PathResult {
+    /// The probes say nothing about the path.
     #[default]
     Other,
+    /// They pass.
     Passes,
+    /// They get a 4xx status.
     Missing,
 }
 

@@ -4,7 +4,6 @@
 //! `ranking` then applies the [`rule`], `missing_path`, `avoidance` and `last_resort` to a pool. A `tracker`
 //! reports the pools that must be evaluated again.
 
-pub mod agentcheck;
 pub mod answer;
 pub(crate) mod avoidance;
 pub(crate) mod host_index;
@@ -12,7 +11,7 @@ pub mod last_resort;
 pub(crate) mod lazy;
 pub mod missing_path;
 pub mod ranking;
-pub mod reader;
+pub(crate) mod reader;
 pub mod rule;
 pub mod server;
 pub(crate) mod tracker;

@@ -98,6 +98,7 @@ impl Reader {
     ///
     /// # Errors
     /// Fails like `open`.
+    #[doc(hidden)]
     pub fn open_unpopulated(path: &Path) -> Result<Self, TableError> {
         Self::open_with(path, false)
     }
@@ -247,6 +248,7 @@ impl Reader {
     /// Returns the writer's count of written values, which a caller can poll to detect changes. The
     /// count continues when a new writer adopts the table, and restarts if it creates a new one.
     #[must_use]
+    #[doc(hidden)]
     pub fn writes(&self) -> u64 {
         self.read_consistent(|view| view.load_word(layout::H_WRITES))
             .unwrap_or(0)
@@ -281,19 +283,22 @@ impl Reader {
 
     /// Computes the table's statistics by scanning every slot.
     #[must_use]
+    #[doc(hidden)]
     pub fn stat(&self, now_ns: u64) -> Option<Stat> {
-        self.read_consistent(|view| Stat::of(view, now_ns))
+        self.read_consistent(|view| Stat::compute(view, now_ns))
     }
 
     /// Checks the invariants of the table layout.
     #[must_use]
+    #[doc(hidden)]
     pub fn verify(&self) -> Option<Verification> {
-        self.read_consistent(Verification::of)
+        self.read_consistent(Verification::verify)
     }
 
     /// Returns the state of the table's extension, which records the probed addresses. Without a
     /// valid extension, servers match origins by name alone.
     #[must_use]
+    #[doc(hidden)]
     pub fn extension_state(&self) -> ExtensionState {
         let state = self.read_consistent(|view| view.extension().err());
         state.map_or(ExtensionState::Absent, |it| {
@@ -303,6 +308,7 @@ impl Reader {
 
     /// Returns the [state of the extension](Self::extension_state) after checking all its contents.
     #[must_use]
+    #[doc(hidden)]
     pub fn verify_extension(&self) -> ExtensionState {
         let state = self.read_consistent(|view| view.verify_extension());
         state.unwrap_or(ExtensionState::Absent)
@@ -314,7 +320,7 @@ impl Reader {
     fn get_fast_path(&self, name: &[u8], now_ns: u64) -> Option<Lookup> {
         let (view, seen) = self.current_view()?;
         let freshness = view.freshness(now_ns);
-        if !freshness.fresh || view.moved() {
+        if !freshness.fresh || view.has_moved() {
             return None;
         }
         let found = view
@@ -374,7 +380,7 @@ impl Reader {
     #[inline]
     pub(crate) fn check_freshness_and_follow(&self, view: &View<'_>, now_ns: u64) -> Freshness {
         let freshness = view.freshness(now_ns);
-        let moved = view.moved();
+        let moved = view.has_moved();
         if moved || !freshness.fresh {
             self.switch_file_if_due(moved, now_ns);
         }

@@ -21,8 +21,8 @@ use crate::limits::NAME_BYTES;
 use crate::routing::reader::Reader;
 use crate::routing::rule::{self, PoolRule, Usage};
 use crate::storage::address::AddressMatch;
+use crate::storage::backend::HeapReader;
 use crate::storage::entry::{Flags, TableVerdict};
-use crate::storage::home::HeapReader;
 use crate::storage::view::{Lookup, View};
 
 /// The names by which a proxy identifies one of its servers. A field is empty if the proxy has no
@@ -57,7 +57,7 @@ pub struct ServerMatch {
     /// that has its own check of the server should then use that check, and otherwise the verdict.
     pub is_unverified: bool,
     /// Whether the origin is Up and current, but its last probes have failed or are overdue. Prefer
-    /// other servers only if the pool's [`Avoidance`](crate::Avoidance) allows that.
+    /// other servers only if the pool can spare this one, as a [`Pool`](crate::Pool) does.
     pub is_avoided: bool,
     /// Whether the origin is degraded only because it answers a guessed health path with a 4xx status. That
     /// says little about its requests, so prefer other servers only if they have most of the pool's weight.
@@ -86,6 +86,7 @@ impl<'a> Server<'a> {
 
     /// Returns a copy of this server that also matches an origin that probes `check_address`.
     #[must_use]
+    #[doc(hidden)]
     pub const fn with_check_address(self, check_address: &'a [u8]) -> Self {
         Self {
             check_address,
@@ -176,6 +177,7 @@ impl Reader {
     /// Returns the whole match of the origin that [`find_server_origin`](Self::find_server_origin) finds.
     #[inline]
     #[must_use]
+    #[doc(hidden)]
     pub fn find_match(&self, server: &Server<'_>, now_ns: u64) -> Option<ServerMatch> {
         self.match_server(server, now_ns)
             .filter(|found| found.address != AddressMatch::Other)
@@ -191,12 +193,14 @@ impl Reader {
     /// Returns whether this host reaches practically no origin, for IPv4 and for IPv6. The table's
     /// Up verdicts for that family are then not current. Both are `false` during a freeze.
     #[must_use]
+    #[doc(hidden)]
     pub fn unreachable_families(&self) -> [bool; 2] {
         unreachable_families(self)
     }
 
     /// Returns `false` if no server can be [avoided](ServerMatch::is_avoided), which saves the lookups.
     #[must_use]
+    #[doc(hidden)]
     pub fn has_avoided_origins(&self) -> bool {
         self.read(|view| view.avoided_bits().map(|_| ())).is_some()
     }

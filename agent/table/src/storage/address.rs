@@ -7,7 +7,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The address that an origin's verdict describes. A `port` is `None` if the checks have no port,
 /// or if they deliberately use other ports than the proxy does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ProbedAddress {
     /// The checks resolve a host name, or probe several hosts.
     Unknown,

@@ -3,7 +3,7 @@
 use core::fmt;
 use core::ops::BitOr;
 
-use watchfire_wire::{Cause, NodeId, Verdict};
+use watchfire_wire::{Cause, NodeId, Unmeasured, Verdict};
 
 /// An origin's verdict as a proxy reads it.
 ///
@@ -135,6 +135,17 @@ pub struct Entry {
     pub latency_us: u32,
     /// The member that reported the verdict, if it is known.
     pub owner: Option<NodeId>,
+}
+
+impl Entry {
+    /// Returns `true` if an operator is draining the origin while its checks report Down. In that case,
+    /// `reason` holds the cause of the failure instead of `operator`.
+    #[must_use]
+    pub fn is_down_while_draining(&self) -> bool {
+        self.verdict == TableVerdict::Draining
+            && self.flags.contains(Flags::FORCED)
+            && ![Unmeasured::Operator.cause(), Cause::PASSED].contains(&self.reason)
+    }
 }
 
 /// The verdict code of a removed name. The name's slot stays reserved until the table moves to a

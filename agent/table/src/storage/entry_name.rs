@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 
 /// The name `ORIGIN/ADDRESS:PORT`, such as `shop/web1/192.0.2.10:80`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EntryName<'a> {
     /// The name of the origin.
     pub origin: &'a str,

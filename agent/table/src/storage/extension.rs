@@ -27,7 +27,6 @@ const E_ADDRESSES: usize = 16;
 
 /// The state of a table's extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ExtensionState {
     /// The table's agent maintains the extension.
     Valid,

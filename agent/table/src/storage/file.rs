@@ -19,8 +19,8 @@ use nix::libc::{fsetxattr, lgetxattr};
 use nix::sys::statfs::{Statfs, TMPFS_MAGIC, fstatfs, statfs};
 use nix::unistd::geteuid;
 
+use crate::storage::backend::Storage;
 use crate::storage::error::TableError;
-use crate::storage::home::Storage;
 use crate::storage::layout::{self, LayoutError, WORD};
 use crate::storage::mapping::Mapping;
 
@@ -249,7 +249,7 @@ impl Lock {
 impl Storage for FileStorage {
     type Region = Mapping;
 
-    fn current(&mut self) -> Result<Option<Mapping>, TableError> {
+    fn open_existing(&mut self) -> Result<Option<Mapping>, TableError> {
         let file = match open_table_file(&self.path, true) {
             Ok(file) => file,
             Err(TableError::Missing { .. }) => return Ok(None),
@@ -305,7 +305,7 @@ impl Storage for FileStorage {
         Ok(aside)
     }
 
-    fn stands(&mut self) -> Result<bool, TableError> {
+    fn is_still_published(&mut self) -> Result<bool, TableError> {
         self.ensure_lock_held()?;
         Ok(file_id_at_path(&self.path)? == self.installed)
     }

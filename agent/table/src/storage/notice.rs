@@ -8,7 +8,6 @@ use crate::storage::error::TableError;
 /// An event that an operator should know about, although the table keeps working. It displays as
 /// one log line, followed by a `help:` line if it contains an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Notice {
     /// The writer found a damaged table at start-up, renamed it and created a new one. The old
     /// entries are lost.

@@ -70,9 +70,8 @@ pub struct Stat {
 
 impl Verification {
     /// Checks the invariants of the table layout. The table may be written concurrently.
-    #[doc(alias = "verify")]
     #[must_use]
-    pub fn of(view: &View<'_>) -> Self {
+    pub fn verify(view: &View<'_>) -> Self {
         let mut found = Self::default();
         for owner in 0..OWNERS {
             let name_bytes = view.load_word(OWNER_NAMES + owner * OWNER_NAME);
@@ -152,9 +151,8 @@ impl Verification {
 
 impl Stat {
     /// Computes the statistics of a table by scanning every slot.
-    #[doc(alias = "compute")]
     #[must_use]
-    pub fn of(view: &View<'_>, now_ns: u64) -> Self {
+    pub fn compute(view: &View<'_>, now_ns: u64) -> Self {
         let slots = view.slots();
         let (mut visits, mut names, mut longest) = (0, 0, 0);
         for (at, slot) in slots.iter().enumerate() {

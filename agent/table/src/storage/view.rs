@@ -10,7 +10,7 @@ use crate::limits::{
 };
 use crate::seqlock;
 use crate::storage::address::AddressWord;
-use crate::storage::entry::{Entry, Flags, Packed, TableVerdict};
+use crate::storage::entry::{Entry, Packed};
 use crate::storage::extension::{Extension, ExtensionState, Mark, MarkBits};
 use crate::storage::layout::{
     self, Geometry, H_GENERATION, H_HEARTBEAT, H_MOVED, H_POP, H_STALE_AFTER, LayoutError,
@@ -171,9 +171,8 @@ impl<'a> View<'a> {
 
     /// Returns `true` if the writer has replaced this table file with a new one.
     #[inline]
-    #[doc(alias = "has_moved")]
     #[must_use]
-    pub fn moved(&self) -> bool {
+    pub fn has_moved(&self) -> bool {
         self.load_word(H_MOVED) != 0
     }
 

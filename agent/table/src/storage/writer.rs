@@ -9,15 +9,15 @@ use std::path::Path;
 use watchfire_wire::{Actor, NodeId};
 
 use crate::limits::{
-    NAME_BYTES, OWNERS, PATH_LOOK_NS, RATE_WINDOW_NS, SEED_ATTEMPTS, STALE_AFTER_MS,
+    NAME_BYTES, OWNERS, PATH_CHECK_NS, RATE_WINDOW_NS, SEED_ATTEMPTS, STALE_AFTER_MS,
 };
 use crate::storage::address::{AddressWord, ProbedAddress};
+use crate::storage::backend::Storage;
 use crate::storage::content::{Content, InsertError};
 use crate::storage::entry::Entry;
 use crate::storage::error::TableError;
 use crate::storage::extension::{Extension, ExtensionState, Mark, MarkBits};
 use crate::storage::file::{self, FileStorage};
-use crate::storage::home::Storage;
 use crate::storage::layout::{
     self, Geometry, H_ADOPTED, H_BOOT, H_EPOCH, H_HEARTBEAT, H_MOVED, H_NODE, H_PID, H_POP, H_RATE,
     H_STALE_AFTER, H_WRITES,
@@ -67,9 +67,9 @@ impl WriterOptions {
 
 /// The handle that writes a verdict table. Each table has at most one writer at a time.
 #[derive(Debug)]
-pub struct Writer<H: Storage = FileStorage> {
-    home: H,
-    content: Content<H::Region>,
+pub struct Writer<S: Storage = FileStorage> {
+    storage: S,
+    content: Content<S::Region>,
     options: WriterOptions,
     /// Whether the table's list of owners was still full after the last move to a new file had
     /// dropped the unused ones.
@@ -97,7 +97,7 @@ impl Writer<FileStorage> {
     /// Fails if another writer is running, if the file is not a table of a supported layout, or if
     /// the filesystem is read-only, full or not memory-backed. An existing file is left unchanged.
     pub fn open(path: &Path, options: &WriterOptions, now_ns: u64) -> Result<Self, TableError> {
-        let home = FileStorage::lock(path, options.mode, options.group, options.any_filesystem)
+        let storage = FileStorage::lock(path, options.mode, options.group, options.any_filesystem)
             .map_err(|error| match error {
                 TableError::SecondWriter { path, .. } => TableError::SecondWriter {
                     pid: read_writer_pid(&path),
@@ -105,19 +105,23 @@ impl Writer<FileStorage> {
                 },
                 error => error,
             })?;
-        Self::open_in(home, options, now_ns)
+        Self::open_in(storage, options, now_ns)
     }
 }
 
-impl<H: Storage> Writer<H> {
-    /// Creates or adopts a table like [`Writer::open`], in the storage `home`.
+impl<S: Storage> Writer<S> {
+    /// Creates or adopts a table like [`Writer::open`], in `storage`.
     ///
     /// # Errors
-    /// Fails if `home` holds something other than a table of this layout, or has no space.
-    pub fn open_in(mut home: H, options: &WriterOptions, now_ns: u64) -> Result<Self, TableError> {
+    /// Fails if `storage` holds something other than a table of this layout, or has no space.
+    pub fn open_in(
+        mut storage: S,
+        options: &WriterOptions,
+        now_ns: u64,
+    ) -> Result<Self, TableError> {
         let wanted = geometry_for(options.capacity, 0)?;
-        let found = match home.current() {
-            Ok(Some(region)) => verify_and_adopt(home.path(), region).map(Some),
+        let found = match storage.open_existing() {
+            Ok(Some(region)) => verify_and_adopt(storage.path(), region).map(Some),
             Ok(None) => Ok(None),
             Err(error) => Err(error),
         };
@@ -131,12 +135,12 @@ impl<H: Storage> Writer<H> {
         let content = match adopted {
             Some((content, _)) => content,
             None => {
-                let seed = home.seed()?;
-                Content::create_empty(home.allocate(wanted.words())?, wanted, 1, seed)
+                let seed = storage.seed()?;
+                Content::create_empty(storage.allocate(wanted.words())?, wanted, 1, seed)
             }
         };
         let mut writer = Self {
-            home,
+            storage,
             content,
             options: options.clone(),
             owners_full: false,
@@ -159,16 +163,16 @@ impl<H: Storage> Writer<H> {
         writer.content.publish_extension();
         writer.heartbeat(now_ns);
         writer.last_rate_sample.1 = writer.header_atomic(H_WRITES).load(Ordering::Relaxed);
-        writer.name_node(options.actor.node, &options.node_name)?;
+        writer.set_node_name(options.actor.node, &options.node_name)?;
         // Rename the damaged table last, when its replacement is ready.
         if let Some(what) = damage {
-            let aside = writer.home.set_aside()?;
-            let path = writer.home.path().to_owned();
+            let aside = writer.storage.set_aside()?;
+            let path = writer.storage.path().to_owned();
             writer.notice = Some(Notice::SetAside { path, aside, what });
         }
         let found = writer.content.geometry();
         if is_new {
-            writer.home.install(writer.content.region())?;
+            writer.storage.install(writer.content.region())?;
         } else if found.capacity < wanted.capacity {
             writer.move_to_new_file(writer.geometry_with_room(wanted.capacity, 0)?)?;
         } else if !writer.content.has_marks() {
@@ -176,7 +180,7 @@ impl<H: Storage> Writer<H> {
             let _ = writer.move_to_new_file(found);
         }
         if is_extension_damaged {
-            let path = writer.home.path().to_owned();
+            let path = writer.storage.path().to_owned();
             writer.notice = Some(Notice::ExtensionDamaged { path });
         }
         Ok(writer)
@@ -185,7 +189,7 @@ impl<H: Storage> Writer<H> {
     /// Records that the writer is alive. Call it several times per
     /// [`WriterOptions::stale_after_ms`]. `now_ns` is the `CLOCK_MONOTONIC` time.
     ///
-    /// At most once per [`PATH_LOOK_NS`], it also checks that the path still names the writer's
+    /// At most once per [`PATH_CHECK_NS`], it also checks that the path still names the writer's
     /// file. If not, it recreates the table there and produces a [notice](Self::take_notice).
     pub fn heartbeat(&mut self, now_ns: u64) {
         if self.heartbeat_ns > 0 && !self.view().freshness(now_ns).fresh {
@@ -207,7 +211,7 @@ impl<H: Storage> Writer<H> {
                 .store(per_second, Ordering::Relaxed);
             self.last_rate_sample = (now_ns, writes);
         }
-        if now_ns.saturating_sub(self.path_checked_ns) >= PATH_LOOK_NS {
+        if now_ns.saturating_sub(self.path_checked_ns) >= PATH_CHECK_NS {
             self.path_checked_ns = now_ns;
             self.repair_extension();
             self.restore_if_missing();
@@ -367,8 +371,7 @@ impl<H: Storage> Writer<H> {
     ///
     /// # Errors
     /// Fails if the owner directory is full and the table could not move to a new file.
-    #[doc(alias = "set_node_name")]
-    pub fn name_node(&mut self, node: NodeId, name: &str) -> Result<(), TableError> {
+    pub fn set_node_name(&mut self, node: NodeId, name: &str) -> Result<(), TableError> {
         let index = self.get_or_insert_owner(Some(node))?;
         self.content.set_owner_name(index, name);
         Ok(())
@@ -404,14 +407,14 @@ impl<H: Storage> Writer<H> {
         if self.content.extension().is_some()
             && self.content.publish_extension() != ExtensionState::Valid
         {
-            let path = self.home.path().to_owned();
+            let path = self.storage.path().to_owned();
             self.notice = Some(Notice::ExtensionDamaged { path });
         }
     }
 
     /// Recreates the table at its path if the file was removed or replaced, and records a notice.
     fn restore_if_missing(&mut self) {
-        let restored = match self.home.stands() {
+        let restored = match self.storage.is_still_published() {
             Ok(true) => {
                 self.restore_errno = None;
                 return;
@@ -422,7 +425,7 @@ impl<H: Storage> Writer<H> {
         let errno = restored.as_ref().err().map(TableError::errno);
         match restored {
             Ok(()) => {
-                let path = self.home.path().to_owned();
+                let path = self.storage.path().to_owned();
                 self.notice = Some(Notice::Restored { path });
             }
             // Report each error once, not on every attempt.
@@ -500,7 +503,7 @@ impl<H: Storage> Writer<H> {
         let old = std::mem::replace(&mut self.content, next);
         self.write_identity();
         self.content.publish_extension();
-        if let Err(error) = self.home.install(self.content.region()) {
+        if let Err(error) = self.storage.install(self.content.region()) {
             self.content = old;
             return Err(error);
         }
@@ -515,11 +518,11 @@ impl<H: Storage> Writer<H> {
         &mut self,
         geometry: Geometry,
         generation: u64,
-    ) -> Result<Content<H::Region>, TableError> {
+    ) -> Result<Content<S::Region>, TableError> {
         let mut crowded = 0;
         for _ in 0..SEED_ATTEMPTS {
-            let seed = self.home.seed()?;
-            let region = self.home.allocate(geometry.words())?;
+            let seed = self.storage.seed()?;
+            let region = self.storage.allocate(geometry.words())?;
             let mut next = Content::create_empty(region, geometry, generation, seed);
             match next.copy_entries_from(&self.content) {
                 Ok(()) => return Ok(next),
@@ -550,7 +553,7 @@ fn verify_and_adopt<R: std::ops::Deref<Target = [AtomicU64]>>(
     region: R,
 ) -> Result<(Content<R>, bool), TableError> {
     let view = View::new(&region).map_err(|e| TableError::from_layout_error(path, e))?;
-    if let Some(what) = Verification::of(&view).problems.into_iter().next() {
+    if let Some(what) = Verification::verify(&view).problems.into_iter().next() {
         return Err(TableError::Corrupt {
             path: path.to_owned(),
             what,

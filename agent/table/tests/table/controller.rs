@@ -35,8 +35,10 @@ impl Proxy {
         let mut link = Link::new(&path, "varnish", "test", "");
         link.poll(0);
         let (mut agent, _) = listener.accept().unwrap();
-        let mut check = ConvertedCheck::default();
-        check.rise_ms = 30_000;
+        let check = ConvertedCheck {
+            rise_ms: 30_000,
+            ..ConvertedCheck::default()
+        };
         write!(agent, "welcome\t\ttrue\nchecks\t\t\ncheck\tweb0\t{check}\ncheck\tweb1\t{check}\napplied\t\t\n\0").unwrap();
         let mut controller = Controller::new(1);
         for (id, name) in NAMES.into_iter().enumerate() {

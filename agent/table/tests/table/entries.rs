@@ -105,7 +105,7 @@ fn names_of_any_bytes_are_distinguished(storage: &impl Backend) {
     }
     assert_eq!(writer.len(), names.len());
     assert_eq!(
-        Verification::of(&writer.view()).problems,
+        Verification::verify(&writer.view()).problems,
         Vec::<String>::new()
     );
 }
@@ -147,10 +147,10 @@ fn entries_stay_readable_during_growth(storage: &impl Backend) {
     }
     assert!(writer.view().generation() > 5);
     assert_eq!(
-        Verification::of(&writer.view()).problems,
+        Verification::verify(&writer.view()).problems,
         Vec::<String>::new()
     );
-    let stat = Stat::of(&writer.view(), 1);
+    let stat = Stat::compute(&writer.view(), 1);
     assert!(
         stat.load_factor <= 0.5 && stat.probe_length_mean < 2.0,
         "{stat:?}"
@@ -160,7 +160,7 @@ fn entries_stay_readable_during_growth(storage: &impl Backend) {
 
 fn churn_keeps_the_file_size_bounded(storage: &impl Backend) {
     let mut writer = storage.open_writer(256, 1);
-    let file_bytes = |writer: &Writer<_>| Stat::of(&writer.view(), 0).file_bytes;
+    let file_bytes = |writer: &Writer<_>| Stat::compute(&writer.view(), 0).file_bytes;
     let before = file_bytes(&writer);
     for n in 0..20_000_u64 {
         let name = |n: u64| format!("{n}-{}", "y".repeat((n % 90) as usize));
@@ -200,7 +200,7 @@ fn an_adopted_table_keeps_its_verdicts(storage: &impl Backend) {
     drop(writer);
     // A writer that requests a larger capacity grows the table when it adopts it.
     let writer = storage.open_writer(5_000, 6_000);
-    assert_eq!(Stat::of(&writer.view(), 0).capacity, 5_000);
+    assert_eq!(Stat::compute(&writer.view(), 0).capacity, 5_000);
     assert_eq!(
         get(&5_u64.to_le_bytes(), 6_000).entry(),
         Some(numbered_entry(5))
@@ -214,7 +214,7 @@ fn more_owners_than_fit_are_compacted(storage: &impl Backend) {
     for n in 1..=3 * OWNERS as u64 {
         let owner = NodeId(n);
         writer
-            .name_node(owner, &format!("node-{n}"))
+            .set_node_name(owner, &format!("node-{n}"))
             .expect("it moves");
         let written = Entry {
             owner: Some(owner),
@@ -315,6 +315,6 @@ proptest! {
         let mut expected: Vec<_> = model.into_iter().collect();
         expected.sort_by(|a, b| a.0.cmp(&b.0));
         prop_assert_eq!(listed, expected);
-        prop_assert!(Verification::of(&writer.view()).problems.is_empty());
+        prop_assert!(Verification::verify(&writer.view()).problems.is_empty());
     }
 }

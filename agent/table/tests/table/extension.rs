@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use crate::common::{numbered_entry, open_fresh_writer, temp_table, tmpfs_dir};
-use watchfire_table::limits::PATH_LOOK_NS;
+use watchfire_table::limits::PATH_CHECK_NS;
 use watchfire_table::{
     AddressMatch, Entry, ExtensionState, Flags, Notice, ProbedAddress, Reader, Server, Writer,
     layout, monotonic_ns,
@@ -189,7 +189,7 @@ fn a_damaged_extension_is_ignored_and_reported() {
     assert_eq!(match_at(&reader, "192.0.2.2:80").1, AddressMatch::Same);
 
     let notice = Some(Notice::ExtensionDamaged { path: path.clone() });
-    writer.heartbeat(monotonic_ns() + PATH_LOOK_NS);
+    writer.heartbeat(monotonic_ns() + PATH_CHECK_NS);
     assert_eq!(writer.take_notice(), notice);
     assert_eq!(reader.verify_extension(), ExtensionState::Valid);
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::{numbered_entry, temp_table, tmpfs_dir, writer_options};
-use watchfire_table::limits::PATH_LOOK_NS;
+use watchfire_table::limits::PATH_CHECK_NS;
 use watchfire_table::{Notice, Reader, TableError, Writer, WriterOptions, monotonic_ns};
 
 fn write_table(path: &Path) {
@@ -100,7 +100,7 @@ fn a_running_writer_restores_a_removed_or_replaced_file() {
     writer.set(b"a", &numbered_entry(1)).expect("it fits");
     let reader = Reader::open(&path).expect("a table");
     let mut now_ns = 1;
-    writer.heartbeat(now_ns + PATH_LOOK_NS);
+    writer.heartbeat(now_ns + PATH_CHECK_NS);
     assert_eq!(writer.take_notice(), None, "the file is untouched");
 
     let remove: &dyn Fn() = &|| fs::remove_file(&path).expect("writable");
@@ -113,19 +113,19 @@ fn a_running_writer_restores_a_removed_or_replaced_file() {
         fs::remove_file(folder.path().join("table.lock")).expect("writable");
     };
     for (round, disturb_file) in [remove, replace, remove_all].into_iter().enumerate() {
-        now_ns += 10 * PATH_LOOK_NS;
+        now_ns += 10 * PATH_CHECK_NS;
         writer.heartbeat(now_ns);
         let n = round as u64 + 2;
         writer.set(b"a", &numbered_entry(n)).expect("it fits");
         disturb_file();
-        writer.heartbeat(now_ns + PATH_LOOK_NS - 1);
+        writer.heartbeat(now_ns + PATH_CHECK_NS - 1);
         assert!(
             Reader::open(&path).is_err(),
             "the path check is not due yet"
         );
         assert_eq!(writer.take_notice(), None);
 
-        writer.heartbeat(now_ns + PATH_LOOK_NS);
+        writer.heartbeat(now_ns + PATH_CHECK_NS);
         let restored = Notice::Restored { path: path.clone() };
         assert_eq!(writer.take_notice(), Some(restored));
         assert_eq!(writer.take_notice(), None, "a notice is returned once");
@@ -150,7 +150,7 @@ fn a_missing_directory_is_reported_once_and_recovered_from() {
     writer.set(b"a", &numbered_entry(1)).expect("it fits");
     fs::remove_dir_all(&directory).expect("writable");
     let mut beat = |seconds: u64| {
-        writer.heartbeat(1 + seconds * PATH_LOOK_NS);
+        writer.heartbeat(1 + seconds * PATH_CHECK_NS);
         writer.take_notice()
     };
     let error = TableError::NoFolder { path: path.clone() };
@@ -172,7 +172,7 @@ fn a_writer_that_lost_its_lock_leaves_the_new_table_alone() {
     let mut second = Writer::open(&path, &writer_options(64), 1).expect("the lock file is gone");
     second.set(b"a", &numbered_entry(2)).expect("it fits");
 
-    first.heartbeat(1 + PATH_LOOK_NS);
+    first.heartbeat(1 + PATH_CHECK_NS);
     let error = TableError::SecondWriter {
         path: path.clone(),
         pid: None,
@@ -185,7 +185,7 @@ fn a_writer_that_lost_its_lock_leaves_the_new_table_alone() {
         Some(TableError::SecondWriter { .. }),
         "the first writer must not replace the second writer's file: {open_error:?}"
     );
-    second.heartbeat(1 + PATH_LOOK_NS);
+    second.heartbeat(1 + PATH_CHECK_NS);
     assert_eq!(second.take_notice(), None);
     let reader = Reader::open(&path).expect("the second's");
     assert_eq!(reader.get(b"a", 1).entry(), Some(numbered_entry(2)));

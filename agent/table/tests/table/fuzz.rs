@@ -35,8 +35,8 @@ fn run_all_read_operations(bytes: &[u8]) -> Result<(), LayoutError> {
         let _ = view.get_hashed(n as u64, name.as_bytes(), u64::MAX);
     }
     assert!(view.entries().len() <= view.slot_count());
-    assert!(Verification::of(&view).problems.len() <= PROBLEMS);
-    let _ = (Stat::of(&view, 1), view.freshness(0), view.moved());
+    assert!(Verification::verify(&view).problems.len() <= PROBLEMS);
+    let _ = (Stat::compute(&view, 1), view.freshness(0), view.has_moved());
     Ok(())
 }
 

@@ -7,7 +7,6 @@ mod entries;
 mod extension;
 mod files;
 mod fuzz;
-mod haproxy;
 mod kill;
 mod lazy;
 mod owners;

@@ -144,7 +144,7 @@ fn write_everything(path: &Path) {
     let mut options = writer_options(16);
     (options.actor.epoch, options.actor.boot) = (3, 4);
     let mut writer = Writer::open(path, &options, 5).expect("this build adopts it");
-    writer.name_node(NodeId(9), "edge-9").expect("it fits");
+    writer.set_node_name(NodeId(9), "edge-9").expect("it fits");
     let ip = "2001:db8::1".parse().expect("an address");
     let long_name = "long-".repeat(20);
     let writes = [

@@ -1,8 +1,5 @@
 //! The loop that polls the table and HAProxy, and sends the planner's commands.
 
-mod agent;
-mod logging;
-
 use std::collections::{HashMap, HashSet};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
@@ -15,19 +12,20 @@ use watchfire_table::{
     StalePolicy, Tracker, monotonic_ns,
 };
 
-use self::logging::Reported;
 use super::error::{Error, SocketError, excerpt};
+use super::heartbeat::Heartbeat;
 use super::init_state;
 use super::limits::{
-    COUNTER_POLL_INTERVAL, PIPELINED_COMMANDS, RELOAD_POLL_INTERVAL, REPORT_INTERVAL,
-    SOCKET_TIMEOUT, TABLE_POLL_INTERVAL, TABLE_RETRY_INTERVAL,
+    COUNTER_POLL_INTERVAL, HEARTBEAT_INTERVAL, PIPELINED_COMMANDS, RELOAD_POLL_INTERVAL,
+    REPORT_INTERVAL, REPORTED_DISPUTES, SOCKET_TIMEOUT, TABLE_POLL_INTERVAL, TABLE_RETRY_INTERVAL,
 };
-use super::log::{self, Problem};
+use super::log::{self, Names, Problem};
 use super::options::Options;
 use super::plan::{Action, Command, Outcome, Planner};
 use super::reports::Counters;
-use super::servers;
+use super::servers::{self, Health};
 use super::socket::{Process, Session};
+use super::target::Exception;
 use super::{load, state_file, statistics, watchdog};
 
 /// Applies the table to HAProxy until `stop` receives a message or is disconnected, and then undoes
@@ -96,6 +94,16 @@ struct Timers {
     poll_counters: Timer,
     send_reports: Timer,
     read_queued: Timer,
+}
+
+/// The lists of names that were last logged.
+#[derive(Default)]
+struct Reported {
+    exceptions: [Names; Exception::ALL.len()],
+    disputed: Names,
+    in_panic: Names,
+    unused_origins: Names,
+    unused_thresholds: Names,
 }
 
 struct Driver<'a> {
@@ -553,5 +561,165 @@ impl<'a> Driver<'a> {
             std::thread::sleep(TABLE_POLL_INTERVAL);
         }
         Ok(())
+    }
+
+    fn send_heartbeat_if_due(&mut self) {
+        if !self.only_restores && self.timers.heartbeat.restart_if_due(HEARTBEAT_INTERVAL) {
+            self.send_heartbeat(false);
+        }
+    }
+
+    fn send_heartbeat(&self, has_stopped: bool) {
+        let problem = match (self.socket_problem.message(), self.table.opened()) {
+            (Some(problem), _) => Some(problem.clone()),
+            (None, None) => self.table_problem.message().cloned(),
+            (None, Some(_)) => self.planner.find_ineffective_command().map(|command| {
+                format!(
+                    "HAProxy accepts `{command}`, but the command has no lasting effect; stop any \
+                     other program that changes the server, or reload HAProxy"
+                )
+            }),
+        };
+        let heartbeat = Heartbeat {
+            socket: self.options.socket.display().to_string(),
+            has_stopped,
+            problem,
+            haproxy_start_ms: self.haproxy_start_ms,
+        };
+        heartbeat.send(&self.options.table);
+        if !has_stopped && self.is_current {
+            let (servers, matched) = self.planner.count_matches();
+            let name = load::integration_name(self.options);
+            (self.table).send_heartbeat(&name, servers, matched, monotonic_ns());
+        }
+    }
+
+    fn poll_link(&mut self) {
+        if self.link.poll(monotonic_ns()) {
+            self.has_agent_update = true;
+            self.planner.authority.arbiter.restore(&mut self.link);
+        }
+    }
+
+    /// Sends the planner's new requests to test a connection to the agent. This process has no network.
+    fn request_connection_tests(&mut self) {
+        let servers = self.planner.take_connection_tests();
+        let Some(table) = self.table.opened().filter(|_| !servers.is_empty()) else {
+            return;
+        };
+        for server in servers {
+            if let Some(found) = self.options.find_origin(table, server, monotonic_ns()) {
+                let origin = String::from_utf8_lossy(found.origin.as_bytes());
+                self.link.test_connection(&origin, self.loads);
+            }
+        }
+        self.poll_link();
+    }
+
+    /// Returns whether the agent's checks may have changed, after verifying their assumptions.
+    fn take_agent_update(&mut self) -> Result<bool, SocketError> {
+        if self.has_agent_update && self.link.assumed_variables().next().is_some() {
+            let mut session = self.open_session()?;
+            load::verify_variables(&mut self.link, &mut session)?;
+        }
+        Ok(std::mem::take(&mut self.has_agent_update))
+    }
+
+    /// Reads the servers of the backends for which a decision is due, and returns those backends.
+    fn read_due_backends(&mut self) -> Result<HashSet<usize>, SocketError> {
+        let due = self.planner.due_backends();
+        for chunk in due.chunks(PIPELINED_COMMANDS) {
+            let mut session = self.open_session()?;
+            let commands = chunk
+                .iter()
+                .map(|(_, name)| format!("{} {name}", servers::COMMAND));
+            for ((backend, _), response) in chunk
+                .iter()
+                .zip(session.execute(&Vec::from_iter(commands))?)
+            {
+                self.is_current &= self.process == Some(session.process)
+                    && servers::parse(&response).is_ok_and(|servers| {
+                        load::announce_backend(&mut self.link, &servers);
+                        self.tracker.watch(
+                            *backend,
+                            servers.iter().map(|server| self.options.describe(server)),
+                        );
+                        self.planner.update_backend(*backend, servers)
+                    });
+            }
+        }
+        Ok(due.into_iter().map(|(backend, _)| backend).collect())
+    }
+
+    /// Reports the disputes and the probes to the agent, and lets it persist the agreements.
+    fn report_to_agent(&mut self) {
+        let disputes = self.planner.disputed_servers().filter_map(|server| {
+            let found = self
+                .options
+                .find_origin(self.table.opened()?, server, monotonic_ns())?;
+            let entry = found.lookup.entry()?;
+            let own = match server.last_probe.result() {
+                Some((true, name)) => format!("passes ({name})"),
+                Some((false, name)) => format!("fails ({name})"),
+                None => "has no result since the reload".to_owned(),
+            };
+            let origin = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
+            Some([
+                server.id.clone(),
+                origin,
+                own,
+                format!("{} ({})", entry.verdict, entry.reason.words()),
+            ])
+        });
+        self.link.report_disputes(disputes.take(REPORTED_DISPUTES));
+        if let Some(table) = self.table.opened() {
+            load::report_probes(&mut self.link, self.options, table, self.planner.servers());
+        }
+        self.planner.authority.arbiter.save(&mut self.link);
+    }
+
+    fn log_changes(&self, changes: &[Command]) {
+        for (action, description) in [
+            (Action::DisableCheck, "disabled HAProxy's own check"),
+            (Action::SetHealth(Health::Up), "marked up"),
+            (Action::SetHealth(Health::Stopping), "marked stopping"),
+            (Action::SetHealth(Health::Down), "marked down"),
+            (Action::EnableCheck, "enabled HAProxy's own check"),
+        ] {
+            let commands = changes.iter().filter(|command| command.action == action);
+            let ids: Vec<_> = commands
+                .map(|command| self.planner.server_id(*command))
+                .collect();
+            if !ids.is_empty() {
+                info!(
+                    "{description} ({}): {}",
+                    ids.len(),
+                    log::format_name_list(&ids)
+                );
+            }
+        }
+    }
+
+    fn log_server_lists(&mut self) {
+        let (planner, reported) = (&self.planner, &mut self.reported);
+        let ids = self.options.origins.keys().map(String::as_str);
+        let unused = planner.filter_unknown_ids(ids);
+        (reported.unused_origins).report("servers in --origin that HAProxy does not have", &unused);
+        let backends = self.options.panic.keys().map(String::as_str);
+        let unused: Vec<_> = backends.filter(|it| !planner.has_backend(it)).collect();
+        (reported.unused_thresholds)
+            .report("backends in --panic that HAProxy does not have", &unused);
+        if self.table.opened().is_none() {
+            return;
+        }
+        for (exception, names) in Exception::ALL.into_iter().zip(&mut reported.exceptions) {
+            let description = format!("servers that {}", exception.key_and_description().1);
+            names.report(&description, &planner.server_ids_with(exception));
+        }
+        let disputed = Vec::from_iter(planner.disputed_servers().map(|server| &*server.id));
+        reported
+            .disputed
+            .report("servers whose own check disputes the verdict", &disputed);
+        (reported.in_panic).report("backends in panic mode", &planner.backends_in_panic());
     }
 }

@@ -8,7 +8,9 @@ use watchfire_table::arbiter::{Found, Ruling};
 
 use self::authority::Authority;
 use self::effect::Effect;
-use super::limits::REJECTED_RECONCILIATIONS;
+use super::limits::{
+    INEFFECTIVE_COMMANDS, REJECTED_RECONCILIATIONS, RESULT_POLL_MS, RESULTS_PER_MS,
+};
 use super::own_check::OwnCheck;
 use super::servers::{Check, Health, Server};
 use super::statistics::Keywords;
@@ -425,6 +427,73 @@ impl Planner {
 
     fn entries(&self) -> impl Iterator<Item = (&Server, ServerState)> {
         self.servers.iter().zip(self.states.iter().copied())
+    }
+
+    /// Returns the index and the name of each backend whose servers must be read and planned now.
+    pub(super) fn due_backends(&self) -> Vec<(usize, String)> {
+        let Authority {
+            pending, now_ms, ..
+        } = &self.authority;
+        let mut waiting = [0; 2];
+        for backend in pending.values().filter(|backend| backend.due_ms <= *now_ms) {
+            waiting[usize::from(backend.is_urgent)] += backend.servers.len() as u64;
+        }
+        let due = pending.iter().filter_map(|(index, backend)| {
+            let pause_ms =
+                RESULT_POLL_MS.max(waiting[usize::from(backend.is_urgent)] / RESULTS_PER_MS);
+            let server = &self.servers[backend.servers.start];
+            (backend.due_ms + pause_ms <= *now_ms && server.has_valid_name())
+                .then(|| (*index, server.backend().to_owned()))
+        });
+        due.collect()
+    }
+
+    /// Replaces the `servers` of a due `backend`. Returns `false` if its names have
+    /// changed, which needs a full [`load`](Self::load).
+    pub(super) fn update_backend(&mut self, backend: usize, servers: Vec<Server>) -> bool {
+        let range = self.authority.pending[&backend].servers.clone();
+        let is_same = |(old, new): (&Server, &Server)| old.id == new.id;
+        if range.len() != servers.len()
+            || !self.servers[range.clone()]
+                .iter()
+                .zip(&servers)
+                .all(is_same)
+        {
+            return false;
+        }
+        for (index, server) in range.zip(servers) {
+            self.states[index]
+                .own_check
+                .observe(&server, self.authority.now_ms);
+            self.states[index].effect.verify(&server);
+            self.servers[index] = server;
+        }
+        true
+    }
+
+    /// Returns the servers whose connections the agent must test, if one was added since the last call.
+    pub(super) fn take_connection_tests(&mut self) -> Vec<&Server> {
+        if !std::mem::take(&mut self.authority.has_new_tests) {
+            return Vec::new();
+        }
+        let tested = self
+            .entries()
+            .filter(|(_, state)| state.connection_deadline_ms.is_some());
+        tested.map(|(server, _)| server).collect()
+    }
+
+    pub(super) fn disputed_servers(&self) -> impl Iterator<Item = &Server> {
+        let entries = self.entries().filter(|(_, state)| state.is_disputed);
+        entries.map(|(server, _)| server)
+    }
+
+    /// Returns a command that has been repeated without effect, if there is one.
+    pub(super) fn find_ineffective_command(&self) -> Option<String> {
+        let mut states = self.states.iter().enumerate();
+        states.find_map(|(index, state)| match state.effect.missed? {
+            (action, INEFFECTIVE_COMMANDS..) => Some(self.command_line(Command { index, action })),
+            _ => None,
+        })
     }
 }
 

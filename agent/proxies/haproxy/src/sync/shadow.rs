@@ -90,7 +90,7 @@ fn compare_supervised(
 ///
 /// # Errors
 /// Returns the first error of `print`.
-pub(crate) fn shadow<E>(
+pub fn shadow<E>(
     options: &Options,
     stop: &Receiver<()>,
     feed_watchdog: &dyn Fn(),

@@ -1,6 +1,5 @@
 //! Decides which of a backend's servers Watchfire controls, and which health they should have.
 
-use watchfire_table::agentcheck::is_down_while_draining;
 use watchfire_table::arbiter::Found;
 use watchfire_table::{
     AddressMatch, Avoidance, Entry, Flags, Freshness, Lookup, PoolRule, StalePolicy, TableVerdict,
@@ -160,7 +159,7 @@ impl Member {
         let entry = self.entry?.entry();
         let keeps_sessions = |entry: Entry| {
             entry.verdict == TableVerdict::Draining
-                && !is_down_while_draining(&entry)
+                && !entry.is_down_while_draining()
                 && !(self.stays_out && server.health == Health::Down)
         };
         Some(match self.usage {

@@ -147,7 +147,7 @@ fn c_reads_what_rust_wrote() {
     let (folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1_000).expect("writable");
     let owner = NodeId::of_name("edge-7");
-    writer.name_node(owner, "edge-7").expect("it fits");
+    writer.set_node_name(owner, "edge-7").expect("it fits");
     for (name, verdict, flags) in [
         ("up", TableVerdict::Up, Flags::NONE),
         ("down", TableVerdict::Down, Flags::FORCED | Flags::FROZEN),

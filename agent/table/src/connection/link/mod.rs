@@ -15,10 +15,8 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 
-#[doc(hidden)]
 pub use self::channel::{Channel, Message, socket_path};
 pub use self::record::ConvertedCheck;
-#[doc(hidden)]
 pub use self::record::{append_record, format_assumption, parse_records};
 use crate::limits::{LINK_MESSAGE_BYTES, LOAD_GRACE_NS, LOAD_GRACE_PER_CHECK_NS, OPEN_RETRY_NS};
 use crate::storage::layout::hash_name;
@@ -221,7 +219,6 @@ impl Link {
     }
 
     /// Requests that the agent connects to `origin` once. `load` identifies the proxy's load.
-    #[doc(hidden)]
     pub fn test_connection(&mut self, origin: &str, load: u64) {
         if std::mem::replace(&mut self.tested_load, load) != load {
             self.connections.clear();
@@ -232,7 +229,6 @@ impl Link {
     }
 
     /// Returns whether `origin` has accepted the connection that was requested for `load`, once that is known.
-    #[doc(hidden)]
     #[must_use]
     pub fn accepts_connection(&self, origin: &[u8], load: u64) -> Option<bool> {
         if self.tested_load != load {
@@ -242,13 +238,11 @@ impl Link {
     }
 
     /// Makes the agent persist `text` for the next process of this instance.
-    #[doc(hidden)]
     pub fn remember(&mut self, name: &str, text: &str) {
         self.set("memory", name, text);
     }
 
     /// Removes and returns the text that an earlier process has passed to `remember`.
-    #[doc(hidden)]
     pub fn recall(&mut self, name: &str) -> Option<String> {
         self.memory.remove(name)
     }

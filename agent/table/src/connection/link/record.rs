@@ -53,7 +53,6 @@ pub fn format_assumption(name: &str, value: Option<&str>) -> String {
 
 /// The properties of an origin that the agent has converted from the proxy's own check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConvertedCheck {
     /// A hash of the check's settings, apart from its address.
     pub fingerprint: u64,
@@ -79,7 +78,7 @@ pub struct ConvertedCheck {
     pub runs_while_down: bool,
     /// Whether a rule of the proxy reacts to the pool becoming empty, as it would with a backup.
     pub has_fallback: bool,
-    /// Whether the check has replaced the proxy's own in a release that stored no agreement for it.
+    /// Whether the stored conversion, which has no agreements, shows that the check has replaced the proxy's own.
     pub is_agreed: bool,
 }
 

@@ -1,19 +1,20 @@
 //! Classifies what the table says about one server. Every integration uses this classification.
 
 use super::Ruling;
-use super::state::State;
 use crate::connection::link::{ConvertedCheck, Link};
 use crate::storage::layout::hash_name;
 use crate::{AddressMatch, Flags, Lookup, ServerMatch, TableVerdict};
 
 /// The table entry of a server's origin, and the agent's knowledge of its check.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Found {
+    /// The origin's entry.
     pub lookup: Lookup,
+    /// Whether the entry describes the server's address.
     pub address: AddressMatch,
+    /// Whether the verdict is [not current](ServerMatch::is_unverified).
     pub is_unverified: bool,
+    /// Whether the origin is [avoided](ServerMatch::is_avoided).
     pub is_avoided: bool,
     /// The check, if it was converted from the server's own.
     pub check: Option<ConvertedCheck>,
@@ -61,7 +62,6 @@ impl Found {
 
 /// One server of a pool, as the table and the proxy describe it, and the result of its last decision.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Candidate {
     /// A hash of the names of the pool and of the server.
     pub(super) id: u64,
@@ -92,13 +92,12 @@ pub struct Candidate {
     pub ruling: Ruling,
     /// Whether that call found the server's check disputed, and its results different.
     pub is_disputed: bool,
-    /// The state from which that call derived the ruling.
-    pub(super) state: State,
+    /// Whether that call has given the server a fresh start.
+    pub(super) has_fresh_start: bool,
 }
 
 impl Candidate {
     /// Describes any server. `found` is `None` if it matches no origin.
-    #[doc(hidden)]
     #[must_use]
     pub fn classify(name: &[u8], found: Option<&Found>, has_own_check: bool) -> Self {
         let mut server = Self {
@@ -140,16 +139,14 @@ impl Candidate {
 
     /// Records that the origin has not accepted a connection since the proxy's last load, so that its Down
     /// verdict still holds.
-    #[doc(hidden)]
     pub const fn confirm_down(&mut self) {
         self.is_unreachable = true;
     }
 
     /// Returns whether the last decision has set a Down verdict aside, because the proxy has reloaded.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_fresh_start(&self) -> bool {
-        self.state == State::FreshStart
+        self.has_fresh_start
     }
 
     /// Returns the server's converted check.

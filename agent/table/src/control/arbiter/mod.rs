@@ -1,12 +1,11 @@
 //! Decides whether a verdict or the proxy's own check controls a server. This module does no IO.
 //!
 //! An integration describes the servers of a pool as [`Candidate`]s, and applies the [`Ruling`] of each.
-//! A decision adds its memory of each server (`server.rs`), compares the results of both sides
+//! A decision adds its memory of each server, compares the results of both sides
 //! (`trust.rs`), and then moves each server to its next state (`state.rs`). If Down verdicts empty a
 //! pool, the proxy verifies them, with a growing gap.
 
 mod candidate;
-mod server;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -15,11 +14,8 @@ mod trust;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-pub use self::candidate::Candidate;
-#[doc(hidden)]
-pub use self::candidate::Found;
-use self::server::{Memory, Server};
-use self::state::{State, Supply};
+pub use self::candidate::{Candidate, Found};
+use self::state::{Memory, Server, State, Supply};
 use self::trust::Trust;
 use crate::connection::link::Link;
 use crate::limits::VERIFICATION_GAPS_MS;
@@ -27,7 +23,6 @@ use crate::storage::layout::hash_name;
 
 /// The side that controls a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Ruling {
     /// The proxy's own check runs and decides.
     #[default]
@@ -68,7 +63,7 @@ struct Pool {
     /// The number of verifications since the pool has last served for long.
     verifications: usize,
     /// The gap before the next verification, plus the longest gap. At 0, `verifications` is reset.
-    calm_in_ms: u64,
+    reset_in_ms: u64,
     decided_ms: u64,
     is_seen: bool,
 }
@@ -95,7 +90,6 @@ impl Arbiter {
     }
 
     /// Returns the arbiter of a later process that has restored this one's agreements.
-    #[doc(hidden)]
     #[must_use]
     pub fn restarted(self) -> Self {
         Self {
@@ -160,8 +154,8 @@ impl Arbiter {
         let pool = self.pools.entry(key).or_default();
         pool.is_seen = true;
         let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut pool.decided_ms, now_ms));
-        pool.calm_in_ms = pool.calm_in_ms.saturating_sub(elapsed_ms);
-        if pool.calm_in_ms == 0 {
+        pool.reset_in_ms = pool.reset_in_ms.saturating_sub(elapsed_ms);
+        if pool.reset_in_ms == 0 {
             pool.verifications = 0;
         }
         let inherited = servers.iter().filter(|server| server.check.is_agreed);
@@ -243,7 +237,7 @@ impl Pool {
     }
 
     const fn verification_in_ms(&self) -> u64 {
-        self.calm_in_ms.saturating_sub(LONGEST_GAP_MS)
+        self.reset_in_ms.saturating_sub(LONGEST_GAP_MS)
     }
 
     /// Returns `true` if the proxy must now verify the verdicts that leave the pool empty.
@@ -255,7 +249,7 @@ impl Pool {
         let gap_ms = *VERIFICATION_GAPS_MS
             .get(self.verifications)
             .unwrap_or(&LONGEST_GAP_MS);
-        self.calm_in_ms = gap_ms - random % (gap_ms / 5) + LONGEST_GAP_MS;
+        self.reset_in_ms = gap_ms - random % (gap_ms / 5) + LONGEST_GAP_MS;
         self.verifications += 1;
         true
     }

@@ -186,7 +186,7 @@ fn an_adjusted_check_may_differ_once_it_has_passed_in_its_pool() {
 }
 
 #[test]
-fn an_adjusted_check_needs_no_pass_if_an_earlier_release_has_applied_it() {
+fn an_adjusted_check_needs_no_pass_if_its_stored_conversion_has_applied_it() {
     let mut proxy = Proxy::new(2);
     for server in &mut proxy.servers {
         server.check.is_adjusted = true;

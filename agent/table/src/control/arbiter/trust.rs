@@ -9,24 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use super::server::{Server, Standing};
+use super::state::{Comparison, Server, Standing};
 use super::{Candidate, Countdown};
 
-/// The outcome of the last comparison of a server's results. It outlasts a pause of the proxy's check.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum Comparison {
-    #[default]
-    NoObjection,
-    BothFail,
-    /// The results differ. The countdown ends with a dispute.
-    Differs(Countdown),
-}
-
 impl Server<'_> {
-    pub(super) fn fails_on_both(&self) -> bool {
-        self.memory.comparison == Comparison::BothFail
-    }
-
     const fn differs(&self) -> bool {
         matches!(self.memory.comparison, Comparison::Differs(_))
     }

@@ -32,7 +32,6 @@ const REPORTED_DISPUTES: usize = 1_000;
 
 /// The source of a server's health. The numeric values are part of the C API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Control {
     /// The proxy decides, because no origin describes the server. This is the initial state.
     Unmatched = 0,
@@ -59,7 +58,6 @@ pub enum Control {
 
 /// The state of a server in the proxy.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Observation {
     /// Whether the last probe passed, or `None` if none has finished since the probe resumed.
     pub own_result: Option<bool>,

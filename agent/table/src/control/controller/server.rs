@@ -15,7 +15,7 @@ pub(super) struct ControlledServer {
     signature: Option<u64>,
     /// That hash without the `Host` header, which by default differs between the servers of a pool.
     group: u64,
-    /// The weight for avoidance, or `None` if the caller only knows the controls of release 0.4.0.
+    /// The weight for avoidance, or `None` if the caller cannot apply `Restore` and `Avoided`.
     pub(super) weight: Option<u32>,
     /// Whether a probe or a verdict has described the server since it was loaded.
     is_known: bool,

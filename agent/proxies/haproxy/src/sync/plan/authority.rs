@@ -7,21 +7,19 @@ use std::ops::Range;
 use watchfire_table::PoolRule;
 use watchfire_table::arbiter::{Arbiter, Candidate, Found, Ruling};
 
-use super::{BlockReason, Planner, ServerState, is_same_backend, needs_health_restored};
-use crate::sync::limits::{
-    CONNECTION_REPLY_MS, RECONCILE_INTERVAL_PER_SERVER, RESULT_POLL_MS, RESULTS_PER_MS,
-};
+use super::{BlockReason, ServerState, is_same_backend, needs_health_restored};
+use crate::sync::limits::{CONNECTION_REPLY_MS, RECONCILE_INTERVAL_PER_SERVER};
 use crate::sync::servers::{Check, Health, Server};
 use crate::sync::target::{Exception, Member, pin_stale};
 
 /// A backend that must be planned again even if the table does not change.
 #[derive(Debug)]
-struct Pending {
+pub(super) struct Pending {
     /// The indexes of its servers.
-    servers: Range<usize>,
-    due_ms: u64,
+    pub(super) servers: Range<usize>,
+    pub(super) due_ms: u64,
     /// Whether it has no usable server, so that other backends must not delay it.
-    is_urgent: bool,
+    pub(super) is_urgent: bool,
 }
 
 #[derive(Debug, Default)]
@@ -30,11 +28,11 @@ pub(in crate::sync) struct Authority {
     /// The monotonic time of the current step.
     pub(in crate::sync) now_ms: u64,
     /// The pending backends by their index.
-    pending: BTreeMap<usize, Pending>,
+    pub(super) pending: BTreeMap<usize, Pending>,
     /// The number of servers in the backends that are [polled](is_polled).
     polled_servers: u64,
     /// Whether a server has begun to wait for the test of a connection since the driver last asked.
-    has_new_tests: bool,
+    pub(super) has_new_tests: bool,
 }
 
 /// Returns whether the backend of `servers` awaits a change that HAProxy does not signal: a new address
@@ -190,65 +188,5 @@ impl Authority {
             ),
             None => self.pending.remove(&backend),
         };
-    }
-}
-
-impl Planner {
-    /// Returns the index and the name of each backend whose servers must be read and planned now.
-    pub(in crate::sync) fn due_backends(&self) -> Vec<(usize, String)> {
-        let Authority {
-            pending, now_ms, ..
-        } = &self.authority;
-        let mut waiting = [0; 2];
-        for backend in pending.values().filter(|backend| backend.due_ms <= *now_ms) {
-            waiting[usize::from(backend.is_urgent)] += backend.servers.len() as u64;
-        }
-        let due = pending.iter().filter_map(|(index, backend)| {
-            let pause_ms =
-                RESULT_POLL_MS.max(waiting[usize::from(backend.is_urgent)] / RESULTS_PER_MS);
-            let server = &self.servers[backend.servers.start];
-            (backend.due_ms + pause_ms <= *now_ms && server.has_valid_name())
-                .then(|| (*index, server.backend().to_owned()))
-        });
-        due.collect()
-    }
-
-    /// Replaces the `servers` of a due `backend`. Returns `false` if its names have
-    /// changed, which needs a full [`load`](Self::load).
-    pub(in crate::sync) fn update_backend(&mut self, backend: usize, servers: Vec<Server>) -> bool {
-        let range = self.authority.pending[&backend].servers.clone();
-        let is_same = |(old, new): (&Server, &Server)| old.id == new.id;
-        if range.len() != servers.len()
-            || !self.servers[range.clone()]
-                .iter()
-                .zip(&servers)
-                .all(is_same)
-        {
-            return false;
-        }
-        for (index, server) in range.zip(servers) {
-            self.states[index]
-                .own_check
-                .observe(&server, self.authority.now_ms);
-            self.states[index].effect.verify(&server);
-            self.servers[index] = server;
-        }
-        true
-    }
-
-    /// Returns the servers whose connections the agent must test, if one was added since the last call.
-    pub(in crate::sync) fn take_connection_tests(&mut self) -> Vec<&Server> {
-        if !std::mem::take(&mut self.authority.has_new_tests) {
-            return Vec::new();
-        }
-        let tested = self
-            .entries()
-            .filter(|(_, state)| state.connection_deadline_ms.is_some());
-        tested.map(|(server, _)| server).collect()
-    }
-
-    pub(in crate::sync) fn disputed_servers(&self) -> impl Iterator<Item = &Server> {
-        let entries = self.entries().filter(|(_, state)| state.is_disputed);
-        entries.map(|(server, _)| server)
     }
 }

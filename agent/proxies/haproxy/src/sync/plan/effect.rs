@@ -1,7 +1,6 @@
 //! Notices commands that HAProxy accepts without the intended effect.
 
-use super::{Action, Command, Planner};
-use crate::sync::limits::INEFFECTIVE_COMMANDS;
+use super::Action;
 use crate::sync::servers::{Check, Server};
 
 /// The commands for one server, and whether the following readings have confirmed them.
@@ -10,7 +9,7 @@ pub(super) struct Effect {
     /// The last accepted commands since the last reading, for the check and for the health.
     unverified: [Option<Action>; 2],
     /// The last action without an effect, and the number of consecutive readings that have shown one.
-    missed: Option<(Action, u8)>,
+    pub(super) missed: Option<(Action, u8)>,
 }
 
 impl Effect {
@@ -32,16 +31,5 @@ impl Effect {
         });
         let count = self.missed.map_or(0, |(_, count)| count);
         self.missed = missed.map(|action| (action, count.saturating_add(1)));
-    }
-}
-
-impl Planner {
-    /// Returns a command that has been repeated without effect, if there is one.
-    pub(in crate::sync) fn find_ineffective_command(&self) -> Option<String> {
-        let mut states = self.states.iter().enumerate();
-        states.find_map(|(index, state)| match state.effect.missed? {
-            (action, INEFFECTIVE_COMMANDS..) => Some(self.command_line(Command { index, action })),
-            _ => None,
-        })
     }
 }

@@ -18,8 +18,7 @@ pub trait Storage {
     ///
     /// # Errors
     /// Fails if a table exists but cannot be opened.
-    #[doc(alias = "open_existing")]
-    fn current(&mut self) -> Result<Option<Self::Region>, TableError>;
+    fn open_existing(&mut self) -> Result<Option<Self::Region>, TableError>;
 
     /// Returns the hash seed for a new table. In production, the seed must be unpredictable.
     ///
@@ -53,8 +52,7 @@ pub trait Storage {
     ///
     /// # Errors
     /// Fails if the storage cannot be examined, or if another writer has locked it.
-    #[doc(alias = "is_still_published")]
-    fn stands(&mut self) -> Result<bool, TableError>;
+    fn is_still_published(&mut self) -> Result<bool, TableError>;
 
     /// Returns the path that identifies this storage in error messages.
     fn path(&self) -> &Path;
@@ -69,7 +67,7 @@ pub struct HeapStorage {
 }
 
 /// The memory of a table that is stored on the heap.
-pub type HeapRegion = Arc<[AtomicU64]>;
+type HeapRegion = Arc<[AtomicU64]>;
 
 impl HeapStorage {
     /// Creates a storage that holds no table yet.
@@ -99,7 +97,7 @@ impl Default for HeapStorage {
 impl Storage for HeapStorage {
     type Region = HeapRegion;
 
-    fn current(&mut self) -> Result<Option<HeapRegion>, TableError> {
+    fn open_existing(&mut self) -> Result<Option<HeapRegion>, TableError> {
         Ok(self.current_region())
     }
 
@@ -126,7 +124,7 @@ impl Storage for HeapStorage {
     }
 
     /// Always returns `true`, because no other process can remove a table from the heap.
-    fn stands(&mut self) -> Result<bool, TableError> {
+    fn is_still_published(&mut self) -> Result<bool, TableError> {
         Ok(true)
     }
 
@@ -138,23 +136,25 @@ impl Storage for HeapStorage {
 /// A reader for a table that is stored in a [`HeapStorage`].
 #[derive(Debug)]
 pub struct HeapReader {
-    home: HeapStorage,
+    storage: HeapStorage,
     region: HeapRegion,
 }
 
 impl HeapReader {
-    /// Opens the current table in `home`.
+    /// Opens the current table in `backend`.
     ///
     /// # Errors
-    /// Fails if `home` holds no table, or if the table's header is invalid.
-    pub fn open(home: &HeapStorage) -> Result<Self, TableError> {
-        let region = home.current_region().ok_or_else(|| TableError::Missing {
-            path: home.path.clone(),
-        })?;
+    /// Fails if `backend` holds no table, or if the table's header is invalid.
+    pub fn open(storage: &HeapStorage) -> Result<Self, TableError> {
+        let region = storage
+            .current_region()
+            .ok_or_else(|| TableError::Missing {
+                path: storage.path.clone(),
+            })?;
         View::new(&region)
-            .map_err(|e: LayoutError| TableError::from_layout_error(&home.path, e))?;
+            .map_err(|e: LayoutError| TableError::from_layout_error(&storage.path, e))?;
         Ok(Self {
-            home: home.clone(),
+            storage: storage.clone(),
             region,
         })
     }
@@ -162,8 +162,8 @@ impl HeapReader {
     /// Looks up an origin by `name`, after switching to the new table if the writer has moved.
     /// `now_ns` is the time on the writer's clock.
     pub fn get(&mut self, name: &[u8], now_ns: u64) -> Lookup {
-        if self.view().moved()
-            && let Some(region) = self.home.current_region()
+        if self.view().has_moved()
+            && let Some(region) = self.storage.current_region()
         {
             self.region = region;
         }

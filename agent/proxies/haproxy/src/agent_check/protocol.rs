@@ -6,57 +6,45 @@
 
 use std::collections::HashSet;
 
-use watchfire_wire::{Cause, Unmeasured};
+use watchfire_table::limits::NAME_BYTES;
+use watchfire_table::{Entry, Lookup, StalePolicy, TableVerdict, Usage, rule};
 
-use crate::limits::{DOWNS_TRACKED_MAX, DRAINS_TRACKED_MAX, NAME_BYTES};
-use crate::routing::rule::{self, StalePolicy, Usage};
-use crate::storage::entry::{Entry, Flags, TableVerdict};
-use crate::storage::view::Lookup;
+use crate::limits::{DOWNS_TRACKED_MAX, DRAINS_TRACKED_MAX};
 
 /// Maximum length of a request, in bytes: a name and a line ending. A longer request is invalid.
-pub const LINE_BYTES: usize = NAME_BYTES + 2;
+pub(super) const LINE_BYTES: usize = NAME_BYTES + 2;
 
 /// The result of parsing an HAProxy agent-check request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AgentCheckRequest<'a> {
+pub(super) enum Request<'a> {
     /// The line is incomplete, so the caller should read more.
     Incomplete,
     /// The request is complete and contains this origin name.
     Name(&'a [u8]),
     /// The request is invalid, because the name is empty or too long.
-    Bad,
+    Invalid,
 }
 
 /// Parses an agent-check request from `received`, which holds all bytes received so far.
-#[doc(alias = "parse_request")]
 #[must_use]
-pub fn question(received: &[u8]) -> AgentCheckRequest<'_> {
+pub(super) fn parse_request(received: &[u8]) -> Request<'_> {
     let Some(end) = received.iter().position(|&byte| byte == b'\n') else {
         return if received.len() < LINE_BYTES {
-            AgentCheckRequest::Incomplete
+            Request::Incomplete
         } else {
-            AgentCheckRequest::Bad
+            Request::Invalid
         };
     };
     let line = &received[..end];
     let name = line.strip_suffix(b"\r").unwrap_or(line);
     if name.is_empty() || name.len() > NAME_BYTES {
-        return AgentCheckRequest::Bad;
+        return Request::Invalid;
     }
-    AgentCheckRequest::Name(name)
+    Request::Name(name)
 }
 
 /// The reply to an invalid request. It is only a comment, so it does not change the server's state.
-pub const BAD_ANSWER: &str = "#not a name\n";
-
-/// Returns `true` if an operator is draining the origin of `entry` while its checks report Down. In
-/// that case, `entry.reason` holds the cause of the failure instead of `operator`.
-#[must_use]
-pub fn is_down_while_draining(entry: &Entry) -> bool {
-    entry.verdict == TableVerdict::Draining
-        && entry.flags.contains(Flags::FORCED)
-        && ![Unmeasured::Operator.cause(), Cause::PASSED].contains(&entry.reason)
-}
+pub(super) const INVALID_REQUEST_REPLY: &str = "#not a name\n";
 
 /// The states that this process has sent to HAProxy and may later have to revert.
 ///
@@ -71,7 +59,7 @@ pub fn is_down_while_draining(entry: &Entry) -> bool {
 /// Each request uses its own connection, and several backends may request the same name, so clients
 /// cannot be told apart. A revert is therefore sent to every client for the lifetime of the
 /// process. HAProxy keeps its state when the agent restarts, so a new process must restore the
-/// names with [`SentStates::again`] and [`SentStates::with_down_names`].
+/// names with [`SentStates::from_drained`] and [`SentStates::with_down_names`].
 #[derive(Debug, Default)]
 pub struct SentStates {
     drained: HashSet<Box<[u8]>>,
@@ -81,9 +69,8 @@ pub struct SentStates {
 impl SentStates {
     /// Creates the record of sent states after a restart. `names` are the origins that the previous
     /// process reported to HAProxy as draining.
-    #[doc(alias = "from_drained")]
     #[must_use]
-    pub fn again(names: impl IntoIterator<Item = Vec<u8>>) -> Self {
+    pub fn from_drained(names: impl IntoIterator<Item = Vec<u8>>) -> Self {
         let names = names.into_iter().take(DRAINS_TRACKED_MAX);
         Self {
             drained: names.map(Vec::into_boxed_slice).collect(),
@@ -112,15 +99,14 @@ impl SentStates {
         self.down.iter().map(AsRef::as_ref)
     }
 
-    /// Returns the reply line for the origin `name`, according to the [routing rule](crate::rule).
+    /// Returns the reply line for the origin `name`, according to the [routing rule](rule).
     ///
     /// HAProxy has no "try last" state, so a degraded origin is reported as up. If the verdict is
-    /// Unknown, the reply only reverts earlier replies. If the table is stale under
-    /// [`StalePolicy::Static`], the reply leaves the server's state unchanged. The text after `#`
+    /// Unknown, the reply only reverts earlier replies. If the table is stale, the reply `up` leaves a
+    /// server without an override to HAProxy's own check, if it has one. The text after `#`
     /// appears in HAProxy's log and statistics.
-    #[doc(alias = "build_reply")]
     #[must_use]
-    pub fn answer(&mut self, name: &[u8], lookup: &Lookup, when_stale: StalePolicy) -> String {
+    pub(super) fn build_reply(&mut self, name: &[u8], lookup: &Lookup) -> String {
         let weight = if self.drained.contains(name) {
             " 100%"
         } else {
@@ -129,8 +115,8 @@ impl SentStates {
         let needs_revert =
             !weight.is_empty() || self.down.contains(name) || self.down.len() >= DOWNS_TRACKED_MAX;
         let stale = !lookup.freshness().fresh;
-        let usage = rule::usage(Some(lookup), when_stale);
-        if stale && (when_stale == StalePolicy::Static || usage == Usage::DoNotUse) {
+        let usage = rule::usage(Some(lookup), StalePolicy::Open);
+        if stale && usage == Usage::DoNotUse {
             return "#the table is stale\n".to_owned();
         }
         let remark = match lookup {
@@ -170,7 +156,7 @@ impl SentStates {
             self.drained.insert(name.into());
         }
         let is_recorded = self.drained.contains(name);
-        if is_down_while_draining(entry) {
+        if entry.is_down_while_draining() {
             // A server with weight 0 that is up would still receive its sticky sessions.
             self.record_down(name);
             let weight = if is_recorded { " 0%" } else { "" };
@@ -185,8 +171,10 @@ impl SentStates {
 
 #[cfg(test)]
 mod tests {
+    use watchfire_table::{Cause, Flags, Freshness};
+    use watchfire_wire::Unmeasured;
+
     use super::*;
-    use crate::storage::view::Freshness;
 
     const FRESH: Freshness = Freshness {
         age_ns: 1,
@@ -210,49 +198,41 @@ mod tests {
 
     #[test]
     fn requests_are_lines_of_bounded_length() {
-        assert_eq!(question(b""), AgentCheckRequest::Incomplete);
-        assert_eq!(question(b"orig"), AgentCheckRequest::Incomplete);
+        assert_eq!(parse_request(b""), Request::Incomplete);
+        assert_eq!(parse_request(b"orig"), Request::Incomplete);
+        assert_eq!(parse_request(b"origin-7\n"), Request::Name(b"origin-7"));
         assert_eq!(
-            question(b"origin-7\n"),
-            AgentCheckRequest::Name(b"origin-7")
+            parse_request(b"origin-7\r\nmore"),
+            Request::Name(b"origin-7")
         );
-        assert_eq!(
-            question(b"origin-7\r\nmore"),
-            AgentCheckRequest::Name(b"origin-7")
-        );
-        assert_eq!(question(b"\n"), AgentCheckRequest::Bad);
-        assert_eq!(
-            question(&[b'x'; LINE_BYTES - 1]),
-            AgentCheckRequest::Incomplete
-        );
-        assert_eq!(question(&[b'x'; LINE_BYTES]), AgentCheckRequest::Bad);
+        assert_eq!(parse_request(b"\n"), Request::Invalid);
+        assert_eq!(parse_request(&[b'x'; LINE_BYTES - 1]), Request::Incomplete);
+        assert_eq!(parse_request(&[b'x'; LINE_BYTES]), Request::Invalid);
         let mut long = vec![b'x'; NAME_BYTES + 1];
         long.push(b'\n');
-        assert_eq!(question(&long), AgentCheckRequest::Bad);
+        assert_eq!(parse_request(&long), Request::Invalid);
     }
 
     #[test]
-    fn a_fresh_table_is_reported_under_either_stale_policy() {
-        for when in [StalePolicy::Static, StalePolicy::Open] {
-            let mut sent = SentStates::default();
-            let mut answer = |verdict| sent.answer(b"a", &found_lookup(verdict, FRESH), when);
-            assert_eq!(answer(TableVerdict::Up), "up\n");
-            assert_eq!(
-                answer(TableVerdict::Down),
-                "down #the origin refused the connection\n"
-            );
-            assert_eq!(answer(TableVerdict::Draining), "up 0% #draining\n");
-            assert_eq!(answer(TableVerdict::Up), "up 100%\n");
-            assert!(answer(TableVerdict::Down).starts_with("down 100% #"));
-            let other = sent.answer(b"b", &found_lookup(TableVerdict::Up, FRESH), when);
-            assert_eq!(other, "up\n");
-        }
+    fn a_fresh_table_is_reported() {
+        let mut sent = SentStates::default();
+        let mut answer = |verdict| sent.build_reply(b"a", &found_lookup(verdict, FRESH));
+        assert_eq!(answer(TableVerdict::Up), "up\n");
+        assert_eq!(
+            answer(TableVerdict::Down),
+            "down #the origin refused the connection\n"
+        );
+        assert_eq!(answer(TableVerdict::Draining), "up 0% #draining\n");
+        assert_eq!(answer(TableVerdict::Up), "up 100%\n");
+        assert!(answer(TableVerdict::Down).starts_with("down 100% #"));
+        let other = sent.build_reply(b"b", &found_lookup(TableVerdict::Up, FRESH));
+        assert_eq!(other, "up\n");
     }
 
     #[test]
     fn a_missing_verdict_leaves_the_state_unchanged() {
         let mut sent = SentStates::default();
-        let mut answer = |lookup| sent.answer(b"a", &lookup, StalePolicy::Static);
+        let mut answer = |lookup| sent.build_reply(b"a", &lookup);
         let unknown = answer(found_lookup(TableVerdict::Unknown, FRESH));
         assert!(unknown.starts_with("#unknown"), "{unknown}");
         let absent = answer(Lookup::NotInTable { freshness: FRESH });
@@ -268,7 +248,7 @@ mod tests {
     fn removing_an_origin_reverts_its_down_or_drain() {
         let mut sent = SentStates::default();
         let gone = Lookup::NotInTable { freshness: FRESH };
-        let mut answer = |name: &[u8], lookup| sent.answer(name, &lookup, StalePolicy::Static);
+        let mut answer = |name: &[u8], lookup| sent.build_reply(name, &lookup);
         assert!(answer(b"a", found_lookup(TableVerdict::Down, FRESH)).starts_with("down"));
         assert!(answer(b"b", found_lookup(TableVerdict::Draining, FRESH)).starts_with("up 0%"));
         assert_eq!(answer(b"a", gone), "up #not in the table any more\n");
@@ -284,14 +264,14 @@ mod tests {
     fn an_unknown_verdict_reverts_down_and_drain_also_after_a_restart() {
         let mut sent = SentStates::default();
         for (name, verdict) in [(b"a", TableVerdict::Down), (b"b", TableVerdict::Draining)] {
-            let _ = sent.answer(name, &found_lookup(verdict, FRESH), StalePolicy::Static);
+            let _ = sent.build_reply(name, &found_lookup(verdict, FRESH));
         }
-        let restored = SentStates::again(sent.drained().map(<[u8]>::to_vec))
+        let restored = SentStates::from_drained(sent.drained().map(<[u8]>::to_vec))
             .with_down_names(sent.down_names().map(<[u8]>::to_vec));
         let unknown = found_lookup(TableVerdict::Unknown, FRESH);
         for mut sent in [sent, restored] {
             for (name, start) in [(b"a", "up #"), (b"b", "up 100% #"), (b"c", "#")] {
-                let reply = sent.answer(name, &unknown, StalePolicy::Static);
+                let reply = sent.build_reply(name, &unknown);
                 assert!(reply.starts_with(start), "{reply}");
             }
         }
@@ -308,11 +288,7 @@ mod tests {
                 ..Entry::default()
             };
             let freshness = FRESH;
-            sent.answer(
-                b"a",
-                &Lookup::Found { entry, freshness },
-                StalePolicy::Static,
-            )
+            sent.build_reply(b"a", &Lookup::Found { entry, freshness })
         };
         assert_eq!(
             answer(Cause::from_code(1)),
@@ -325,35 +301,29 @@ mod tests {
     fn a_down_beyond_the_limit_is_reverted_too() {
         let names = (0..DOWNS_TRACKED_MAX).map(|number| number.to_string().into_bytes());
         let mut sent = SentStates::default().with_down_names(names);
-        let mut answer = |lookup| sent.answer(b"one more", &lookup, StalePolicy::Static);
+        let mut answer = |lookup| sent.build_reply(b"one more", &lookup);
         assert!(answer(found_lookup(TableVerdict::Down, FRESH)).starts_with("down"));
         assert!(answer(Lookup::NotInTable { freshness: FRESH }).starts_with("up"));
         assert_eq!(sent.down_names().len(), DOWNS_TRACKED_MAX);
     }
 
     #[test]
-    fn a_stale_table_fails_static_or_open_except_for_overrides() {
+    fn a_stale_table_fails_open_except_for_overrides() {
         let mut sent = SentStates::default();
-        let mut answer = |verdict, when| sent.answer(b"a", &found_lookup(verdict, STALE), when);
-        for verdict in [TableVerdict::Up, TableVerdict::Down, TableVerdict::Draining] {
-            assert!(answer(verdict, StalePolicy::Static).starts_with('#'));
-        }
-        assert!(answer(TableVerdict::Down, StalePolicy::Open).starts_with("up #"));
-        assert!(answer(TableVerdict::Draining, StalePolicy::Open).starts_with('#'));
+        let mut answer = |verdict| sent.build_reply(b"a", &found_lookup(verdict, STALE));
+        assert!(answer(TableVerdict::Down).starts_with("up #"));
+        assert!(answer(TableVerdict::Draining).starts_with('#'));
     }
 
     #[test]
     fn a_restarted_agent_reverts_earlier_drains() {
         let mut sent = SentStates::default();
         let draining = found_lookup(TableVerdict::Draining, FRESH);
-        assert_eq!(
-            sent.answer(b"a", &draining, StalePolicy::Static),
-            "up 0% #draining\n"
-        );
-        let mut restored = SentStates::again(sent.drained().map(<[u8]>::to_vec));
+        assert_eq!(sent.build_reply(b"a", &draining), "up 0% #draining\n");
+        let mut restored = SentStates::from_drained(sent.drained().map(<[u8]>::to_vec));
         let up = found_lookup(TableVerdict::Up, FRESH);
-        assert_eq!(restored.answer(b"a", &up, StalePolicy::Static), "up 100%\n");
-        assert_eq!(restored.answer(b"b", &up, StalePolicy::Static), "up\n");
+        assert_eq!(restored.build_reply(b"a", &up), "up 100%\n");
+        assert_eq!(restored.build_reply(b"b", &up), "up\n");
     }
 
     #[test]
@@ -362,10 +332,10 @@ mod tests {
         let draining = found_lookup(TableVerdict::Draining, FRESH);
         for number in 0..DRAINS_TRACKED_MAX {
             let name = number.to_string();
-            let answer = sent.answer(name.as_bytes(), &draining, StalePolicy::Static);
+            let answer = sent.build_reply(name.as_bytes(), &draining);
             assert!(answer.starts_with("up 0%"));
         }
-        let mut answer = |name| sent.answer(name, &draining, StalePolicy::Static);
+        let mut answer = |name| sent.build_reply(name, &draining);
         assert!(answer(b"one more").starts_with('#'));
         assert!(answer(b"0").starts_with("up 0%"));
     }

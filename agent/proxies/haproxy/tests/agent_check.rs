@@ -1,8 +1,5 @@
 //! Tests that a real HAProxy follows the table through its agent-check, using the example
-//! configuration and the example server.
-
-#[path = "../../examples/agentcheck.rs"]
-mod agentcheck;
+//! configuration.
 
 use std::collections::HashMap;
 use std::fs;
@@ -13,16 +10,30 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::common::{open_fresh_writer, temp_table, tmpfs_dir};
-use watchfire_table::{Entry, Reader, StalePolicy, TableVerdict};
+use watchfire_haproxy::agent_check::{self, SentStates, SentStore};
+use watchfire_table::{Entry, Reader, TableVerdict, Writer, WriterOptions, monotonic_ns};
 use watchfire_testkit::{ProxyProcess, has_haproxy, program};
-use watchfire_wire::Cause;
+use watchfire_wire::{Actor, Cause, NodeId};
 
 const UP: [&str; 2] = ["2", "0"];
 const DOWN: [&str; 2] = ["0", "0"];
 const MAINT: [&str; 2] = ["0", "1"];
 const DRAIN_BY_HAND: [&str; 2] = ["2", "8"];
 const ORIGINS: [&str; 4] = ["origin-a", "origin-b", "origin-c", "origin-d"];
+
+fn tmpfs_dir() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").expect("/dev/shm is a writable tmpfs")
+}
+
+struct NoStore;
+
+impl SentStore for NoStore {
+    fn load(&mut self) -> SentStates {
+        SentStates::default()
+    }
+
+    fn store(&mut self, _: &SentStates, _: &[u8]) {}
+}
 
 /// An HAProxy process that runs the example configuration.
 struct Haproxy {
@@ -32,7 +43,7 @@ struct Haproxy {
 
 impl Haproxy {
     fn start(folder: &Path, agent_port: u16) -> Self {
-        let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proxies/haproxy/haproxy.cfg");
+        let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("haproxy.cfg");
         let mut configuration = fs::read_to_string(example).expect("there");
         let socket = folder.join("haproxy.sock");
         for (from, to) in [
@@ -114,8 +125,18 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     if !has_haproxy() {
         return;
     }
-    let (folder, path) = temp_table();
-    let mut writer = open_fresh_writer(&path);
+    let folder = tmpfs_dir();
+    let path = folder.path().join("table");
+    let actor = Actor {
+        node: NodeId::of_name("n1"),
+        epoch: 1,
+        boot: 2,
+    };
+    let options = WriterOptions {
+        stale_after_ms: 60_000,
+        ..WriterOptions::new(actor, "n1")
+    };
+    let mut writer = Writer::open(&path, &options, monotonic_ns()).expect("writable");
     let mut set = |name: &str, verdict| {
         let entry = Entry {
             verdict,
@@ -130,7 +151,18 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("bound").port();
     let reader = Reader::open(&path).expect("a table");
-    std::thread::spawn(move || agentcheck::serve(&listener, &reader, StalePolicy::Static));
+    listener.set_nonblocking(true).expect("a socket");
+    std::thread::spawn(move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime
+            .enable_all()
+            .build()
+            .expect("a runtime")
+            .block_on(async {
+                agent_check::serve(listener, reader, NoStore).expect("a listener");
+                std::future::pending::<()>().await;
+            });
+    });
     let haproxy = Haproxy::start(folder.path(), port);
 
     haproxy.await_state("origin-a", UP);
@@ -178,7 +210,7 @@ fn haproxy_accepts_the_example_as_printed() {
         return;
     }
     let folder = tmpfs_dir();
-    let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proxies/haproxy/haproxy.cfg");
+    let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("haproxy.cfg");
     let check = Command::new(program("haproxy"))
         .current_dir(folder.path())
         .arg("-c")
@@ -205,7 +237,7 @@ fn haproxy_starts_with_the_example_as_printed() {
         .args(["--net", "sh", "-c"])
         .arg("ip link set lo up && exec \"$0\" -db -f \"$1\"")
         .arg(program("haproxy"))
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../proxies/haproxy/haproxy.cfg"));
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("haproxy.cfg"));
     let log = folder.path().join("haproxy.log");
     let _process = ProxyProcess::spawn(&mut command, log).expect("unshare has just run");
     let socket = folder.path().join("haproxy.sock");
