@@ -235,8 +235,10 @@ impl Briefing {
         }
         // A tenant must not steer such a server by defining its name.
         for name in &self.taken_names {
-            let mut check = ConvertedCheck::default();
-            check.is_unconfirmed = true;
+            let check = ConvertedCheck {
+                is_unconfirmed: true,
+                ..ConvertedCheck::default()
+            };
             append_record(&mut message, "check", name, check);
         }
         for name in self.files.iter().flat_map(|file| &file.with_init_state) {

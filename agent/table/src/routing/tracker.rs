@@ -78,7 +78,7 @@ impl Tracker {
     ///
     /// The result is [`Changes::All`] at the first poll, after a restart of the agent, a move to
     /// another file or a change of freshness, and if the tracker has fallen behind the log. It is
-    /// also the result after any write by an agent that keeps no log.
+    /// also the result after any write to a table whose change log is absent or damaged.
     pub fn poll(&mut self, table: &Reader, now_ns: u64, report: impl FnMut(usize)) -> Changes {
         let before = self.position;
         let read = table.read_consistent(|view| {

@@ -142,12 +142,14 @@ fn describe(index: usize, input: Input, source: Source, fingerprint: u64) -> Can
             owner: None,
         },
     });
-    let mut check = ConvertedCheck::default();
-    check.fingerprint = fingerprint;
-    check.interval_ms = 1_000;
-    check.rise_ms = 5_000;
-    check.fall_ms = 8_000;
-    check.is_adjusted = source == Source::Adjusted;
+    let check = ConvertedCheck {
+        fingerprint,
+        interval_ms: 1_000,
+        rise_ms: 5_000,
+        fall_ms: 8_000,
+        is_adjusted: source == Source::Adjusted,
+        ..ConvertedCheck::default()
+    };
     if matches!(source, Source::Converted | Source::Adjusted) {
         found.check = Some(check);
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use watchfire_table::PoolRule;
-use watchfire_table::ServerMatch;
 use watchfire_table::arbiter::Found;
 
 use super::plan::{Action, Planner};
@@ -16,8 +15,6 @@ pub struct ModelledServer {
     pub backend: String,
     pub name: String,
     pub address: String,
-    pub is_up: bool,
-    pub is_check_enabled: bool,
 }
 
 impl ModelledServer {
@@ -27,8 +24,6 @@ impl ModelledServer {
             backend,
             name,
             address,
-            is_up: true,
-            is_check_enabled: true,
         }
     }
 
@@ -86,24 +81,8 @@ impl ModelledSync {
         self.0.stopping.contains(&index)
     }
 
-    /// Returns the changes that apply hand-written origins to `servers`, each with the server's index.
-    pub(crate) fn plan(
-        &mut self,
-        servers: &[ModelledServer],
-        find: impl Fn(&watchfire_table::Server<'_>) -> Option<ServerMatch>,
-    ) -> Vec<(usize, Change)> {
-        let read = |index: usize| Reading {
-            is_up: servers[index].is_up,
-            is_check_enabled: servers[index].is_check_enabled,
-            ..Reading::default()
-        };
-        self.step(Scope::All, servers, read, |server| {
-            Some(Found::new(&find(server)?, None))
-        })
-    }
-
-    /// Returns the changes for the backends in `scope`, each with the server's index. `servers` supplies
-    /// only the names and the addresses, and `read` returns the state of the server at an index.
+    /// Returns the changes for the backends in `scope`, each with the server's index. `read` returns
+    /// the state of the server at an index.
     pub fn step(
         &mut self,
         scope: Scope,

@@ -77,9 +77,11 @@ mod tests {
     fn an_old_result_is_never_fresh() {
         const PASSED: u16 = 15;
         const FAILED: u16 = 17;
-        let mut check = ConvertedCheck::default();
-        check.interval_ms = 1_000;
-        check.down_interval_ms = 100;
+        let check = ConvertedCheck {
+            interval_ms: 1_000,
+            down_interval_ms: 100,
+            ..ConvertedCheck::default()
+        };
         for (old, status, credit, now_ms, expected) in [
             (PASSED, PASSED, 0, 9_000, None),
             (PASSED, PASSED, 1, 200, Some(true)),
