@@ -13,7 +13,9 @@ local nowhere = watchfire.open_when_there("/nonexistent/table", ngx.var.wf_libra
 
 local function is_as_expected(words)
     local asked = words[2] == "none" and nowhere or there
-    local now_ns, when_stale = TIMES[words[2]], words[3]
+    local now_ns = TIMES[words[2]]
+    -- These cases also test the default.
+    local when_stale = words[3] ~= "last_resort" and words[3] or nil
     if words[1] == "one" then
         return asked.use(words[4], now_ns, when_stale) == USAGES[words[5]]
     end

@@ -32,7 +32,7 @@ use super::{load, state_file, statistics, watchdog};
 /// all changes. While it runs, failures are logged and retried.
 ///
 /// Calls `feed_watchdog` as long as it makes progress. Two calls are at most [`SOCKET_TIMEOUT`] plus
-/// [`HEARTBEAT_INTERVAL`] apart.
+/// `HEARTBEAT_INTERVAL` apart.
 ///
 /// # Errors
 /// Fails if the state file is unusable at the start, or if the changes cannot be undone.
