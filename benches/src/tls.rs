@@ -414,7 +414,7 @@ impl Origins {
 
 /// Returns the number of outgoing TCP connections in the network namespace so far.
 fn count_connections() -> Result<u64> {
-    Ok(watchfire_origin::KernelCounts::read()?.asked)
+    Ok(watchfire_origin::KernelCounts::read()?.connection_attempts)
 }
 
 fn round(figure: f64) -> f64 {
