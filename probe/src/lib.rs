@@ -26,7 +26,7 @@
 //! let mut verdict = Verdict::Unknown;
 //! while verdict != Verdict::Up {
 //!     rung.recv_timeout(Duration::from_secs(10))?;
-//!     while let Some(report) = prober.poll() {
+//!     while let Some(report) = prober.poll_report() {
 //!         if let ReportKind::Measured { verdict: found, .. } = report.kind {
 //!             verdict = found;
 //!         }
@@ -81,7 +81,7 @@ pub use start::{detect_fallbacks, try_port_range};
 pub use statistics::{Statistics, ThreadFault};
 pub use tls_roots::{TrustedRoots, load_ca_certificates};
 pub use watchfire_probe_core::demand::ThrottledDestinations;
-pub use watchfire_probe_core::engine::{Inherited, Notification, Report, ReportKind, Start};
+pub use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Start};
 pub use watchfire_probe_core::trace::{CheckHistory, Excerpt, PastProbe};
 pub use watchfire_probe_core::{
     CheckDraft, CheckSpec, KIND_KEYS, Kind, Outcome, Phases, Stats, Tenant,

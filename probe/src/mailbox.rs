@@ -6,14 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 use crossbeam::queue::ArrayQueue;
 use crossbeam::utils::CachePadded;
-use watchfire_probe_core::engine::{Notification, Start};
+use watchfire_probe_core::engine::{Report, Start};
 use watchfire_probe_core::limits::TRACED_CHECKS;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::tape::Recorder;
 use watchfire_probe_core::trace::ProbeHistory;
 use watchfire_probe_core::{CheckSpec, Stats};
-use watchfire_wire::{CheckId, Time};
+use watchfire_wire::{CheckId, ProbeTag, Time};
 
 use crate::faults::HostFault;
 use crate::limits::{COMMAND_QUEUE_CAPACITY, REPORT_QUEUE_CAPACITY};
@@ -49,7 +49,7 @@ pub(crate) enum ThreadCommand {
     ProbeOnce {
         id: CheckId,
         spec: Arc<CheckSpec>,
-        request_id: u64,
+        tag: ProbeTag,
         caps: Caps,
     },
 }
@@ -65,7 +65,7 @@ pub(crate) struct Mailbox {
     pub(crate) use_fast_interval: AtomicBool,
     /// The reports from the probe thread. If the queue is full, the thread buffers further reports
     /// and merges those of the same check.
-    pub(crate) reports: ArrayQueue<Notification>,
+    pub(crate) reports: ArrayQueue<Report>,
     pub(crate) wake: WakeFd,
     /// The number of seconds by which this host's wall clock is ahead of the true time.
     pub(crate) clock_ahead_s: AtomicI64,

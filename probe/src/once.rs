@@ -7,7 +7,7 @@ use crossbeam::sync::Parker;
 use watchfire_probe_core::engine::{Pacing, ReportKind};
 use watchfire_probe_core::tape::{Recorder, Transcript};
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
-use watchfire_wire::Unmeasured;
+use watchfire_wire::{ProbePurpose, Unmeasured};
 
 use crate::clock;
 use crate::error::StartError;
@@ -57,12 +57,12 @@ pub fn probe_once(spec: CheckSpec, options: &Options) -> Result<OnceReport, Star
     let until = clock::now() + spec.timeout * 2 + REPORT_GRACE_PERIOD;
     let recorder = Arc::<Recorder>::default();
     prober.start_recording(&recorder);
-    prober.probe_once(Tenant::NOBODY, Arc::new(spec), 0);
+    prober.probe_once(Tenant::NOBODY, Arc::new(spec), ProbePurpose::Query.tag(0));
     prober.flush();
     let mut outcome = Outcome::NotMeasured(Unmeasured::Internal);
     let mut phases = Phases::default();
     while clock::now() < until {
-        if let Some(report) = prober.poll() {
+        if let Some(report) = prober.poll_report() {
             if let ReportKind::Opinion {
                 outcome: found,
                 phases: took,

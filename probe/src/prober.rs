@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use watchfire_probe_core::demand::ThrottledDestinations;
-use watchfire_probe_core::engine::{Notification, Pacing, Report, ReportKind, Start};
+use watchfire_probe_core::engine::{Pacing, Report, ReportKind, Start};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::tape::Recorder;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
-use watchfire_wire::{CheckId, Unmeasured, Vote};
+use watchfire_wire::{CheckId, ProbeTag, Unmeasured, Vote};
 
 use crate::error::StartError;
 use crate::limits::{COMMAND_QUEUE_CAPACITY, PROBE_REQUESTS_WAITING};
@@ -231,9 +231,9 @@ impl Prober {
     }
 
     /// Probes `spec` once, immediately and independently of any schedule. The result is a
-    /// [`ReportKind::Opinion`] that carries the request ID `request_id`. Takes effect with the next
+    /// [`ReportKind::Opinion`] that carries the tag `tag`. Takes effect with the next
     /// [`flush`](Self::flush).
-    pub fn probe_once(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, request_id: u64) {
+    pub fn probe_once(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, tag: ProbeTag) {
         let id = spec.id();
         let caps = self.rate_limiters.caps_for(spec.target.ip(), tenant);
         let handle = self.thread_for_check(id);
@@ -241,7 +241,7 @@ impl Prober {
             handle.probe_requests.push_back(ThreadCommand::ProbeOnce {
                 id,
                 spec,
-                request_id,
+                tag,
                 caps,
             });
             return;
@@ -255,7 +255,7 @@ impl Prober {
             generation: 0,
             degraded: false,
             kind: ReportKind::Opinion {
-                request_id,
+                tag,
                 answer: Vote::Abstain,
                 outcome: Outcome::NotMeasured(Unmeasured::InFlightFull),
                 phases: Phases::default(),
@@ -291,15 +291,10 @@ impl Prober {
         all
     }
 
-    /// Returns the next report from any probe thread, and discards the signals before it.
-    pub fn poll(&mut self) -> Option<Report> {
-        std::iter::from_fn(|| self.poll_notification()).find_map(Notification::into_report)
-    }
-
-    /// Returns the next notification from any probe thread, or `None` if none is waiting.
-    pub fn poll_notification(&mut self) -> Option<Notification> {
+    /// Returns the next report from any probe thread, or `None` if none is waiting.
+    pub fn poll_report(&mut self) -> Option<Report> {
         if let Some(report) = self.refused.pop_front() {
-            return Some(Notification::Report(report));
+            return Some(report);
         }
         for step in 0..self.threads.len() {
             let index = (self.next_poll_index + step) % self.threads.len();
@@ -391,9 +386,9 @@ impl ThreadHandle {
                 self.send_command(ThreadCommand::Trust(trust));
                 continue;
             }
-            if let Some(request_id) = self.probe_requests.pop_front() {
+            if let Some(command) = self.probe_requests.pop_front() {
                 any = true;
-                self.send_command(request_id);
+                self.send_command(command);
                 continue;
             }
             let Some(id) = self.order.pop_front() else {

@@ -7,9 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use watchfire_probe_core::engine::{
-    Engine, EngineConfig, Notification, Report, ReportKind, SocketAction,
-};
+use watchfire_probe_core::engine::{Engine, EngineConfig, Report, ReportKind, SocketAction};
 use watchfire_probe_core::limits::TRACE_WAITING;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::thread_health::ThreadHealthTracker;
@@ -40,7 +38,7 @@ pub(crate) struct Worker<'a, D> {
     actions: Vec<SocketAction>,
     /// The reports that did not fit into the mailbox, and the reports that the worker created
     /// itself. They are sent before any new report from the engine.
-    held: VecDeque<Notification>,
+    held: VecDeque<Report>,
     /// The sequence number of the last statistics request that this thread has served.
     served: u64,
     /// The time at which the statistics are next published.
@@ -182,7 +180,7 @@ impl<'a, D: Driver> Worker<'a, D> {
                     let taken = self.engine.start(id, &spec, start, caps, now);
                     if taken.is_err() {
                         // The check's owner then releases it as a check that cannot be measured.
-                        self.held.push_back(Notification::Report(Report {
+                        self.held.push_back(Report {
                             check: id,
                             generation: start.generation,
                             degraded: false,
@@ -190,7 +188,7 @@ impl<'a, D: Driver> Worker<'a, D> {
                                 reason: Unmeasured::InFlightFull,
                                 in_a_row: u32::MAX,
                             },
-                        }));
+                        });
                     }
                 }
                 ThreadCommand::Trust(tls) => {
@@ -209,9 +207,9 @@ impl<'a, D: Driver> Worker<'a, D> {
                 ThreadCommand::ProbeOnce {
                     id,
                     spec,
-                    request_id,
+                    tag,
                     caps,
-                } => self.engine.probe_once(id, &spec, request_id, caps, now),
+                } => self.engine.probe_once(id, &spec, tag, caps, now),
             }
         }
     }
@@ -223,7 +221,7 @@ impl<'a, D: Driver> Worker<'a, D> {
         let mut any = false;
         let all = loop {
             let next = self.held.pop_front();
-            let Some(next) = next.or_else(|| self.engine.poll_notification()) else {
+            let Some(next) = next.or_else(|| self.engine.poll_report()) else {
                 break true;
             };
             if let Err(rejected) = self.mailbox.reports.push(next) {

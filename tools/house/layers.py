@@ -31,9 +31,9 @@ OPTIONAL = {("watchfire", "origin"), ("watchfire", "sweep")}
 FORBIDDEN = {("cli", "admin"), ("cli", "gossip"), ("cli", "history"), ("cli", "metrics")}
 
 MODULES = {
-    "agent/host/src/": ["limits", "effect", "cpu_budget origins", "view", "dns publish", "probing", "host"],
+    "agent/host/src/": ["limits", "output", "cpu_budget origins", "view", "dns publish", "probing", "host"],
     "agent/core/src/": [
-        "compact counters hasher limits mutations node_map prefetch probe_purpose rate rng rtt",
+        "compact counters hasher limits mutations node_map prefetch rng rtt",
         "budget decision pop_clock query replay reports",
         "gate holdings swim",
         "io",

@@ -159,7 +159,7 @@ pub fn nonce(frame: &[u8]) -> Option<[u8; NONCE_BYTES]> {
 
 impl<'a> Unsealed<'a> {
     /// Copies `body` into `buffer`, after space for the header. To serialize a packet as the body,
-    /// use [`encode`](crate::message::encode) instead.
+    /// use [`encode`](crate::message::Message::encode) instead.
     pub fn new(body: &[u8], buffer: &'a mut FrameBuf) -> Self {
         buffer.reset_with_header_space();
         buffer.0.extend_from_slice(body);

@@ -14,7 +14,7 @@
 //! use watchfire_wire::frame::{self, FrameBuf, Seal};
 //! use watchfire_wire::keys::KeyRing;
 //! use watchfire_wire::limits::DATAGRAM_BYTES;
-//! use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, decode, encode};
+//! use watchfire_wire::message::{ArchivedBody, Body, Message, Packet, PacketType};
 //! use watchfire_wire::message::swim::{ArchivedSwim, Swim};
 //! use watchfire_wire::{Actor, NodeId};
 //!
@@ -28,14 +28,14 @@
 //! let mut buffer = FrameBuf::new();
 //! // A nonce must never repeat. Agents use random bits per process and a frame counter.
 //! let nonce = [9; frame::NONCE_BYTES];
-//! let sent = encode(&packet, DATAGRAM_BYTES, &mut buffer)?;
+//! let sent = packet.encode(DATAGRAM_BYTES, &mut buffer)?;
 //! let sent = sent.seal(PacketType::Base.code(), Seal::Keyed(id, key), &nonce);
 //!
 //! let mut received = FrameBuf::from_slice(sent);
 //! let header = frame::parse_header(received.as_slice())?;
 //! let key = header.key.and_then(|id| Some(Seal::Keyed(id, keys.get(id)?)));
 //! let body = frame::decrypt(received.as_mut_slice(), key.expect("the key is in the ring"))?;
-//! let read = decode(body)?;
+//! let read = Packet::decode(body)?;
 //! assert_eq!(Actor::from(&read.from), packet.from);
 //! assert!(matches!(&read.body, ArchivedBody::Swim(ArchivedSwim::Nack { seq }) if *seq == 5));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -55,6 +55,7 @@ pub mod keys;
 pub mod limits;
 #[cfg(feature = "gossip")]
 pub mod message;
+mod probe;
 pub mod time;
 #[doc(hidden)]
 pub mod timing;
@@ -63,5 +64,6 @@ pub mod verdict;
 pub use cause::Cause;
 pub use finding::{Finding, Severity};
 pub use ids::{Actor, CheckId, NodeId};
+pub use probe::{ProbePurpose, ProbeTag};
 pub use time::{First, Time};
 pub use verdict::{Reason, Unmeasured, Verdict, Vote};

@@ -5,24 +5,11 @@ use std::sync::Arc;
 
 use watchfire_wire::Actor;
 use watchfire_wire::limits::{NODE_NAME_BYTES, ORIGIN_NAME_BYTES, WHO_BYTES, WHY_BYTES};
-pub use watchfire_wire::message::overrides::Op;
-use watchfire_wire::message::overrides::{self as wire, MEMBER_MARK};
+use watchfire_wire::message::overrides::{self as wire};
+pub use watchfire_wire::message::overrides::{Op, member_key, member_name_from_key};
 
 /// The map key for overrides that apply to the whole POP. No origin can have this name.
 pub const POP: &str = "";
-
-/// Returns the map key for overrides that apply to the member called `name`.
-#[must_use]
-pub fn member_key(name: &str) -> Arc<str> {
-    format!("{MEMBER_MARK}{name}").into()
-}
-
-/// Returns the member name that the override map key `key` contains, or `None` if `key` does not
-/// refer to a member.
-#[must_use]
-pub fn member_name_from_key(key: &str) -> Option<&str> {
-    key.strip_prefix(MEMBER_MARK)
-}
 
 /// Identifies and orders overrides. Among the overrides for one target, the one with the greatest
 /// ID wins.

@@ -5,10 +5,9 @@
 
 use core::net::SocketAddr;
 
-use watchfire_wire::frame::Unsealed;
 use watchfire_wire::frame::{self, FrameBuf, FrameError, Seal};
 use watchfire_wire::keys::{KeyId, KeyRing};
-use watchfire_wire::message::{self, ArchivedPacket, DecodeError, EncodeError, Packet, PacketType};
+use watchfire_wire::message::{ArchivedPacket, DecodeError, EncodeError, Message, Packet};
 
 use crate::replay::{self, NonceGenerator, ReplayFilter, SenderId};
 use crate::rng::Rng;
@@ -140,22 +139,6 @@ crate::counters::counters! {
     }
 }
 
-impl GateCounters {
-    /// Returns the total number of rejected frames, for all reasons.
-    #[must_use]
-    pub(crate) const fn refused_total(&self) -> u64 {
-        self.short
-            + self.not_ours
-            + self.protocol
-            + self.unknown_key
-            + self.unsealed
-            + self.forged
-            + self.malformed
-            + self.unaligned
-            + self.replayed
-    }
-}
-
 /// Seals outgoing gossip frames, and authenticates and decodes incoming ones.
 #[derive(Clone, Debug)]
 pub struct Gate {
@@ -190,21 +173,13 @@ impl Gate {
     ///
     /// # Errors
     /// Fails if the frame would be larger than `max_bytes`. No nonce is consumed in that case.
-    pub fn seal(&mut self, packet: &Packet, max_bytes: usize) -> Result<Vec<u8>, EncodeError> {
-        self.seal_as(PacketType::Base, |frame| {
-            message::encode(packet, max_bytes, frame)
-        })
-    }
-
-    /// Seals the packet that `encode` writes, in a frame of `packet_type`.
-    pub(crate) fn seal_as(
+    pub fn seal<P: Message>(
         &mut self,
-        packet_type: PacketType,
-        encode: impl FnOnce(&mut FrameBuf) -> Result<Unsealed<'_>, EncodeError>,
+        packet: &P,
+        max_bytes: usize,
     ) -> Result<Vec<u8>, EncodeError> {
-        let body = encode(&mut self.frame)?;
-        let frame = body.seal(
-            packet_type.code(),
+        let frame = packet.encode(max_bytes, &mut self.frame)?.seal(
+            P::TYPE.code(),
             self.keys.primary_seal(),
             &self.nonces.next_nonce(),
         );
@@ -217,31 +192,20 @@ impl Gate {
     ///
     /// # Errors
     /// Returns the errors of `open` or [`FrameRefused::Replayed`], and counts the rejection.
-    pub(crate) fn open_datagram<'a>(
+    pub(crate) fn open_datagram<'a, P: Message>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],
-    ) -> Result<&'a ArchivedPacket, FrameRefused> {
-        self.open_unless_replayed(from, bytes, PacketType::Base, message::decode)
-    }
-
-    /// Opens a datagram of `packet_type`, and reads its packet with `access`.
-    pub(crate) fn open_unless_replayed<'a, T>(
-        &mut self,
-        from: SocketAddr,
-        bytes: &'a mut [u8],
-        packet_type: PacketType,
-        access: fn(&[u8]) -> Result<&T, DecodeError>,
-    ) -> Result<&'a T, FrameRefused> {
+    ) -> Result<&'a P::Archived, FrameRefused> {
         let Some(nonce) = frame::nonce(bytes) else {
-            return self.count_open_result(Self::try_open(&self.keys, bytes, packet_type, access));
+            return self.count_open_result(Self::try_open::<P>(&self.keys, bytes));
         };
         let (sender, number) = replay::split_nonce(&nonce);
         if !self.replay_filter.is_unseen(&sender, number, from) {
             self.counters.replayed += 1;
             return Err(FrameRefused::Replayed);
         }
-        let opened = self.count_open_result(Self::try_open(&self.keys, bytes, packet_type, access));
+        let opened = self.count_open_result(Self::try_open::<P>(&self.keys, bytes));
         if matches!(opened, Ok(_) | Err(FrameRefused::Malformed)) {
             self.last_sender = sender;
             self.replay_filter.mark_seen(&sender, number, from);
@@ -263,12 +227,7 @@ impl Gate {
     /// # Errors
     /// Fails if the frame is not authentic or contains no valid packet, and counts the rejection.
     pub fn open<'a>(&mut self, bytes: &'a mut [u8]) -> Result<&'a ArchivedPacket, FrameRefused> {
-        self.count_open_result(Self::try_open(
-            &self.keys,
-            bytes,
-            PacketType::Base,
-            message::decode,
-        ))
+        self.count_open_result(Self::try_open::<Packet>(&self.keys, bytes))
     }
 
     fn count_open_result<T>(&mut self, opened: Result<T, FrameRefused>) -> Result<T, FrameRefused> {
@@ -311,14 +270,12 @@ impl Gate {
         &self.counters
     }
 
-    fn try_open<'a, T>(
+    fn try_open<'a, P: Message>(
         keys: &Sealing,
         bytes: &'a mut [u8],
-        packet_type: PacketType,
-        access: fn(&[u8]) -> Result<&T, DecodeError>,
-    ) -> Result<&'a T, FrameRefused> {
+    ) -> Result<&'a P::Archived, FrameRefused> {
         let header = frame::parse_header(bytes).map_err(FrameRefused::from)?;
-        if header.protocol != packet_type.code() {
+        if header.protocol != P::TYPE.code() {
             return Err(FrameRefused::Protocol(header.protocol));
         }
         let unknown_key = |id| FrameRefused::UnknownKey { id, due: false };
@@ -331,7 +288,7 @@ impl Gate {
                 None => return Err(unknown_key(id)),
             },
         };
-        access(body?).map_err(|error| match error {
+        P::decode(body?).map_err(|error| match error {
             DecodeError::Unaligned => FrameRefused::Unaligned,
             DecodeError::Malformed => FrameRefused::Malformed,
         })

@@ -6,12 +6,11 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use watchfire_wire::message::replica::ProbeSummary;
-use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
+use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, ProbeTag, Verdict, Vote};
 
 use crate::decision::{Override, PersistedOverrides};
 use crate::gate::Sealing;
 use crate::pop_clock::Wall;
-use crate::probe_purpose::ProbePurpose;
 use crate::query::QueryResults;
 
 /// An event or command that the driver (the agent or the simulator) passes to a node.
@@ -51,8 +50,6 @@ pub enum Input<'a> {
     },
     /// A probe thread reported a result.
     Report(Report),
-    /// The local proxy has reported failed requests to the origins of these checks.
-    Failures(&'a [CheckId]),
     /// Sets whether this agent's probe threads, taken together, are able to measure origins.
     ProberHealthy(bool),
     /// The configured weight in rendezvous hashing changed.
@@ -65,10 +62,13 @@ pub enum Input<'a> {
     /// checks again.
     Drain(bool),
     /// Starts a graceful shutdown. The node hands over its checks, announces its departure and then
-    /// emits [`Output::Left`].
+    /// emits [`Action::Left`].
     Leave,
     /// Reports this server's wall-clock time, and whether the clock is synchronized.
     Wall(Wall),
+    /// Produces the outputs of earlier calls, such as
+    /// [`report_finding`](crate::node::Node::report_finding), without the deferred work of a [`Tick`](Self::Tick).
+    Flush,
     /// Runs the timers that are due. The driver sends this input at
     /// [`next_timeout`](crate::node::Node::next_timeout), and may send it after any other wakeup.
     Tick,
@@ -175,42 +175,25 @@ pub enum ReportKind {
     },
     /// The result of a second-opinion probe that [`Output::ProbeOnce`] requested.
     Opinion {
-        /// The request ID from [`Output::ProbeOnce`].
-        request_id: u64,
+        /// The tag from [`Output::ProbeOnce`].
+        tag: ProbeTag,
         /// The result of the probe, as a vote.
         answer: Vote,
     },
-    /// The detailed result of an [`Output::ProbeOnce`] whose request ID has
-    /// the purpose [`Query`](crate::probe_purpose::ProbePurpose::Query).
+    /// The detailed result of an [`Output::ProbeOnce`] with the purpose
+    /// [`Query`](watchfire_wire::ProbePurpose::Query).
     Summary {
-        /// The request ID from [`Output::ProbeOnce`].
-        request_id: u64,
+        /// The tag from [`Output::ProbeOnce`].
+        tag: ProbeTag,
         /// The detailed result of the probe.
         summary: ProbeSummary,
     },
 }
 
-/// An action that a node requests from its driver. The driver must perform actions in order.
+/// An action that the driver must perform. It passes unchanged from the node through the host to the
+/// event loop.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Probe a check once, like [`Output::ProbeOnce`], which this variant replaces.
-    Probe {
-        /// The check to probe.
-        check: CheckId,
-        /// The reason for the probe.
-        purpose: ProbePurpose,
-        /// The request ID, which the reply must repeat.
-        request_id: u64,
-    },
-    /// The check has entered or left the [avoided ones](crate::node::Node::avoided_checks).
-    AvoidanceChanged(CheckId),
-    /// Any other action.
-    Output(Output),
-}
-
-/// The kinds of [`Action`] that have no variant of their own.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Output {
     /// Send a datagram. The protocols tolerate its loss.
     Datagram {
         /// The destination address.
@@ -239,6 +222,35 @@ pub enum Output {
         /// The ID of the stream.
         conn: ConnId,
     },
+    /// A POP-wide probe query has finished, because all members have answered or it timed out. See
+    /// [`Node::start_pop_query`](crate::node::Node::start_pop_query).
+    Queried {
+        /// The ID of the query.
+        query: u64,
+        /// The probe result of each member.
+        results: QueryResults,
+    },
+    /// Persist this epoch, so that the next start uses a higher one.
+    PersistEpoch(u64),
+    /// Persist this complete set of overrides before replying to any pending operator request. Pass
+    /// the set to the next start in [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
+    PersistOverrides(Arc<PersistedOverrides>),
+    /// The node has announced its departure, and the driver may exit.
+    Left,
+    /// Another running process has this node's name, and the driver must exit with an error.
+    Conflict {
+        /// The address of the other process.
+        addr: SocketAddr,
+        /// The agent instance of the other process.
+        actor: Actor,
+    },
+}
+
+/// An output of a node. The caller must handle the outputs in order.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Output {
+    /// An action for the driver.
+    Action(Action),
     /// Start probing a check. The check is never already being probed, because the node emits
     /// [`Output::Stop`] before a restart.
     Start {
@@ -272,21 +284,13 @@ pub enum Output {
         /// The check to probe early.
         check: CheckId,
     },
-    /// A POP-wide probe query has finished, because all members have answered or it timed out. See
-    /// [`Node::start_pop_query`](crate::node::Node::start_pop_query).
-    Queried {
-        /// The ID of the query.
-        query: u64,
-        /// The probe result of each member.
-        results: QueryResults,
-    },
     /// Probe a check once, immediately and outside of its schedule. Reply with
     /// [`ReportKind::Opinion`], or with [`ReportKind::Summary`] for a POP-wide query.
     ProbeOnce {
         /// The check to probe.
         check: CheckId,
-        /// The request ID, which the reply must repeat.
-        request_id: u64,
+        /// The tag, which the reply must repeat.
+        tag: ProbeTag,
     },
     /// The POP's verdict for a check has changed, and the table must be updated.
     Publish {
@@ -303,8 +307,8 @@ pub enum Output {
         /// Whether the check has an owner that holds back no failure.
         is_current: bool,
     },
-    /// Persist this epoch, so that the next start uses a higher one.
-    PersistEpoch(u64),
+    /// The check has entered or left the [avoided ones](crate::node::Node::avoided_checks).
+    AvoidanceChanged(CheckId),
     /// The override for an origin has changed, and the table must be updated. An empty name refers
     /// to the POP-wide freeze.
     Override {
@@ -316,20 +320,14 @@ pub enum Output {
     /// All active overrides have been emitted. Until this output, the table keeps the overrides
     /// that the previous agent instance wrote.
     OverridesSettled,
-    /// Persist this complete set of overrides before replying to any pending operator request. Pass
-    /// the set to the next start in [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
-    PersistOverrides(Arc<PersistedOverrides>),
-    /// The node has announced its departure, and the driver may exit.
-    Left,
-    /// Another running process has this node's name, and the driver must exit with an error.
-    Conflict {
-        /// The address of the other process.
-        addr: SocketAddr,
-        /// The agent instance of the other process.
-        actor: Actor,
-    },
     /// An informational event for logs, metrics and tests.
     Event(Event),
+}
+
+impl From<Action> for Output {
+    fn from(action: Action) -> Self {
+        Self::Action(action)
+    }
 }
 
 /// The state that a check's new owner inherits before its first probe.

@@ -12,7 +12,7 @@
 //! use std::net::SocketAddr;
 //! use std::time::Duration;
 //!
-//! use watchfire_core::io::{Input, Output};
+//! use watchfire_core::io::{Action, Input, Output};
 //! use watchfire_core::node::{Node, NodeConfig};
 //! use watchfire_wire::{Time, frame::FrameBuf};
 //!
@@ -34,7 +34,7 @@
 //!     for (host, node) in nodes.iter_mut().enumerate() {
 //!         node.handle(now, Input::Tick);
 //!         while let Some(output) = node.poll_output() {
-//!             if let Output::Datagram { to, bytes } = output {
+//!             if let Output::Action(Action::Datagram { to, bytes }) = output {
 //!                 network.push((addr(host as u8), to, bytes));
 //!             }
 //!         }
@@ -59,7 +59,6 @@
 //! | [`holdings`] | tracks which checks each member has configured |
 //! | [`overrides`] | replicates operators' overrides |
 //! | [`reports`] | turns a proxy's failure reports into early probes |
-//! | [`probe_purpose`] | the reasons for probes outside the schedule |
 //! | [`gate`], [`budget`] | frame authentication and send rate limits |
 //! | [`limits`] | named limits |
 //! | [`mutations`] | seeded bugs that show that the simulator detects faults |
@@ -94,10 +93,7 @@ pub mod overrides;
 pub mod ownership;
 mod pop_clock;
 pub mod prefetch;
-pub mod probe_purpose;
 pub mod query;
-#[doc(hidden)]
-pub mod rate;
 mod replay;
 pub mod replica;
 pub mod reports;

@@ -5,18 +5,13 @@ use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
 use watchfire_wire::message::replica::{ProbeRequest, ProbeSummary};
+use watchfire_wire::timing::TokenBucket;
 use watchfire_wire::{Actor, CheckId, NodeId, Time, Unmeasured};
 
 use crate::limits::{
     QUERIES, QUERIES_ANSWERED, QUERIES_BURST, QUERIES_PER_S, QUERY_GAP, QUERY_GRACE_PERIOD,
     QUERY_RETRY_INTERVAL,
 };
-use crate::probe_purpose::ProbePurpose;
-use crate::rate::TokenBucket;
-
-/// The flag in the request ID of an [`Output::ProbeOnce`](crate::io::Output::ProbeOnce) that requests a
-/// [`ReportKind::Summary`](crate::io::ReportKind::Summary) instead of a vote.
-pub(crate) const QUERY_FLAG: u64 = ProbePurpose::Query.request_id(0);
 
 /// The error that is returned if a POP-wide probe query cannot be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -131,7 +126,7 @@ impl PopQueries {
         let ProbeRequest {
             request_id: query,
             check,
-            wait_ms,
+            ..
         } = question;
         self.remove_expired_requests(now);
         let known = self
@@ -156,7 +151,7 @@ impl PopQueries {
                 .push((from, query, check, ProbeSummary::from_cause(why.cause())));
             return None;
         }
-        let wait = Duration::from_millis(u64::from(wait_ms)).min(QUERY_GRACE_PERIOD * 10);
+        let wait = question.wait().min(QUERY_GRACE_PERIOD * 10);
         Some(self.accept_request(now, Some(from), query, check, now + wait))
     }
 
@@ -237,13 +232,8 @@ impl PopQueries {
                 }
                 let (node, summary) = round.results[at];
                 if summary.is_none() {
-                    let wait =
-                        u32::try_from(round.deadline.saturating_duration_since(now).as_millis());
-                    let question = ProbeRequest {
-                        request_id: query,
-                        check: round.check,
-                        wait_ms: wait.unwrap_or(u32::MAX),
-                    };
+                    let wait = round.deadline.saturating_duration_since(now);
+                    let question = ProbeRequest::new(query, round.check, wait);
                     return Some((node, question));
                 }
             }
@@ -271,7 +261,7 @@ impl PopQueries {
     ) -> u64 {
         self.remove_expired_requests(now);
         self.next += 1;
-        let number = ProbePurpose::Query.request_id(self.next);
+        let number = self.next;
         self.accepted.push_back(AcceptedRequest {
             number,
             requester,
@@ -290,8 +280,9 @@ impl PopQueries {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use watchfire_wire::Cause;
+
+    use super::*;
 
     const CHECK: CheckId = CheckId([7; 16]);
 
@@ -319,7 +310,6 @@ mod tests {
     fn requests_are_retried_and_silent_members_have_no_result() {
         let mut queries = PopQueries::with_ids_after(0);
         let (query, own) = start_test_query(&mut queries);
-        assert_ne!(own & QUERY_FLAG, 0);
         let mut asked = Vec::new();
         let mut now = time_from_ms(0);
         while asked.len() < 4 {
@@ -367,11 +357,7 @@ mod tests {
     #[test]
     fn a_repeated_request_is_answered_again_but_probed_once() {
         let mut queries = PopQueries::with_ids_after(0);
-        let question = ProbeRequest {
-            request_id: 5,
-            check: CHECK,
-            wait_ms: 3_000,
-        };
+        let question = ProbeRequest::new(5, CHECK, Duration::from_millis(3_000));
         let number = queries
             .on_request_received(time_from_ms(0), make_actor(2), question, true)
             .unwrap();
@@ -396,11 +382,7 @@ mod tests {
         let mut queries = PopQueries::with_ids_after(0);
         let mut probes = 0;
         for request_id in 0..10_000 {
-            let question = ProbeRequest {
-                request_id,
-                check: CHECK,
-                wait_ms: u32::MAX,
-            };
+            let question = ProbeRequest::new(request_id, CHECK, Duration::MAX);
             let now = time_from_ms(request_id * 10);
             probes += usize::from(
                 queries

@@ -1,5 +1,5 @@
-//! Passes inputs to the POP core, and turns the core's outputs into effects. Updates of the verdict
-//! table are not effects; the host writes them immediately.
+//! Connects the POP core to the origins, the probe threads and the verdict table. The host writes the
+//! table itself, and leaves all other work to its caller.
 
 mod addresses;
 mod avoidance;
@@ -17,25 +17,23 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_core::io::{Action, CheckMeta, Event, Input, Output, Published};
+use watchfire_core::io::{self, CheckMeta, Event, Input, Published};
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest, Override};
 use watchfire_core::prefetch::BATCH;
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_core::query::TooManyQueries;
 use watchfire_probe_core::check::DEFAULT_TIMEOUT;
 use watchfire_probe_core::demand::ThrottledDestinations;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::{Storage, Writer};
-use watchfire_wire::{CheckId, NodeId, Time, Verdict};
+use watchfire_wire::{CheckId, NodeId, ProbePurpose, ProbeTag, Time, Verdict};
 
-pub use self::reports::FailureKind;
 use crate::dns::demand::{NameDemand, NameDemands};
-use crate::effect::{Effect, ProbeEffect};
 use crate::origins::addresses::opinion_report;
 use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
+use crate::output::{Output, ProbeCommand};
 use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
@@ -53,7 +51,7 @@ pub struct Host<H: Storage> {
     demands: NameDemands,
     own_addresses: addresses::OwnAddresses,
     causes: causes::CauseCounts,
-    out: VecDeque<Effect>,
+    out: VecDeque<Output>,
 }
 
 impl<H: Storage> Host<H> {
@@ -76,10 +74,16 @@ impl<H: Storage> Host<H> {
     }
 
     /// Passes `input` to the core ([`Node::handle`]), handles expired deadlines and queues the
-    /// resulting effects.
+    /// resulting outputs.
     pub fn handle(&mut self, now: Time, input: Input<'_>) {
         self.feed_core(now, input);
         self.run_timers(now);
+    }
+
+    /// Queues the outputs that earlier calls, such as [`report_failure`](Self::report_failure), have
+    /// left pending.
+    pub fn flush(&mut self, now: Time) {
+        self.handle(now, Input::Flush);
     }
 
     fn feed_core(&mut self, now: Time, input: Input<'_>) {
@@ -101,7 +105,7 @@ impl<H: Storage> Host<H> {
     }
 
     /// Starts a POP-wide query, in which every living member probes `check` once. Returns the
-    /// query's ID, and delivers the result later as [`Effect::Queried`].
+    /// query's ID, and delivers the result later as [`Action::Queried`](watchfire_core::io::Action::Queried).
     ///
     /// # Errors
     /// Fails if too many queries are already running.
@@ -180,11 +184,11 @@ impl<H: Storage> Host<H> {
         for (check, _) in &change.refused {
             // The core has registered the check again, and publishes only if it has a slot.
             if self.node.published_verdict(*check).is_none() {
-                let effect = self.publish_verdict(*check, None, wall_ms);
+                let output = self.publish_verdict(*check, None, wall_ms);
                 // A template can only retain a verdict that was already reported, so it emits no
-                // effect.
+                // output.
                 if !self.catalogue().awaits_expansion(*check) {
-                    self.out.push_back(effect);
+                    self.out.push_back(output);
                 }
             }
         }
@@ -198,7 +202,7 @@ impl<H: Storage> Host<H> {
         {
             self.retarget_probes(now, check);
         }
-        self.emit_publisher_effects();
+        self.emit_publisher_outputs();
     }
 
     /// Starts or stops tracking the host names of the checks that `change` adds or removes, and
@@ -233,7 +237,7 @@ impl<H: Storage> Host<H> {
         }
         if spec.has_address() && self.node.is_scheduled(check) {
             let tenant = self.tenant_of(check);
-            let retarget = ProbeEffect::Retarget {
+            let retarget = ProbeCommand::Retarget {
                 check,
                 spec,
                 tenant,
@@ -241,12 +245,12 @@ impl<H: Storage> Host<H> {
             let report = self.probes.handle_command(now, retarget, &mut self.out);
             self.finish_probe(now, report);
         }
-        for request_id in self.demands.take_deferred_probes(check) {
+        for tag in self.demands.take_deferred_probes(check) {
             if let Some(reason) = refusal {
                 let outcome = Outcome::NotMeasured(reason);
-                let report = opinion_report(check, request_id, outcome, Phases::default());
+                let report = opinion_report(check, tag, outcome, Phases::default());
                 self.finish_probe(now, Some(report));
-            } else if let Some(command) = self.one_off_probe_command(check, request_id) {
+            } else if let Some(command) = self.one_off_probe_command(check, tag) {
                 self.probes.handle_command(now, command, &mut self.out);
             }
         }
@@ -348,12 +352,12 @@ impl<H: Storage> Host<H> {
     /// so that readers consider the table fresh.
     pub fn write_heartbeat(&mut self, now_ns: u64) {
         self.publisher.write_heartbeat(now_ns);
-        self.emit_publisher_effects();
+        self.emit_publisher_outputs();
     }
 
-    /// Returns the next effect to perform, or `None` if there is none. After every call that takes
+    /// Returns the next output, or `None` if there is none. After every call that takes
     /// `&mut self`, poll until this returns `None`.
-    pub fn poll_effect(&mut self) -> Option<Effect> {
+    pub fn poll_output(&mut self) -> Option<Output> {
         self.out.pop_front()
     }
 
@@ -393,65 +397,37 @@ impl<H: Storage> Host<H> {
         &self.publisher.catalogue
     }
 
-    /// Drains the core's outputs, applies them to the table and queues the resulting effects.
+    /// Drains the core's outputs, applies them to the table and queues the resulting outputs.
     fn process_core_outputs(&mut self, now: Time) {
         let wall_ms = self.wall_ms(now);
         for done in 0_usize.. {
-            let Some(action) = self.node.poll_action() else {
+            let Some(output) = self.node.poll_output() else {
                 break;
             };
             if done.is_multiple_of(BATCH) {
                 self.publisher
                     .prefetch_entries(self.node.pending_outputs().take(BATCH));
             }
-            match self.translate_action(now, action, wall_ms) {
+            match self.translate_output(now, output, wall_ms) {
                 // Only `Retarget` can produce a report, and the core never emits that command.
-                Some(Effect::Probe(what)) => {
-                    self.probes.handle_command(now, what, &mut self.out);
+                Some(Output::Probe(command)) => {
+                    self.probes.handle_command(now, command, &mut self.out);
                 }
-                Some(effect) => self.out.push_back(effect),
+                Some(output) => self.out.push_back(output),
                 None => {}
             }
         }
         self.publish_path_states();
-        self.emit_publisher_effects();
+        self.emit_publisher_outputs();
     }
 
-    /// Converts an action of the core into an effect. Returns `None` if the host handles the action
+    /// Converts an output of the core into one of the host. Returns `None` if the host handles it
     /// itself, or if its check is no longer configured.
-    fn translate_action(&mut self, now: Time, action: Action, wall_ms: u64) -> Option<Effect> {
-        match action {
-            Action::Output(output) => self.translate_output(now, output, wall_ms),
-            Action::Probe {
-                check,
-                purpose,
-                request_id,
-                ..
-            } => {
-                self.demands.request_name(now, check);
-                let is_path_test = matches!(purpose, ProbePurpose::PathTest { .. });
-                if is_path_test && !self.admit_path_probe(now, check, request_id) {
-                    return None;
-                }
-                self.one_off_probe_command(check, request_id)
-                    .map(Effect::Probe)
-            }
-            Action::AvoidanceChanged(check) => {
-                self.publish_avoidance(now, check);
-                None
-            }
-            _ => None,
-        }
-    }
-
-    fn translate_output(&mut self, now: Time, output: Output, wall_ms: u64) -> Option<Effect> {
+    fn translate_output(&mut self, now: Time, output: io::Output, wall_ms: u64) -> Option<Output> {
         self.track_name_demand(now, &output);
         Some(match output {
-            Output::Datagram { to, bytes } => Effect::Datagram { to, bytes },
-            Output::BulkConnect { conn, to, hello } => Effect::BulkConnect { conn, to, hello },
-            Output::BulkSend { conn, bytes } => Effect::BulkSend { conn, bytes },
-            Output::BulkClose { conn } => Effect::BulkClose { conn },
-            Output::Start {
+            io::Output::Action(action) => Output::Action(action),
+            io::Output::Start {
                 check,
                 generation,
                 inherit,
@@ -460,7 +436,7 @@ impl<H: Storage> Host<H> {
                 let (inherited, first) = self.plan_start(now, check, inherit, first);
                 let spec = self.catalogue().unpack_spec(check)?;
                 let tenant = self.tenant_of(check);
-                Effect::Probe(ProbeEffect::Start {
+                Output::Probe(ProbeCommand::Start {
                     check,
                     spec,
                     tenant,
@@ -469,56 +445,56 @@ impl<H: Storage> Host<H> {
                     first,
                 })
             }
-            Output::Resolve { .. } | Output::ProbeOnce { .. } => return None,
-            Output::Stop { check } => {
-                self.publisher.view.owned.remove(&check);
-                Effect::Probe(ProbeEffect::Stop(check))
+            io::Output::Resolve { .. } => return None,
+            io::Output::ProbeOnce { check, tag } => {
+                let is_path_test = matches!(tag.purpose, ProbePurpose::PathTest { .. });
+                if is_path_test && !self.admit_path_probe(now, check, tag) {
+                    return None;
+                }
+                Output::Probe(self.one_off_probe_command(check, tag)?)
             }
-            Output::ReportNextOutcome { check } => {
-                Effect::Probe(ProbeEffect::ReportNextOutcome(check))
-            }
-            Output::Expedite { check } if !self.admit(now, check, Purpose::EarlyProbe) => {
+            io::Output::AvoidanceChanged(check) => {
+                self.publish_avoidance(now, check);
                 return None;
             }
-            Output::Expedite { check } => Effect::Probe(ProbeEffect::Expedite(check)),
-            Output::Queried {
-                query,
-                results: said,
-            } => Effect::Queried {
-                query,
-                responses: said,
-            },
-            Output::Publish { check, what } => {
+            io::Output::Stop { check } => {
+                self.publisher.view.owned.remove(&check);
+                Output::Probe(ProbeCommand::Stop(check))
+            }
+            io::Output::ReportNextOutcome { check } => {
+                Output::Probe(ProbeCommand::ReportNextOutcome(check))
+            }
+            io::Output::Expedite { check } if !self.admit(now, check, Purpose::EarlyProbe) => {
+                return None;
+            }
+            io::Output::Expedite { check } => Output::Probe(ProbeCommand::Expedite(check)),
+            io::Output::Publish { check, what } => {
                 // The table must not show Up between a local Down and a shared one.
                 let is_up = what.is_some_and(|it| it.verdict == Verdict::Up);
                 if is_up {
                     self.observe_shared_verdict(now, check, what);
                 }
-                let effect = self.publish_verdict(check, what, wall_ms);
+                let output = self.publish_verdict(check, what, wall_ms);
                 if !is_up {
                     self.observe_shared_verdict(now, check, what);
                 }
-                effect
+                output
             }
-            Output::Current { check, is_current } => {
+            io::Output::Current { check, is_current } => {
                 self.publisher.update_findings(check, wall_ms, |findings| {
                     findings.is_unverified = !is_current
                 });
                 return None;
             }
-            Output::Override { name, what } => {
+            io::Output::Override { name, what } => {
                 self.publisher.apply_override(&name, what, wall_ms);
                 return None;
             }
-            Output::OverridesSettled => {
+            io::Output::OverridesSettled => {
                 self.publisher.mark_overrides_loaded(wall_ms);
                 return None;
             }
-            Output::PersistOverrides(kept) => Effect::PersistOverrides(kept),
-            Output::PersistEpoch(epoch) => Effect::PersistEpoch(epoch),
-            Output::Left => Effect::Left,
-            Output::Conflict { addr, actor } => Effect::Conflict { addr, actor },
-            Output::Event(event) => {
+            io::Output::Event(event) => {
                 match event {
                     Event::Dissent(check) => self.observe_dissent(now, check),
                     Event::Joined(actor, _) => self.register_node_name(actor.node),
@@ -526,20 +502,20 @@ impl<H: Storage> Host<H> {
                     Event::Released(_) => self.publisher.writer.set_braked_since(None),
                     _ => {}
                 }
-                Effect::Event(event)
+                Output::Event(event)
             }
         })
     }
 
-    /// Writes the POP's verdict on `check` to the table, and returns the `Published` effect. If the
+    /// Writes the POP's verdict on `check` to the table, and returns the `Published` output. If the
     /// POP has no verdict, the previous one may stay; see `Publisher::retained_verdict`.
-    fn publish_verdict(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Effect {
+    fn publish_verdict(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Output {
         let decided = what.filter(|what| !what.is_undecided());
         let what = decided
             .or_else(|| self.publisher.retained_verdict(check))
             .or(what);
         self.publisher.publish_verdict(check, what, wall_ms);
-        Effect::Published {
+        Output::Published {
             check,
             verdict: what,
         }
@@ -547,13 +523,15 @@ impl<H: Storage> Host<H> {
 
     /// Requests the resolution of any host name that the core's `output` needs. If `output` may
     /// have changed check ownership, also reevaluates which host names this member must resolve.
-    fn track_name_demand(&mut self, now: Time, output: &Output) {
+    fn track_name_demand(&mut self, now: Time, output: &io::Output) {
         match output {
-            Output::Resolve { check } | Output::Start { check, .. } => {
+            io::Output::Resolve { check }
+            | io::Output::Start { check, .. }
+            | io::Output::ProbeOnce { check, .. } => {
                 self.demands.request_name(now, *check);
             }
-            Output::Stop { .. }
-            | Output::Event(Event::Joined(..) | Event::Died(_) | Event::Left(_)) => {
+            io::Output::Stop { .. }
+            | io::Output::Event(Event::Joined(..) | Event::Died(_) | Event::Left(_)) => {
                 self.demands.speed_up_scans(now);
             }
             _ => {}
@@ -562,15 +540,15 @@ impl<H: Storage> Host<H> {
 
     /// Returns the command for a one-off probe of `check`. Returns `None` if the check is unknown,
     /// or if the probe is deferred until its host name is resolved.
-    fn one_off_probe_command(&mut self, check: CheckId, request_id: u64) -> Option<ProbeEffect> {
+    fn one_off_probe_command(&mut self, check: CheckId, tag: ProbeTag) -> Option<ProbeCommand> {
         let spec = self.catalogue().unpack_spec(check)?;
         // The probe thread reports a check without an address as not measured.
-        let waits = !spec.has_address() && self.demands.defer_probe(check, request_id);
-        (!waits).then(|| ProbeEffect::ProbeOnce {
+        let waits = !spec.has_address() && self.demands.defer_probe(check, tag);
+        (!waits).then(|| ProbeCommand::ProbeOnce {
             check,
             spec,
             tenant: self.tenant_of(check),
-            request_id,
+            tag,
         })
     }
 
@@ -593,7 +571,7 @@ impl<H: Storage> Host<H> {
         }
     }
 
-    fn emit_publisher_effects(&mut self) {
+    fn emit_publisher_outputs(&mut self) {
         for mut transition in self.publisher.transitions.drain(..) {
             // The owner delivers the transition's event. If the origin became Unknown and its last
             // owner is gone, this agent delivers the event instead.
@@ -602,14 +580,14 @@ impl<H: Storage> Host<H> {
             if transition.verdict.verdict == Verdict::Unknown && !is_living {
                 transition.verdict.owner = self.node.actor().node;
             }
-            self.out.push_back(Effect::Transition(transition));
+            self.out.push_back(Output::Transition(transition));
         }
         let problems = self
             .publisher
             .writer
             .problems
             .drain(..)
-            .map(Effect::TableProblem);
+            .map(Output::TableProblem);
         self.out.extend(problems);
     }
 

@@ -3,7 +3,7 @@
 //! probe engine.
 //!
 //! The agent's gossip thread and the simulator run the same [`Host`]. It consumes the core's
-//! inputs, probe reports and origin changes, and produces [`Effect`]s that the caller must perform
+//! inputs, probe reports and origin changes, and produces [`Output`]s that the caller must handle
 //! in order. It receives the time as an argument, and writes the table directly to its
 //! [`Storage`](watchfire_table::Storage).
 //!
@@ -14,7 +14,7 @@
 //!
 //! use watchfire_core::io::Input;
 //! use watchfire_core::node::{Node, NodeConfig};
-//! use watchfire_host::{Effect, Host, OriginChange, Origins, ProbeEffect};
+//! use watchfire_host::{Output, Host, OriginChange, Origins, ProbeCommand};
 //! use watchfire_probe_core::CheckDraft;
 //! use watchfire_table::{HeapStorage, Writer, WriterOptions};
 //! use watchfire_wire::Time;
@@ -31,8 +31,8 @@
 //! host.configure_origins(now, &OriginChange::between(None, &origins));
 //!
 //! let probed = loop {
-//!     match host.poll_effect() {
-//!         Some(Effect::Probe(ProbeEffect::Start { spec, .. })) => break spec,
+//!     match host.poll_output() {
+//!         Some(Output::Probe(ProbeCommand::Start { spec, .. })) => break spec,
 //!         Some(_) => {}
 //!         None => {
 //!             now = host.next_timeout().max(now);
@@ -55,10 +55,10 @@
 
 mod cpu_budget;
 pub mod dns;
-mod effect;
 mod host;
 pub mod limits;
 mod origins;
+mod output;
 mod probing;
 mod publish;
 mod view;
@@ -66,13 +66,15 @@ mod view;
 pub use cpu_budget::CpuBudget;
 pub use dns::demand::NameDemand;
 pub use dns::resolve;
-pub use effect::local::{AvoidanceCause, AvoidanceRecord, LocalChange};
-pub use effect::{Effect, OriginTransition, ProbeEffect, TableProblem};
-pub use host::{FailureKind, Host};
+pub use host::Host;
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};
 pub use origins::combine::{Combine, CombinedChecks, CombinedVerdict, OriginChecks};
 pub use origins::{group, per_address};
+pub use output::{
+    AvoidanceCause, AvoidanceRecord, LocalChange, OriginTransition, Output, ProbeCommand,
+    TableProblem,
+};
 pub use probing::overload::OverloadChange;
 pub use probing::probes::Probes;
 pub use publish::preview::preview_table;

@@ -1,5 +1,5 @@
 //! Runs the gossip loop. Each iteration waits for an event, passes the inputs to the core and
-//! executes its effects.
+//! executes its outputs.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -12,7 +12,6 @@ use watchfire_host::limits::{
     DATAGRAMS_PER_TURN, ITEMS_PER_TIME_CHECK, REPORTS_PER_TURN, TABLE_HEARTBEAT,
     TABLE_HEARTBEAT_LATEST, TICK_WHILE_UNREAD, TIME_PER_TURN,
 };
-use watchfire_probe::Notification;
 use watchfire_wire::Time;
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::limits::DATAGRAM_READ_BYTES;
@@ -197,16 +196,16 @@ impl LoopState {
                 .periodic_tasks
                 .run_periodic_tasks(now, &mut self.driver)?;
             self.executor.spans.poll(now, &mut self.driver);
-            self.execute_effects()?;
+            self.handle_outputs()?;
         }
         self.driver.send_name_demand(now);
         self.unflushed = !self.driver.prober.flush();
         Ok(())
     }
 
-    fn execute_effects(&mut self) -> LoopResult {
+    fn handle_outputs(&mut self) -> LoopResult {
         self.executor
-            .execute_effects(&mut self.driver, &self.registry)
+            .handle_outputs(&mut self.driver, &self.registry)
     }
 
     fn fire_due_timers(&mut self) -> LoopResult {
@@ -217,7 +216,7 @@ impl LoopState {
         if self.driver.host.next_timeout() <= now {
             self.ticked = now;
             self.driver.host.handle(now, Input::Tick);
-            self.execute_effects()?;
+            self.handle_outputs()?;
         }
         Ok(())
     }
@@ -240,7 +239,7 @@ impl LoopState {
                     let before = count_rejections(host.node());
                     host.handle(clock::now(), Input::Datagram { from, bytes, age });
                     rejected.record_if_rejected(from, before, host.node());
-                    self.execute_effects()?;
+                    self.handle_outputs()?;
                 }
                 Ok(None) => {
                     self.udp_unread = false;
@@ -292,7 +291,7 @@ impl LoopState {
                     bytes.copy_from_slice(&frame);
                     let event = BulkEvent::Frame(bytes);
                     self.driver.host.handle(now, Input::Bulk { conn, event });
-                    self.execute_effects()?;
+                    self.handle_outputs()?;
                     if !self.driver.host.node().is_serving_stream(conn) {
                         self.driver.streams.close_unanswered(conn, &self.registry);
                     }
@@ -302,7 +301,7 @@ impl LoopState {
                     self.driver.host.handle(now, Input::Bulk { conn, event });
                 }
             }
-            self.execute_effects()?;
+            self.handle_outputs()?;
             if clock::now().saturating_duration_since(began) >= TIME_PER_TURN {
                 break;
             }
@@ -319,18 +318,16 @@ impl LoopState {
             if budget.is_exhausted(count) {
                 break;
             }
-            let Some(notification) = self.driver.prober.poll_notification() else {
+            let Some(report) = self.driver.prober.poll_report() else {
                 self.reports_unread = false;
                 return Ok(());
             };
             let host = &mut self.driver.host;
-            if let Notification::Report(report) = &notification {
-                self.executor
-                    .periodic_tasks
-                    .record_skipped_probe(report, host);
-            }
-            host.handle_probe_notification(clock::now(), notification);
-            self.execute_effects()?;
+            self.executor
+                .periodic_tasks
+                .record_skipped_probe(&report, host);
+            host.handle_probe_report(clock::now(), report);
+            self.handle_outputs()?;
         }
         Ok(())
     }
@@ -342,7 +339,7 @@ impl LoopState {
         let began = clock::now();
         while let Ok(command) = self.commands.queue.try_recv() {
             self.executor.handle_command(command, &mut self.driver);
-            self.execute_effects()?;
+            self.handle_outputs()?;
             if clock::now().saturating_duration_since(began) >= TIME_PER_TURN {
                 return Ok(());
             }

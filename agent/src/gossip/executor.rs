@@ -1,4 +1,4 @@
-//! Executes the effects that the host requests and the commands that the control thread sends.
+//! Handles the host's outputs and the commands that the control thread sends.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,9 +7,8 @@ use mio::Registry;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use watchfire_api::MemberVote;
-use watchfire_core::io::{Event, Input, Published};
-use watchfire_host::LocalChange;
-use watchfire_host::{Effect, OriginChange, ProbeEffect};
+use watchfire_core::io::{Action, Event, Input, Published};
+use watchfire_host::{LocalChange, OriginChange, Output, ProbeCommand};
 use watchfire_probe::{Prober, Start};
 use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
 
@@ -26,7 +25,7 @@ use super::{local, log, overrides, reports, status, summary};
 use crate::history::RecorderMessage;
 use crate::{clock, history};
 
-/// Executes effects and commands on behalf of the gossip loop.
+/// Executes outputs and commands on behalf of the gossip loop.
 pub(super) struct Executor {
     queries: OpenQueries,
     /// The receiver of each running test of a connection, by its ID.
@@ -45,55 +44,26 @@ impl Executor {
         }
     }
 
-    /// Executes the host's pending effects in order. Returns an error if the gossip loop must exit.
-    pub(super) fn execute_effects(
+    /// Executes the host's pending outputs in order. Returns an error if the gossip loop must exit.
+    pub(super) fn handle_outputs(
         &mut self,
         driver: &mut GossipDriver,
         registry: &Registry,
     ) -> LoopResult {
-        while let Some(effect) = driver.host.poll_effect() {
-            match effect {
-                Effect::Datagram { to, bytes } => driver.udp.send(&bytes, to),
-                Effect::BulkConnect { conn, to, hello } => {
-                    let now = clock::now();
-                    if let Err(error) = driver.streams.connect(conn, to, &hello, registry, now) {
-                        tracing::debug!(%to, %error, "failed to open a TCP connection to another member to transfer replicated state");
-                        let event = watchfire_core::io::BulkEvent::Closed;
-                        driver.host.handle(now, Input::Bulk { conn, event });
-                    }
-                }
-                Effect::BulkSend { conn, bytes } => driver.streams.send(conn, &bytes, registry),
-                Effect::BulkClose { conn } => driver.streams.close(conn, registry),
-                Effect::Probe(what) => execute_probe_effect(&mut driver.prober, what),
-                Effect::Queried {
-                    query,
-                    responses: said,
-                } => {
-                    self.queries.on_query_finished(query, &said, driver);
-                }
-                Effect::Published {
+        while let Some(output) = driver.host.poll_output() {
+            match output {
+                Output::Action(action) => self.perform_action(driver, registry, action)?,
+                Output::Probe(command) => execute_probe_command(&mut driver.prober, command),
+                Output::Published {
                     check,
                     verdict: what,
                 } => self.observe_verdict(driver, check, what),
-                Effect::Transition(turned) => {
+                Output::Transition(turned) => {
                     let (check, from, what) = (turned.check, turned.from, turned.verdict);
                     let origins = [turned.origin].into();
                     record_transition(driver, clock::wall_ms(), check, origins, Some(from), what);
                 }
-                Effect::PersistEpoch(epoch) => {
-                    driver.epoch.send_replace(epoch);
-                }
-                Effect::PersistOverrides(kept) => {
-                    driver.kept.send_replace(kept);
-                }
-                Effect::Left => return Err(ExitReason::Left),
-                Effect::Conflict { addr, actor } => {
-                    return Err(ExitReason::Conflict(format!(
-                        "another agent named \"{}\" is already running at {addr} (epoch {})",
-                        driver.name, actor.epoch
-                    )));
-                }
-                Effect::Event(event) => {
+                Output::Event(event) => {
                     driver.observer.on_event(clock::now(), &event);
                     if matches!(event, Event::Braked { .. } | Event::Released(_)) {
                         self.spans.update_brake(driver);
@@ -119,16 +89,54 @@ impl Executor {
                         log::log_event(event, &driver.host, &driver.rejected_senders);
                     }
                 }
-                Effect::TableProblem(trouble) => log::log_host_error(trouble),
-                Effect::Local(LocalChange::ConnectionTested(request_id, is_accepted)) => {
+                Output::TableProblem(trouble) => log::log_host_error(trouble),
+                Output::Local(LocalChange::ConnectionTested(request_id, is_accepted)) => {
                     if let Some(reply) = self.connection_tests.remove(&request_id) {
                         let _ = reply.send(is_accepted);
                     }
                 }
-                Effect::Local(change) => {
+                Output::Local(change) => {
                     self.spans.on_local_change(driver, change);
                     local::record_change(driver, change);
                 }
+            }
+        }
+        Ok(())
+    }
+
+    fn perform_action(
+        &mut self,
+        driver: &mut GossipDriver,
+        registry: &Registry,
+        action: Action,
+    ) -> LoopResult {
+        match action {
+            Action::Datagram { to, bytes } => driver.udp.send(&bytes, to),
+            Action::BulkConnect { conn, to, hello } => {
+                let now = clock::now();
+                if let Err(error) = driver.streams.connect(conn, to, &hello, registry, now) {
+                    tracing::debug!(%to, %error, "failed to open a TCP connection to another member to transfer replicated state");
+                    let event = watchfire_core::io::BulkEvent::Closed;
+                    driver.host.handle(now, Input::Bulk { conn, event });
+                }
+            }
+            Action::BulkSend { conn, bytes } => driver.streams.send(conn, &bytes, registry),
+            Action::BulkClose { conn } => driver.streams.close(conn, registry),
+            Action::Queried { query, results } => {
+                self.queries.on_query_finished(query, &results, driver)
+            }
+            Action::PersistEpoch(epoch) => {
+                driver.epoch.send_replace(epoch);
+            }
+            Action::PersistOverrides(overrides) => {
+                driver.kept.send_replace(overrides);
+            }
+            Action::Left => return Err(ExitReason::Left),
+            Action::Conflict { addr, actor } => {
+                return Err(ExitReason::Conflict(format!(
+                    "another agent named \"{}\" is already running at {addr} (epoch {})",
+                    driver.name, actor.epoch
+                )));
             }
         }
         Ok(())
@@ -194,10 +202,7 @@ impl Executor {
                     self.connection_tests.insert(request_id, reply);
                 }
             }
-            Command::Failures(names) => {
-                let reports = names.iter().map(|(name, finding)| (&**name, *finding));
-                driver.host.report_findings(now, reports);
-            }
+            Command::Failures(reports) => reports::submit(&mut driver.host, now, &reports),
             Command::ProbedOrigins(reply) => _ = reply.send(status::list_probed(&driver.host)),
             Command::IsReady(reply) => _ = reply.send(status::is_ready(&driver.host)),
             Command::IsCutOff(reply) => _ = reply.send(driver.host.is_cut_off(now)),
@@ -323,10 +328,10 @@ fn record_opinions(driver: &mut GossipDriver, check: CheckId, said: Vec<(NodeId,
     );
 }
 
-/// Forwards the effect `what` to the probe threads.
-fn execute_probe_effect(prober: &mut Prober, what: ProbeEffect) {
-    match what {
-        ProbeEffect::Start {
+/// Forwards `command` to the probe threads.
+fn execute_probe_command(prober: &mut Prober, command: ProbeCommand) {
+    match command {
+        ProbeCommand::Start {
             check: _,
             spec,
             tenant,
@@ -341,19 +346,19 @@ fn execute_probe_effect(prober: &mut Prober, what: ProbeEffect) {
             };
             prober.start_check(tenant, spec, start);
         }
-        ProbeEffect::Retarget {
+        ProbeCommand::Retarget {
             check: _,
             spec,
             tenant,
         } => prober.retarget(tenant, spec),
-        ProbeEffect::Stop(check) => prober.stop_check(check),
-        ProbeEffect::ReportNextOutcome(check) => prober.report_next_outcome(check),
-        ProbeEffect::Expedite(check) => prober.expedite(check),
-        ProbeEffect::ProbeOnce {
+        ProbeCommand::Stop(check) => prober.stop_check(check),
+        ProbeCommand::ReportNextOutcome(check) => prober.report_next_outcome(check),
+        ProbeCommand::Expedite(check) => prober.expedite(check),
+        ProbeCommand::ProbeOnce {
             check: _,
             spec,
             tenant,
-            request_id,
-        } => prober.probe_once(tenant, spec, request_id),
+            tag,
+        } => prober.probe_once(tenant, spec, tag),
     }
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use watchfire_api::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance};
 use watchfire_core::counters::Counter;
-use watchfire_core::rate::TokenBucket;
 use watchfire_host::{AvoidanceRecord, LocalChange};
 use watchfire_probe::CheckSpec;
 use watchfire_wire::CheckId;
+use watchfire_wire::timing::TokenBucket;
 
 use super::driver::GossipDriver;
 use super::unmeasured;

@@ -1,7 +1,7 @@
 //! The gossip thread, which owns the POP core, the gossip sockets and the table writer.
 //!
 //! One mio loop passes datagrams, bulk frames, probe reports, commands and the time to the core,
-//! and executes the resulting effects. The loop never blocks on files, DNS or clients; other
+//! and executes the resulting outputs. The loop never blocks on files, DNS or clients; other
 //! threads handle those.
 
 mod bulk;

@@ -72,3 +72,11 @@ fn to_wall_ms(at: Time) -> u64 {
     let age_ms = clock::now().as_millis().saturating_sub(at.as_millis());
     clock::wall_ms().saturating_sub(age_ms)
 }
+
+/// Passes a batch of the local proxy's failure `reports` to `host`.
+pub(super) fn submit(host: &mut Host<impl Storage>, now: Time, reports: &[(Arc<str>, Finding)]) {
+    for (name, finding) in reports {
+        host.report_failure(now, name, *finding);
+    }
+    host.flush(now);
+}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use watchfire_api::{LocalStatus, UnmeasuredOrigin};
-use watchfire_core::rate::TokenBucket;
+use watchfire_wire::timing::TokenBucket;
 use watchfire_wire::{Cause, CheckId};
 
 use super::driver::GossipDriver;

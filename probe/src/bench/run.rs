@@ -93,7 +93,7 @@ impl Benchmark {
     /// several times per second, because undelivered reports cost the threads CPU time.
     pub fn run_for(&mut self, duration: Duration) {
         let began = Instant::now();
-        while self.prober.poll_notification().is_some() && began.elapsed() < duration {}
+        while self.prober.poll_report().is_some() && began.elapsed() < duration {}
         std::thread::sleep(duration.saturating_sub(began.elapsed()));
     }
 

@@ -5,13 +5,14 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::common::nginx::Nginx;
-use crate::common::openssl::{authority, file, https};
-use crate::common::{Bench, UNHURRIED, backends, trusting};
 use watchfire_probe::{CheckDraft, ReportKind, Start, TrustedRoots};
 use watchfire_probe_core::Kind;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_wire::{First, Time};
+
+use crate::common::nginx::Nginx;
+use crate::common::openssl::{authority, file, https};
+use crate::common::{Bench, UNHURRIED, backends, trusting};
 
 /// Servers that each library speaks with, and what each version keeps.
 const SERVERS: [(&str, &str); 4] = [
@@ -96,7 +97,7 @@ fn a_session_is_resumed_by_the_next_probe_unless_the_check_says_no() {
         }
         // Whoever asks once wants to see the certificate.
         bench.settle();
-        while bench.prober.poll().is_some() {}
+        while bench.prober.poll_report().is_some() {}
         for (place, (name, _)) in SERVERS.iter().enumerate() {
             let spec = check(&nginx, place, vec![]);
             let before = nginx.log(place).len();
@@ -208,7 +209,7 @@ fn the_end_of_a_certificate_is_reported_once() {
             let spec = check(&nginx, place, never);
             watch(&mut bench, &nginx, place, &spec);
             let mut ends = Vec::new();
-            while let Some(report) = bench.prober.poll() {
+            while let Some(report) = bench.prober.poll_report() {
                 if let ReportKind::Certificate { not_after_s } = report.kind {
                     ends.push(not_after_s);
                 }

@@ -8,6 +8,7 @@ use watchfire_probe_core::engine::{
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckSpec, Schedule};
+use watchfire_wire::ProbePurpose;
 use watchfire_wire::Time;
 
 /// Runs one probe of `spec` against a simulated origin that sends `input` on each connection.
@@ -31,7 +32,13 @@ pub(crate) fn respond(spec: &Arc<CheckSpec>, tls: &Arc<TlsContext>, input: &[u8]
         usize::from(input.first().copied().unwrap_or(0)) * 16 + 1
     };
     let mut engine = Engine::new(config, now);
-    engine.probe_once(spec.id(), spec, 1, Caps::default(), now);
+    engine.probe_once(
+        spec.id(),
+        spec,
+        ProbePurpose::Vote.tag(1),
+        Caps::default(),
+        now,
+    );
     engine.advance(now);
     let mut actions = Vec::new();
     let mut pieces = input.chunks(size);

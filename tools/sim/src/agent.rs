@@ -1,23 +1,18 @@
 //! Wraps the production [`Host`] for the simulator. No other module constructs a `Host`.
 
 use core::net::SocketAddr;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use watchfire_core::gate::Sealing;
-use watchfire_core::io::Input;
 pub use watchfire_core::mutations::Mutation;
 use watchfire_core::mutations::Mutations;
 use watchfire_core::node::{Node, NodeConfig};
-use watchfire_core::overrides::{
-    Decided, DecisionError, DecisionRequest, Override, POP, PersistedOverrides,
-};
+use watchfire_core::overrides::{Override, POP, PersistedOverrides};
 use watchfire_core::swim::State;
-use watchfire_host::{Effect, Host, OriginChange, TriggerQuota};
-use watchfire_probe_core::Tenant;
+use watchfire_host::Host;
 use watchfire_table::{Condition, Entry, HeapReader, HeapStorage, Writer, WriterOptions};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
-use watchfire_wire::{Actor, Time};
+use watchfire_wire::{Actor, Finding, Time};
 
 /// The configuration and the persisted state with which an agent starts.
 #[derive(Clone, Debug)]
@@ -85,7 +80,8 @@ fn enable_mutation(mutation: Mutation) -> Mutations {
 /// table on the heap instead of in shared memory.
 #[derive(Debug)]
 pub struct Agent {
-    host: Host<HeapStorage>,
+    /// The production state machine.
+    pub host: Host<HeapStorage>,
     table: HeapStorage,
 }
 
@@ -129,91 +125,21 @@ impl Agent {
         Self { host, table }
     }
 
-    /// Passes `input` to the agent. See [`Host::handle`].
-    pub(crate) fn handle_input(&mut self, now: Time, input: Input<'_>) {
-        self.host.handle(now, input);
-    }
-
-    /// Passes a proxy's failure reports for `names` to the agent. See [`Host::report_failures`].
+    /// Passes a proxy's `finding` about each origin in `names` to the host, as one batch.
     pub(crate) fn report_failures<'a>(
         &mut self,
         now: Time,
         names: impl IntoIterator<Item = &'a str>,
+        finding: Finding,
     ) {
-        self.host.report_failures(now, names);
-    }
-
-    /// Passes a proxy's reports of failed connections to the origins in `names` to the agent.
-    pub(crate) fn report_connect_failures<'a>(
-        &mut self,
-        now: Time,
-        names: impl Iterator<Item = &'a str>,
-    ) {
-        let reports = names.map(|name| (name, watchfire_host::FailureKind::Connection));
-        self.host.report_failures_by_kind(now, reports);
-    }
-
-    pub(crate) fn report_finding(
-        &mut self,
-        now: Time,
-        name: &str,
-        finding: watchfire_wire::Finding,
-    ) {
-        self.host.report_findings(now, [(name, finding)]);
-    }
-
-    pub(crate) const fn host_mut(&mut self) -> &mut Host<HeapStorage> {
-        &mut self.host
-    }
-
-    pub(crate) fn record_probe_count(&mut self, now: Time, count: u64) {
-        self.host.record_probe_count(now, count);
+        for name in names {
+            self.host.report_failure(now, name, finding);
+        }
+        self.host.flush(now);
     }
 
     pub(crate) fn estimate_probes_per_hour(&self) -> u64 {
         self.host.catalogue().scheduled_probes_per_hour() + self.host.foreign_probes_per_hour()
-    }
-
-    pub(crate) fn set_announced(&mut self, now: Time, template: watchfire_wire::CheckId) {
-        self.host.set_announced(now, template, Some(Box::default()));
-    }
-
-    pub(crate) fn set_trigger_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
-        self.host.set_trigger_quotas(quotas);
-    }
-
-    pub(crate) const fn local_probe_count(&self) -> u64 {
-        self.host.local_counters().check_probes
-    }
-
-    pub(crate) fn is_cut_off(&self, now: Time) -> bool {
-        self.host.is_cut_off(now)
-    }
-
-    /// Applies `change` to the agent's origins. See [`Host::configure_origins`].
-    pub fn configure_origins(&mut self, now: Time, change: &OriginChange) {
-        self.host.configure_origins(now, change);
-    }
-
-    /// Returns the checks whose need for DNS resolution has changed. See
-    /// [`Host::poll_name_demand`].
-    pub(crate) fn poll_name_demand(
-        &mut self,
-        now: Time,
-    ) -> Vec<(watchfire_wire::CheckId, watchfire_host::NameDemand)> {
-        self.host.poll_name_demand(now)
-    }
-
-    /// Submits an operator's override. See [`Host::submit_override`].
-    ///
-    /// # Errors
-    /// Returns an error if the agent rejects `request`.
-    pub(crate) fn submit_override(
-        &mut self,
-        now: Time,
-        request: DecisionRequest,
-    ) -> Result<Decided, DecisionError> {
-        self.host.submit_override(now, request)
     }
 
     /// Returns the active override for the origin `name`, or the active freeze if `name` is
@@ -237,30 +163,9 @@ impl Agent {
         )
     }
 
-    /// Sets the health of the probe threads, and returns whether it has changed.
-    pub(crate) fn set_prober_healthy(&mut self, now: Time, healthy: bool) -> bool {
-        self.host.set_prober_healthy(now, healthy)
-    }
-
-    /// Reports the probe thread's scheduling delay. See [`Host::observe_probe_load`].
-    pub(crate) fn observe_probe_load(&mut self, now: Time, delay: std::time::Duration) {
-        self.host.observe_probe_load(now, delay, false);
-    }
-
     /// Updates the table's heartbeat. See [`Host::write_heartbeat`].
     pub(crate) fn write_heartbeat(&mut self, now: Time) {
         self.host.write_heartbeat(now.0.saturating_mul(1_000));
-    }
-
-    /// Returns the next effect that the simulator must execute. See [`Host::poll_effect`].
-    pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.host.poll_effect()
-    }
-
-    /// Returns the time at which the agent needs its next tick. See [`Host::next_timeout`].
-    #[must_use]
-    pub fn next_timeout(&self) -> Time {
-        self.host.next_timeout()
     }
 
     /// Looks up the origin `name` in the agent's table, as a proxy would.

@@ -12,8 +12,7 @@ const MILLION: i128 = 1_000_000;
 /// The monotonic clock and the wall clock of one host, as functions of virtual time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    /// The virtual time of the last rate change. `local_us` is the monotonic time at that moment.
-    base_us: u64,
+    /// The monotonic time at the start of the simulation, including all jumps.
     local_us: u64,
     rate_ppm: i32,
     wall_offset_ms: i64,
@@ -24,7 +23,6 @@ impl Clock {
     #[must_use]
     pub(crate) const fn new(local_us: u64, rate_ppm: i32) -> Self {
         Self {
-            base_us: 0,
             local_us,
             rate_ppm,
             wall_offset_ms: 0,
@@ -34,7 +32,7 @@ impl Clock {
     /// Returns the reading of the monotonic clock at the virtual time `now_us`.
     #[must_use]
     pub(crate) fn monotonic_time(&self, now_us: u64) -> Time {
-        let passed = i128::from(now_us.saturating_sub(self.base_us));
+        let passed = i128::from(now_us);
         let run = passed * (MILLION + i128::from(self.rate_ppm)) / MILLION;
         Time(self.local_us + u64::try_from(run).expect("clocks run forward"))
     }
@@ -49,8 +47,7 @@ impl Clock {
         let ahead = i128::from(local.0.saturating_sub(self.local_us));
         let rate = MILLION + i128::from(self.rate_ppm);
         let wait = (ahead * MILLION + rate - 1) / rate;
-        self.base_us
-            .saturating_add(u64::try_from(wait).unwrap_or(u64::MAX))
+        u64::try_from(wait).unwrap_or(u64::MAX)
     }
 
     /// Returns the wall-clock time at which the monotonic clock was zero, in Unix milliseconds, as
@@ -59,13 +56,6 @@ impl Clock {
     pub(crate) fn wall_at_zero_ms(&self, now_us: u64) -> u64 {
         let wall_ms = WALL_START_MS + (now_us / 1_000) as i64 + self.wall_offset_ms;
         u64::try_from(wall_ms - self.monotonic_time(now_us).as_millis() as i64).unwrap_or(0)
-    }
-
-    /// Sets the drift of the monotonic clock to `rate_ppm`, starting at `now_us`.
-    pub(crate) fn set_rate(&mut self, now_us: u64, rate_ppm: i32) {
-        self.local_us = self.monotonic_time(now_us).0;
-        self.base_us = now_us;
-        self.rate_ppm = rate_ppm;
     }
 
     /// Advances the monotonic clock by `by_us`.
@@ -91,7 +81,6 @@ mod tests {
     fn virtual_time_is_the_earliest_at_which_the_clock_reaches_a_reading() {
         for rate_ppm in [-50_000, -100, 0, 100, 50_000] {
             let mut clock = Clock::new(77_000_123, rate_ppm);
-            clock.set_rate(1_000_000, rate_ppm / 2);
             clock.jump_forward(333);
             for local in (78_100_000..79_000_000).step_by(33_331).map(Time) {
                 let at_us = clock.virtual_time_us(local);

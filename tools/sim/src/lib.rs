@@ -31,7 +31,7 @@
 //! becomes part of `--faults all`, which changes the histories of those runs.
 //!
 //! To add an oracle, write a function in `oracle/` that calls `record_violation` if an invariant is
-//! broken. Call it from `oracle/mod.rs`, or from `send_datagram` in `driver/effects.rs` to inspect
+//! broken. Call it from `oracle/mod.rs`, or from `send_datagram` in `driver/outputs.rs` to inspect
 //! datagrams. Every oracle needs a mutation that makes it fail.
 //!
 //! To add a mutation, extend the enum, `ALL` and `as_str` in `agent/core/src/mutations.rs`, and

@@ -89,7 +89,7 @@ pub(crate) const FOREIGN_LEAST: usize = 100;
 /// The maximum number of violations that a run reports. The run ends when it reaches the limit.
 pub(crate) const VIOLATIONS_MAX: usize = 8;
 
-/// The maximum number of effects that one input may produce. More effects indicate an endless loop.
+/// The maximum number of outputs that one input may produce. More outputs indicate an endless loop.
 pub(crate) const OUTPUTS_PER_INPUT: usize = 200_000;
 
 /// The factor by which rate limits are relaxed, because a node's clock may run fast.

@@ -89,9 +89,11 @@ impl NamedPop {
         let change = OriginChange::between(None, &self.origins);
         inputs::with_agent(&mut self.pop.0, host, |agent, now| {
             for template in self.templates.iter().filter(|_| announces) {
-                agent.set_announced(now, *template);
+                agent
+                    .host
+                    .set_announced(now, *template, Some(Box::default()));
             }
-            agent.configure_origins(now, &change);
+            agent.host.configure_origins(now, &change);
         });
     }
 
@@ -106,7 +108,7 @@ impl NamedPop {
             ..OriginChange::default()
         };
         inputs::with_agent(&mut self.pop.0, host, |agent, now| {
-            agent.configure_origins(now, &change)
+            agent.host.configure_origins(now, &change)
         });
     }
 

@@ -14,14 +14,13 @@ use crate::action::{Action, OriginHealth};
 use crate::agent::Agent;
 use crate::cpu::ProcessCommand;
 use crate::driver::{self, actions, command, inputs, process};
+pub use crate::endpoint::LinkFault;
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::trace::History;
 use crate::world::World;
-use crate::world::garbler::Garbler;
-
-pub use crate::endpoint::LinkFault;
 pub use crate::world::catalog::check_id;
+use crate::world::garbler::Garbler;
 
 /// The number of checks from which a test can choose.
 const CHECKS: usize = 3_000;
@@ -162,7 +161,7 @@ impl Pop {
         };
         let mut answer = None;
         inputs::with_agent(&mut self.0, host, |agent, now| {
-            answer = Some(agent.submit_override(now, request));
+            answer = Some(agent.host.submit_override(now, request));
         });
         answer.expect("the host is running")
     }

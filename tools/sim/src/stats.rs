@@ -51,12 +51,6 @@ impl Sample {
     pub fn max(&self) -> Option<f64> {
         self.percentile(1.0)
     }
-
-    /// Returns the arithmetic mean, or `None` if the sample is empty.
-    #[must_use]
-    pub(crate) fn mean(&self) -> Option<f64> {
-        (!self.0.is_empty()).then(|| self.0.iter().sum::<f64>() / self.0.len() as f64)
-    }
 }
 
 #[cfg(test)]
@@ -73,6 +67,5 @@ mod tests {
         assert_eq!(sample.median(), Some(50.0));
         assert_eq!(sample.percentile(0.99), Some(99.0));
         assert_eq!(sample.max(), Some(100.0));
-        assert_eq!(sample.mean(), Some(50.5));
     }
 }

@@ -201,7 +201,7 @@ impl Run {
                 (0..self.traffic.burst).filter_map(|_| stream.outcomes.record(error, at_us * 1_000))
             {
                 inputs::with_agent(&mut self.world, stream.host, |agent, now| {
-                    agent.report_finding(now, &stream.name, finding)
+                    agent.report_failures(now, [&*stream.name], finding)
                 });
             }
             self.schedule_error(index);
@@ -213,7 +213,7 @@ impl Run {
             .for_each(|(host, _)| self.probes_by_host[*host] += 1);
         for (host, &count) in self.probes_by_host.iter().enumerate() {
             inputs::with_agent(&mut self.world, host, |agent, now| {
-                agent.record_probe_count(now, count)
+                agent.host.record_probe_count(now, count)
             });
         }
         probes

@@ -5,7 +5,7 @@
 use libfuzzer_sys::fuzz_target;
 use watchfire_wire::frame::{self, FrameBuf, Seal};
 use watchfire_wire::keys::{Key, KeyId};
-use watchfire_wire::message::decode;
+use watchfire_wire::message::{Message, Packet};
 
 const KEY: KeyId = KeyId::new(1).expect("not 0");
 
@@ -15,6 +15,6 @@ fuzz_target!(|bytes: &[u8]| {
     assert!(frame::decrypt(sealed.as_mut_slice(), Seal::Keyed(KEY, &key)).is_err());
     let mut checked = FrameBuf::from_slice(bytes);
     if let Ok(body) = frame::decrypt(checked.as_mut_slice(), Seal::Checksum) {
-        let _ = decode(body);
+        let _ = Packet::decode(body);
     }
 });

@@ -7,12 +7,12 @@ use core::net::SocketAddr;
 use libfuzzer_sys::fuzz_target;
 use watchfire_wire::Actor;
 use watchfire_wire::frame::FrameBuf;
-use watchfire_wire::message::decode;
 use watchfire_wire::message::swim::ArchivedMemberState;
+use watchfire_wire::message::{Message, Packet};
 
 fuzz_target!(|body: &[u8]| {
     let aligned = FrameBuf::from_slice(body);
-    let Ok(packet) = decode(aligned.as_slice()) else {
+    let Ok(packet) = Packet::decode(aligned.as_slice()) else {
         return;
     };
     let mut seen = Actor::from(&packet.from).epoch;

@@ -3,8 +3,8 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::replica::{ArchivedDelta, ArchivedSlot, Delta};
-use super::{DecodeError, EncodeError, serialize_into_frame, validate_archived};
-use crate::frame::{FrameBuf, OVERHEAD_BYTES, Unsealed};
+use super::{Message, PacketType};
+use crate::frame::OVERHEAD_BYTES;
 use crate::ids::{Actor, NodeId};
 use crate::limits::BUFFER_ALIGN;
 
@@ -100,6 +100,10 @@ pub struct BatchPacket {
     pub digests: Vec<ChecksUpdate>,
 }
 
+impl Message for BatchPacket {
+    const TYPE: PacketType = PacketType::Batch;
+}
+
 impl BatchPacket {
     /// The maximum size of a frame without deltas, heads and digests, in bytes.
     const EMPTY_BYTES: usize = OVERHEAD_BYTES + size_of::<ArchivedBatchPacket>() + BUFFER_ALIGN;
@@ -159,26 +163,6 @@ impl BatchPacket {
         let deltas: usize = self.deltas.iter().map(delta_bytes).sum();
         Self::EMPTY_BYTES + deltas + self.digests.len() * size_of::<ArchivedChecksUpdate>()
     }
-
-    /// Writes the packet into `frame`, like [`encode`](super::encode).
-    ///
-    /// # Errors
-    /// Fails if the sealed frame would be larger than `max_bytes`.
-    pub fn encode<'a>(
-        &self,
-        max_bytes: usize,
-        frame: &'a mut FrameBuf,
-    ) -> Result<Unsealed<'a>, EncodeError> {
-        serialize_into_frame(self, max_bytes, frame)
-    }
-
-    /// Validates `body` and returns the packet in it, like [`decode`](super::decode).
-    ///
-    /// # Errors
-    /// Fails if `body` is not aligned or is not a packet of this type.
-    pub fn access(body: &[u8]) -> Result<&ArchivedBatchPacket, DecodeError> {
-        validate_archived(body)
-    }
 }
 
 const fn delta_bytes(delta: &Delta) -> usize {
@@ -188,6 +172,7 @@ const fn delta_bytes(delta: &Delta) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::FrameBuf;
 
     #[test]
     fn a_digest_follows_only_the_previous_incarnation_of_its_instance() {
@@ -200,7 +185,7 @@ mod tests {
         assert_eq!(size_of::<ArchivedChecksUpdate>(), 24);
     }
 
-    /// A change of these bytes would break a POP that mixes versions.
+    /// These bytes are the wire format, which every member must share.
     #[test]
     fn the_encoding_is_stable() {
         let from = Actor {
@@ -232,7 +217,7 @@ mod tests {
         let limit = BatchPacket::EMPTY_BYTES + 16;
         assert_eq!(packet.encode(limit, &mut frame).unwrap().body(), expected);
         let body = FrameBuf::from_slice(&expected);
-        let read = BatchPacket::access(body.as_slice()).unwrap();
+        let read = BatchPacket::decode(body.as_slice()).unwrap();
         assert_eq!(read.heads[0].seq, 8);
     }
 }

@@ -4,8 +4,7 @@
 use rkyv::{Archive, Serialize};
 
 use super::replica::FailureShare;
-use super::{DecodeError, EncodeError, serialize_into_frame, validate_archived};
-use crate::frame::{FrameBuf, Unsealed};
+use super::{Message, PacketType};
 use crate::ids::Actor;
 
 /// The results of a member's tests of its path. The receiver does not reply.
@@ -19,6 +18,10 @@ pub struct EvidencePacket {
     pub counts: [FailureShare; 2],
 }
 
+impl Message for EvidencePacket {
+    const TYPE: PacketType = PacketType::Evidence;
+}
+
 impl EvidencePacket {
     /// Creates the packet of the member `from`.
     #[must_use]
@@ -29,32 +32,13 @@ impl EvidencePacket {
             counts,
         }
     }
-
-    /// Writes the packet into `frame`, like [`encode`](super::encode).
-    ///
-    /// # Errors
-    /// Fails if the sealed frame would be larger than `max_bytes`.
-    pub fn encode<'a>(
-        &self,
-        max_bytes: usize,
-        frame: &'a mut FrameBuf,
-    ) -> Result<Unsealed<'a>, EncodeError> {
-        serialize_into_frame(self, max_bytes, frame)
-    }
-
-    /// Validates `body` and returns the packet in it, like [`decode`](super::decode).
-    ///
-    /// # Errors
-    /// Fails if `body` is not aligned or is not a packet of this type.
-    pub fn access(body: &[u8]) -> Result<&ArchivedEvidencePacket, DecodeError> {
-        validate_archived(body)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::NodeId;
+    use crate::frame::FrameBuf;
 
     #[test]
     fn the_counts_are_read_whatever_the_reserved_bytes_hold() {
@@ -73,7 +57,7 @@ mod tests {
         let reserved = &mut body.as_mut_slice()[24..104];
         assert_eq!(reserved, [0; 80]);
         reserved.fill(0xff);
-        let read = EvidencePacket::access(body.as_slice()).unwrap();
+        let read = EvidencePacket::decode(body.as_slice()).unwrap();
         assert_eq!(Actor::from(&read.from), from);
         assert_eq!(read.counts[0].probed, 9);
     }

@@ -23,7 +23,7 @@ use rkyv::util::AlignedVec;
 use rkyv::validation::Validator;
 use rkyv::validation::archive::ArchiveValidator;
 use rkyv::with::AsBox;
-use rkyv::{Archive, Portable, Serialize};
+use rkyv::{Archive, Serialize};
 
 use crate::frame::{self, FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, Unsealed};
 use crate::ids::Actor;
@@ -116,38 +116,6 @@ pub enum EncodeError {
     Serializer,
 }
 
-/// Serializes `packet` into `frame`, where it can then be [sealed](Unsealed::seal). Does not
-/// allocate if the buffer has already held a packet of this size.
-///
-/// # Errors
-/// Fails if the sealed frame would be larger than `max_bytes`.
-pub fn encode<'a>(
-    packet: &Packet,
-    max_bytes: usize,
-    frame: &'a mut FrameBuf,
-) -> Result<Unsealed<'a>, EncodeError> {
-    serialize_into_frame(packet, max_bytes, frame)
-}
-
-fn serialize_into_frame<'a, T>(
-    packet: &T,
-    max_bytes: usize,
-    frame: &'a mut FrameBuf,
-) -> Result<Unsealed<'a>, EncodeError>
-where
-    T: for<'s> Serialize<HighSerializer<AlignedVec<BUFFER_ALIGN>, ArenaHandle<'s>, Failure>>,
-{
-    frame.reset_with_header_space();
-    let buffer = core::mem::take(&mut frame.0);
-    frame.0 =
-        high::to_bytes_in::<_, Failure>(packet, buffer).map_err(|_| EncodeError::Serializer)?;
-    let bytes = frame.0.len() + OVERHEAD_BYTES - HEADER_BYTES;
-    if bytes > max_bytes {
-        return Err(EncodeError::TooLarge { bytes, max_bytes });
-    }
-    Ok(Unsealed::from_filled_buffer(frame))
-}
-
 /// An error from decoding the body of an authenticated frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -159,27 +127,55 @@ pub enum DecodeError {
     Malformed,
 }
 
-/// Validates `body` and returns the archived packet in it, without copying or allocating.
-///
-/// Validation ensures that every pointer stays within the body, that no two objects overlap and
-/// that nesting does not exceed [`MESSAGE_DEPTH`]. The work is therefore linear in the body's
-/// length.
-///
-/// # Errors
-/// Fails if `body` is not aligned or is not a valid packet.
-pub fn decode(body: &[u8]) -> Result<&ArchivedPacket, DecodeError> {
-    validate_archived(body)
+/// A packet of one [`PacketType`], which is the whole body of a frame.
+pub trait Message:
+    Archive<Archived: for<'v> CheckBytes<Strategy<Validator<ArchiveValidator<'v>, ()>, Failure>>>
+    + for<'s> Serialize<HighSerializer<AlignedVec<BUFFER_ALIGN>, ArenaHandle<'s>, Failure>>
+    + Sized
+{
+    /// The type that the frame's header names.
+    const TYPE: PacketType;
+
+    /// Serializes the packet into `frame`, where it can then be [sealed](Unsealed::seal). Does not
+    /// allocate if the buffer has already held a packet of this size.
+    ///
+    /// # Errors
+    /// Fails if the sealed frame would be larger than `max_bytes`.
+    fn encode<'a>(
+        &self,
+        max_bytes: usize,
+        frame: &'a mut FrameBuf,
+    ) -> Result<Unsealed<'a>, EncodeError> {
+        frame.reset_with_header_space();
+        let buffer = core::mem::take(&mut frame.0);
+        frame.0 =
+            high::to_bytes_in::<_, Failure>(self, buffer).map_err(|_| EncodeError::Serializer)?;
+        let bytes = frame.0.len() + OVERHEAD_BYTES - HEADER_BYTES;
+        if bytes > max_bytes {
+            return Err(EncodeError::TooLarge { bytes, max_bytes });
+        }
+        Ok(Unsealed::from_filled_buffer(frame))
+    }
+
+    /// Validates `body` and returns the archived packet in it, without copying or allocating.
+    ///
+    /// Validation ensures that every pointer stays within the body, that no two objects overlap and
+    /// that nesting does not exceed [`MESSAGE_DEPTH`]. The work is therefore linear in the body's
+    /// length.
+    ///
+    /// # Errors
+    /// Fails if `body` is not aligned or is not a valid packet of this type.
+    fn decode(body: &[u8]) -> Result<&Self::Archived, DecodeError> {
+        if body.as_ptr().align_offset(BUFFER_ALIGN) != 0 {
+            return Err(DecodeError::Unaligned);
+        }
+        let depth = const { NonZeroUsize::new(MESSAGE_DEPTH) };
+        let archive = ArchiveValidator::with_max_depth(body, depth);
+        access_with_context::<_, _, Failure>(body, &mut Validator::new(archive, ()))
+            .map_err(|_| DecodeError::Malformed)
+    }
 }
 
-fn validate_archived<T>(body: &[u8]) -> Result<&T, DecodeError>
-where
-    T: Portable + for<'v> CheckBytes<Strategy<Validator<ArchiveValidator<'v>, ()>, Failure>>,
-{
-    if body.as_ptr().align_offset(BUFFER_ALIGN) != 0 {
-        return Err(DecodeError::Unaligned);
-    }
-    let depth = const { NonZeroUsize::new(MESSAGE_DEPTH) };
-    let archive = ArchiveValidator::with_max_depth(body, depth);
-    access_with_context::<T, _, Failure>(body, &mut Validator::new(archive, ()))
-        .map_err(|_| DecodeError::Malformed)
+impl Message for Packet {
+    const TYPE: PacketType = PacketType::Base;
 }

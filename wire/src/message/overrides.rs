@@ -1,10 +1,12 @@
 //! The messages that replicate operators' overrides, including a freeze of the POP and evictions of
-//! members. An override is called a [`Override`] in this module.
+//! members.
 
 #![allow(
     missing_docs,
     reason = "rkyv's derive leaves the fields of an enum's resolver without docs; all that is written here has some"
 )]
+
+use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -62,12 +64,25 @@ pub struct Override {
     #[doc(alias = "reason")]
     pub why: String,
     /// The names of the targets, which are usually origins. An empty name denotes the POP itself,
-    /// and a name that starts with [`MEMBER_MARK`] denotes a member.
+    /// and a [`member_key`] denotes a member.
     pub names: Vec<String>,
 }
 
 /// The prefix that marks an override's target as a member. No origin name contains this character.
-pub const MEMBER_MARK: char = '\u{1}';
+const MEMBER_MARK: char = '\u{1}';
+
+/// Returns the target name for overrides that apply to the member called `name`.
+#[must_use]
+pub fn member_key(name: &str) -> Arc<str> {
+    format!("{MEMBER_MARK}{name}").into()
+}
+
+/// Returns the member name that the target name `key` contains, or `None` if `key` does not
+/// refer to a member.
+#[must_use]
+pub fn member_name_from_key(key: &str) -> Option<&str> {
+    key.strip_prefix(MEMBER_MARK)
+}
 
 /// An operation that an operator can apply to an origin, a member or the POP. The numeric values
 /// are part of the wire format and must never change.

@@ -5,6 +5,8 @@
     reason = "rkyv's derive leaves the fields of an enum's resolver without docs; all that is written here has some"
 )]
 
+use core::time::Duration;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cause::Cause;
@@ -192,9 +194,42 @@ pub struct ProbeRequest {
     pub request_id: u64,
     /// The check to probe.
     pub check: CheckId,
-    /// The time for which the requester will still wait for the reply, in milliseconds. If the highest
-    /// bit is set, the voter replies Fail when its probe exceeds the time in the other bits.
-    pub wait_ms: u32,
+    /// The [wait](Self::wait) in milliseconds, with [`PROMPT`] in its highest bit.
+    wait_ms: u32,
+}
+
+/// The bit of a request's `wait_ms` that requests a prompt vote.
+const PROMPT: u32 = 1 << 31;
+
+impl ProbeRequest {
+    /// Creates a request whose sender waits for `wait`, which is limited to about 24 days.
+    #[must_use]
+    pub fn new(request_id: u64, check: CheckId, wait: Duration) -> Self {
+        Self {
+            request_id,
+            check,
+            wait_ms: wait.as_millis().min((PROMPT - 1).into()) as u32,
+        }
+    }
+
+    /// Returns this request as one for a [prompt](Self::is_prompt) vote.
+    #[must_use]
+    pub const fn into_prompt(mut self) -> Self {
+        self.wait_ms |= PROMPT;
+        self
+    }
+
+    /// Returns the time for which the requester will still wait for the reply.
+    #[must_use]
+    pub fn wait(&self) -> Duration {
+        Duration::from_millis((self.wait_ms & !PROMPT).into())
+    }
+
+    /// Returns whether the voter replies Fail as soon as its probe exceeds the [wait](Self::wait).
+    #[must_use]
+    pub const fn is_prompt(&self) -> bool {
+        self.wait_ms & PROMPT != 0
+    }
 }
 
 /// One member's second opinion on a check, in a [`Replica::Opinion`].
@@ -288,6 +323,32 @@ pub struct Slot {
     pub value: Value,
 }
 
+impl Slot {
+    /// Returns whether the author wants the POP to avoid the origin, although its verdict is Up.
+    #[must_use]
+    pub fn is_avoided(&self) -> bool {
+        self.value.verdict == Verdict::Up && self.value.dissented == AVOIDED
+    }
+
+    /// Returns whether the author has marked its verdict as not current, because its probes have not
+    /// confirmed it.
+    #[must_use]
+    pub fn is_marked_not_current(&self) -> bool {
+        self.hold == Hold::Live && self.value.contrary > 0
+    }
+
+    /// Returns the number of outcomes against the verdict that the author has passed on to its
+    /// successor, which is 0 while the author probes the check.
+    #[must_use]
+    pub const fn handed_over_contrary(&self) -> u8 {
+        if self.hold.is_released() {
+            self.value.contrary
+        } else {
+            0
+        }
+    }
+}
+
 /// Whether the author of a [`Slot`] is probing the check, or why it has stopped.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize,
@@ -324,13 +385,13 @@ pub struct Value {
     /// The code of the [`crate::Reason`] or [`crate::Unmeasured`] that explains the verdict.
     pub reason: Cause,
     /// The number of probe outcomes so far that contradict the verdict. It is set when the
-    /// author hands the check over to another member gracefully. In a live slot, a value other
-    /// than 0 marks the verdict as not current.
+    /// author hands the check over to another member gracefully. A live slot
+    /// stores [another flag](Slot::is_marked_not_current) here.
     pub contrary: u8,
     /// The number of second opinions that confirmed the failure.
     pub agreed: u8,
-    /// The number of second opinions that contradicted the failure. With the verdict Up, the value 128
-    /// flags the origin as avoided.
+    /// The number of second opinions that contradicted the failure. No vote precedes an Up, so
+    /// that verdict stores [another flag](Slot::is_avoided) here.
     pub dissented: u8,
     /// The latency of the probe that produced this slot, in microseconds.
     pub latency_us: u32,
@@ -341,4 +402,77 @@ pub struct Value {
     /// the member that first confirmed the verdict. After the author has stopped, it is the member
     /// that takes over. If there is no such member, it is the author.
     pub confirmed_by: NodeId,
+}
+
+/// The value of `dissented` that flags an Up verdict as avoided.
+const AVOIDED: u8 = 0x80;
+
+impl Value {
+    /// Returns this Up verdict with the flag that [`Slot::is_avoided`] reads.
+    #[must_use]
+    pub const fn with_avoided(mut self, is_avoided: bool) -> Self {
+        self.dissented = if is_avoided { AVOIDED } else { 0 };
+        self
+    }
+
+    /// Returns this value of a live slot with the flag that [`Slot::is_marked_not_current`] reads.
+    #[must_use]
+    pub const fn with_not_current_mark(mut self, is_marked: bool) -> Self {
+        self.contrary = if is_marked { 1 } else { 0 };
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_stores_its_flags_in_dissented_and_contrary() {
+        let plain = Value {
+            verdict: Verdict::Up,
+            reason: Cause::PASSED,
+            contrary: 0,
+            agreed: 0,
+            dissented: 0,
+            latency_us: 1,
+            since_ms: 2,
+            confirmed_by: NodeId(3),
+        };
+        for (is_avoided, is_marked, dissented, contrary) in [
+            (false, false, 0, 0),
+            (true, false, 0x80, 0),
+            (false, true, 0, 1),
+        ] {
+            let value = plain
+                .with_avoided(is_avoided)
+                .with_not_current_mark(is_marked);
+            assert_eq!((value.dissented, value.contrary), (dissented, contrary));
+            let mut slot = Slot {
+                check: CheckId([4; 16]),
+                seq: 5,
+                term: 6,
+                priority: 7,
+                hold: Hold::Live,
+                value,
+            };
+            assert_eq!(slot.is_avoided(), is_avoided);
+            assert_eq!(slot.is_marked_not_current(), is_marked);
+            assert_eq!(slot.handed_over_contrary(), 0);
+            (slot.hold, slot.value.verdict) = (Hold::Released, Verdict::Down);
+            assert!(!slot.is_avoided() && !slot.is_marked_not_current());
+            assert_eq!(slot.handed_over_contrary(), contrary);
+        }
+    }
+
+    #[test]
+    fn only_a_prompt_request_sets_the_highest_bit_of_its_wait() {
+        let request = |wait| ProbeRequest::new(1, CheckId([2; 16]), wait);
+        let limit = Duration::from_millis(0x123);
+        let prompt = request(limit).into_prompt();
+        assert_eq!(prompt.wait_ms, 0x8000_0123);
+        assert!(prompt.is_prompt() && prompt.wait() == limit);
+        assert_eq!(request(Duration::MAX).wait_ms, 0x7fff_ffff);
+        assert!(!request(Duration::MAX).is_prompt());
+    }
 }

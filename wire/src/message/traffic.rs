@@ -2,9 +2,9 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{DecodeError, EncodeError, serialize_into_frame, validate_archived};
+use super::{Message, PacketType};
 use crate::Finding;
-use crate::frame::{FrameBuf, OVERHEAD_BYTES, Unsealed};
+use crate::frame::OVERHEAD_BYTES;
 use crate::ids::{Actor, CheckId};
 use crate::limits::BUFFER_ALIGN;
 
@@ -93,6 +93,10 @@ pub struct RateSum {
     pub members: u32,
 }
 
+impl Message for TrafficPacket {
+    const TYPE: PacketType = PacketType::Traffic;
+}
+
 impl TrafficPacket {
     /// Creates a packet of the member `from`.
     #[must_use]
@@ -106,31 +110,12 @@ impl TrafficPacket {
         let fixed = OVERHEAD_BYTES + size_of::<ArchivedTrafficPacket>() + BUFFER_ALIGN;
         max_bytes.saturating_sub(fixed) / size_of::<T::Archived>()
     }
-
-    /// Writes the packet into `frame`, like [`encode`](super::encode).
-    ///
-    /// # Errors
-    /// Fails if the sealed frame would be larger than `max_bytes`.
-    pub fn encode<'a>(
-        &self,
-        max_bytes: usize,
-        frame: &'a mut FrameBuf,
-    ) -> Result<Unsealed<'a>, EncodeError> {
-        serialize_into_frame(self, max_bytes, frame)
-    }
-
-    /// Validates `body` and returns the packet in it, like [`decode`](super::decode).
-    ///
-    /// # Errors
-    /// Fails if `body` is not aligned or is not a packet of this type.
-    pub fn access(body: &[u8]) -> Result<&ArchivedTrafficPacket, DecodeError> {
-        validate_archived(body)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::FrameBuf;
     use crate::{NodeId, Severity};
 
     #[test]
@@ -154,7 +139,7 @@ mod tests {
                 let mut frame = FrameBuf::new();
                 let bytes =
                     FrameBuf::from_slice(packet.encode(max_bytes, &mut frame).unwrap().body());
-                let read = TrafficPacket::access(bytes.as_slice()).unwrap();
+                let read = TrafficPacket::decode(bytes.as_slice()).unwrap();
                 assert_eq!(
                     rkyv::deserialize::<TrafficPacket, rkyv::rancor::Failure>(read),
                     Ok(packet)

@@ -12,9 +12,7 @@ use watchfire_wire::message::replica::{Claim, Delta, Hold, Replica, Slot, Value}
 use watchfire_wire::message::swim::{
     ArchivedMemberState, MemberState, Profile, Rumor, Swim, rumor_bytes,
 };
-use watchfire_wire::message::{
-    ArchivedBody, Body, EncodeError, PACKET_BYTES, Packet, decode, encode,
-};
+use watchfire_wire::message::{ArchivedBody, Body, EncodeError, Message, PACKET_BYTES, Packet};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 fn sample_actor(n: u64) -> Actor {
@@ -145,7 +143,9 @@ fn sample_key() -> Key {
 
 fn encode_and_seal(packet: &Packet, by: Seal<'_>) -> FrameBuf {
     let mut frame = FrameBuf::new();
-    let body = encode(packet, DATAGRAM_READ_BYTES, &mut frame).expect("it fits");
+    let body = packet
+        .encode(DATAGRAM_READ_BYTES, &mut frame)
+        .expect("it fits");
     body.seal(1, by, &[1; 24]);
     frame
 }
@@ -154,7 +154,7 @@ fn encode_and_seal(packet: &Packet, by: Seal<'_>) -> FrameBuf {
 /// valid packet.
 fn is_valid_frame(bytes: &mut [u8], by: Seal<'_>) -> bool {
     match frame::decrypt(bytes, by) {
-        Ok(body) => decode(body).is_ok(),
+        Ok(body) => Packet::decode(body).is_ok(),
         Err(_) => false,
     }
 }
@@ -166,7 +166,7 @@ fn an_encoded_packet_is_read_in_place() {
     let packet = &sample_packets()[1];
     let mut frame = encode_and_seal(packet, by);
     let body = frame::decrypt(frame.as_mut_slice(), by).expect("our own frame");
-    let read = decode(body).expect("our own packet");
+    let read = Packet::decode(body).expect("our own packet");
     assert_eq!(Actor::from(&read.from), packet.from);
     let ArchivedBody::Swim(_) = &read.body else {
         panic!("expected a membership message")
@@ -231,7 +231,9 @@ fn the_size_of_rumors_is_never_underestimated() {
 fn a_packet_that_does_not_fit_is_refused() {
     let mut packet = sample_packets().remove(0);
     packet.rumors = vec![alive_rumor("n"); 40];
-    let error = encode(&packet, DATAGRAM_BYTES, &mut FrameBuf::new()).unwrap_err();
+    let error = packet
+        .encode(DATAGRAM_BYTES, &mut FrameBuf::new())
+        .unwrap_err();
     let EncodeError::TooLarge { bytes, max_bytes } = error else {
         panic!("{error}")
     };
@@ -257,7 +259,7 @@ fn reading_and_refusing_allocate_nothing() {
                 is_valid_frame(read.as_mut_slice(), by),
                 is_valid_frame(foreign.as_mut_slice(), Seal::Keyed(KEY_ID, &theirs)),
                 is_valid_frame(cut.as_mut_slice(), by),
-                decode(&broken.as_slice()[frame::HEADER_BYTES..end]).is_ok(),
+                Packet::decode(&broken.as_slice()[frame::HEADER_BYTES..end]).is_ok(),
             ];
         });
         assert_eq!(results, [true, false, false, false]);
@@ -270,11 +272,11 @@ fn encoding_into_a_used_buffer_allocates_nothing() {
     let packets = sample_packets();
     let mut frame = FrameBuf::new();
     for packet in &packets {
-        let _ = encode(packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
+        let _ = packet.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
     }
     let info = allocation_counter::measure(|| {
         for packet in &packets {
-            let _ = encode(packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
+            let _ = packet.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
         }
     });
     assert_eq!(info.count_total, 0);
@@ -306,7 +308,9 @@ fn mutated_body() -> impl Strategy<Value = Vec<u8>> {
 /// Decodes `body` and reads the fields of its rumors, as a receiver would. Returns a sum of the
 /// values read, or 0 if the body is invalid.
 fn read_rumor_fields(body: &[u8]) -> usize {
-    let Ok(packet) = decode(body) else { return 0 };
+    let Ok(packet) = Packet::decode(body) else {
+        return 0;
+    };
     let mut seen = 1;
     for rumor in packet.rumors.iter() {
         seen += Actor::from(&rumor.about).epoch as usize & 1;
@@ -363,5 +367,5 @@ proptest! {
 
 #[test]
 fn an_empty_body_is_rejected() {
-    assert!(decode(&[]).is_err());
+    assert!(Packet::decode(&[]).is_err());
 }

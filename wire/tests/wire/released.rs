@@ -11,13 +11,14 @@
 #![allow(clippy::too_many_lines, reason = "one function lists every message")]
 
 use core::net::SocketAddr;
+use std::time::Duration;
 
 use watchfire_wire::frame::{FrameBuf, Seal};
 use watchfire_wire::keys::KeyRing;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate, RecentHead, Route};
 use watchfire_wire::message::evidence::EvidencePacket;
-use watchfire_wire::message::overrides::{MEMBER_MARK, Op, Override, OverridesBody};
+use watchfire_wire::message::overrides::{Op, Override, OverridesBody, member_key};
 use watchfire_wire::message::replica::{
     Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeRequest, ProbeSummary,
     Replica, Slot, Value,
@@ -26,9 +27,8 @@ use watchfire_wire::message::swim::{MemberState, Profile, Rumor, Swim};
 use watchfire_wire::message::traffic::{
     CheckReport, KnownBackground, RateSum, Traffic, TrafficPacket,
 };
-use watchfire_wire::message::{Body, Packet, PacketType, encode};
-use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict, Vote};
-use watchfire_wire::{Finding, Severity};
+use watchfire_wire::message::{Body, Message, Packet, PacketType};
+use watchfire_wire::{Actor, Cause, CheckId, Finding, NodeId, Severity, Verdict, Vote};
 
 const RECORD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released.txt");
 
@@ -138,11 +138,7 @@ fn sample_replica_messages() -> Vec<Replica> {
         node: NodeId(1),
         epoch: 2,
     }];
-    let question = ProbeRequest {
-        request_id: ask,
-        check: CHECK,
-        wait_ms: 4,
-    };
+    let question = ProbeRequest::new(ask, CHECK, Duration::from_millis(4));
     vec![
         Replica::Pull {
             pull,
@@ -316,7 +312,7 @@ fn encode_all_samples() -> Vec<String> {
             body,
         };
         let mut frame = FrameBuf::new();
-        let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
+        let body = packet.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
         format_line(
             name,
             body.seal(PacketType::Base.code(), Seal::Checksum, &[1; 24]),
@@ -415,7 +411,7 @@ fn encode_remaining_samples() -> Vec<String> {
         until_ms: 0,
         who: String::new(),
         why: String::new(),
-        names: vec![format!("{MEMBER_MARK}edge-2")],
+        names: vec![member_key("edge-2").to_string()],
     };
     let keys = KeyRing::parse(&format!("3 {}", "0a".repeat(32))).expect("a key");
     let (id, key) = keys.primary();
@@ -441,7 +437,7 @@ fn encode_remaining_samples() -> Vec<String> {
         ),
     ] {
         let packet = Packet { from, body, rumors };
-        let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
+        let body = packet.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
         lines.push(format_line(
             name,
             body.seal(PacketType::Base.code(), seal, &[1; 24]),

@@ -2,8 +2,8 @@
 
 use watchfire_wire::keys::{Key, RingError};
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::Body;
 use watchfire_wire::message::swim::Swim;
+use watchfire_wire::message::{Body, PacketType};
 use watchfire_wire::{Actor, NodeId};
 
 use super::*;
@@ -107,7 +107,8 @@ fn a_replayed_datagram_is_rejected() {
     let frames: Vec<_> = (0..3).map(|_| seal_sample_packet(&mut one)).collect();
     let open = |two: &mut Gate, at: usize, from| {
         let mut copy = FrameBuf::from_slice(frames[at].as_slice());
-        two.open_datagram(from, copy.as_mut_slice()).map(drop)
+        two.open_datagram::<Packet>(from, copy.as_mut_slice())
+            .map(drop)
     };
     assert_eq!(open(&mut two, 1, known_addr), Ok(()));
     two.confirm_sender_addr(known_addr);
@@ -128,11 +129,14 @@ fn a_replayed_datagram_is_rejected() {
     let mut forged = FrameBuf::from_slice(frames[0].as_slice());
     forged.as_mut_slice()[24..32].fill(0xff);
     let refused = two
-        .open_datagram(known_addr, forged.as_mut_slice())
+        .open_datagram::<Packet>(known_addr, forged.as_mut_slice())
         .map(drop);
     assert_eq!(refused, Err(FrameRefused::Forged));
     let mut next = seal_sample_packet(&mut one);
-    assert!(two.open_datagram(known_addr, next.as_mut_slice()).is_ok());
+    assert!(
+        two.open_datagram::<Packet>(known_addr, next.as_mut_slice())
+            .is_ok()
+    );
     assert_eq!(two.counters().replayed, 6);
 }
 
@@ -200,4 +204,19 @@ fn a_rotation_in_three_steps_never_shuts_a_node_out() {
         one.counters().refused_total() + two.counters().refused_total(),
         0
     );
+}
+
+impl GateCounters {
+    /// Returns the total number of rejected frames, for all reasons.
+    const fn refused_total(&self) -> u64 {
+        self.short
+            + self.not_ours
+            + self.protocol
+            + self.unknown_key
+            + self.unsealed
+            + self.forged
+            + self.malformed
+            + self.unaligned
+            + self.replayed
+    }
 }

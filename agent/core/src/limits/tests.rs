@@ -1,10 +1,9 @@
-use watchfire_wire::Vote;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::replica::{
     Claim, Cover, Delta, Floor, Head, Opinion, ProbeRequest, Replica,
 };
 use watchfire_wire::message::{Body, Packet};
-use watchfire_wire::{Actor, CheckId, NodeId};
+use watchfire_wire::{Actor, CheckId, NodeId, Vote};
 
 use super::*;
 use crate::fixtures::up_slot;
@@ -31,11 +30,7 @@ fn the_largest_messages_fit_in_their_datagrams() {
             seq: 1,
             digest: 2,
         };
-        let question = ProbeRequest {
-            request_id: 1,
-            check,
-            wait_ms: 1,
-        };
+        let question = ProbeRequest::new(1, check, Duration::from_millis(1));
         let opinion = Opinion {
             request_id: 1,
             check,

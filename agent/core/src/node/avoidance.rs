@@ -45,11 +45,6 @@ impl Node {
         &self.ownership.avoided.all
     }
 
-    /// Removes and returns a check that has entered or left the [avoided ones](Self::avoided_checks).
-    pub(crate) fn poll_avoidance_change(&mut self) -> Option<CheckId> {
-        self.ownership.avoided.changed.pop_first()
-    }
-
     /// Returns whether no recent test has found a fault in the path, for IPv4 and for IPv6.
     #[must_use]
     pub fn sound_paths(&self, now: Time) -> [bool; 2] {

@@ -27,12 +27,6 @@ impl BlockedMember {
         member_name_from_key(&self.key).unwrap_or_default()
     }
 
-    /// Returns the override that removed the member.
-    #[must_use]
-    pub(crate) const fn decision(&self) -> &Arc<Override> {
-        &self.decision
-    }
-
     /// Returns `true` if the member is evicted until the override expires or is cancelled, and
     /// `false` if it is only blocked briefly by `forget`.
     #[must_use]

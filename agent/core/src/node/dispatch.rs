@@ -10,7 +10,7 @@ use super::evict::BlockChange;
 use super::outbound::MessageSender;
 use super::startup::StartupFacts;
 use super::{Node, Phase};
-use crate::io::{Event, Output};
+use crate::io::{Action, Event, Output};
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::ownership::{Candidacy, Ctx, Load, Ownership};
@@ -372,12 +372,12 @@ impl Node {
             }
             swim::Output::EpochNeeded(epoch) => self.switch_to_higher_epoch(now, epoch),
             swim::Output::Conflict { addr, actor } => {
-                self.out.push_back(Output::Conflict { addr, actor });
+                self.out.push_back(Action::Conflict { addr, actor }.into());
             }
             swim::Output::Departed => {
                 if self.phase == Phase::Leaving {
                     self.phase = Phase::Gone;
-                    self.out.push_back(Output::Left);
+                    self.out.push_back(Action::Left.into());
                 }
             }
         }
@@ -398,10 +398,13 @@ impl Node {
             ReplicaOutput::BulkConnect { conn, to, hello } => {
                 let me = self.own.actor;
                 if let Some(hello) = self.transport.seal_bulk_frame(now, me, hello) {
-                    self.out.push_back(Output::BulkConnect { conn, to, hello });
+                    self.out
+                        .push_back(Action::BulkConnect { conn, to, hello }.into());
                 }
             }
-            ReplicaOutput::BulkClose { conn } => self.out.push_back(Output::BulkClose { conn }),
+            ReplicaOutput::BulkClose { conn } => {
+                self.out.push_back(Action::BulkClose { conn }.into())
+            }
             ReplicaOutput::EpochNeeded(epoch) => self.switch_to_higher_epoch(now, epoch),
             ReplicaOutput::Implausible(actor, what) => {
                 let event = Event::Implausible(actor, what);
@@ -435,7 +438,7 @@ impl Node {
         self.collector.on_own_instance_replaced(now, old);
         self.own_seq = 0;
         self.counters.epochs_taken += 1;
-        self.out.push_back(Output::PersistEpoch(me.epoch));
+        self.out.push_back(Action::PersistEpoch(me.epoch).into());
         self.out
             .push_back(Output::Event(Event::EpochTaken(me.epoch)));
         let view = candidacy_of(&self.own);

@@ -3,10 +3,10 @@
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::batch::{ArchivedBatchPacket, BatchPacket};
+use watchfire_wire::message::batch::BatchPacket;
 use watchfire_wire::message::replica::{ArchivedReplica, Opinion, ProbeRequest, ProbeSummary};
-use watchfire_wire::message::{ArchivedBody, ArchivedPacket, PacketType};
-use watchfire_wire::{Actor, CheckId, Time};
+use watchfire_wire::message::{ArchivedBody, ArchivedPacket};
+use watchfire_wire::{Actor, CheckId, ProbePurpose, Time};
 
 use super::Node;
 use super::evict::extract_own_evictions;
@@ -106,11 +106,12 @@ impl Node {
                 if let Ok(question) = rkyv::deserialize::<ProbeRequest, Failure>(question) {
                     let check = question.check;
                     let able = self.prober_healthy && self.ownership.checks().can_probe(check);
-                    if let Some(request_id) = self
+                    if let Some(id) = self
                         .queries
                         .on_request_received(now, peer.actor, question, able)
                     {
-                        self.out.push_back(Output::ProbeOnce { check, request_id });
+                        let tag = ProbePurpose::Query.tag(id);
+                        self.out.push_back(Output::ProbeOnce { check, tag });
                     }
                 }
             }
@@ -155,9 +156,9 @@ impl Node {
 
     /// Handles a datagram of the type [`PacketType::Batch`].
     pub(super) fn handle_batch_datagram(&mut self, now: Time, from: SocketAddr, bytes: &mut [u8]) {
-        let access: fn(&[u8]) -> Result<&ArchivedBatchPacket, _> = BatchPacket::access;
-        let kind = (PacketType::Batch, access);
-        let opened = (self.transport).open_datagram_as(now, (from, bytes), kind, &mut self.out);
+        let opened = self
+            .transport
+            .open_datagram::<BatchPacket>(now, from, bytes, &mut self.out);
         if let Some(archived) = opened
             && self.accept_member_packet(Actor::from(&archived.from), from)
             && let Ok(packet) = rkyv::deserialize::<BatchPacket, Failure>(archived)

@@ -1,6 +1,6 @@
 //! Combines frame authentication, membership, replication and ownership into one state machine.
 //!
-//! [`Node::handle`] consumes an input, [`Node::poll_output`] returns the resulting actions, and
+//! [`Node::handle`] consumes an input, [`Node::poll_output`] returns the resulting outputs, and
 //! [`Node::next_timeout`] returns the time of the next timer. After every input, the caller must
 //! poll until no output is left. The same inputs and the same seed always produce the same outputs.
 
@@ -28,8 +28,8 @@ use std::collections::VecDeque;
 
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::message::swim::Profile;
-use watchfire_wire::message::{PROTOCOL_MAX, PROTOCOL_MIN, PacketType};
-use watchfire_wire::{Actor, CheckId, Finding, NodeId, Severity, Time, Unmeasured};
+use watchfire_wire::message::{PROTOCOL_MAX, PROTOCOL_MIN, Packet, PacketType};
+use watchfire_wire::{Actor, CheckId, NodeId, ProbePurpose, Time, Unmeasured};
 
 pub use self::blocked::BlockedMember;
 pub use self::config::{NodeConfig, Retention};
@@ -40,7 +40,6 @@ use self::load::LoadMeter;
 use self::retention::Collector;
 use self::startup::Startup;
 use self::transport::SealedTransport;
-use crate::budget::Budget;
 use crate::gate::{Gate, Sealing};
 use crate::io::{Action, CheckMeta, ConnId, Input, Output, Published, Report, ReportKind};
 use crate::limits;
@@ -49,7 +48,6 @@ use crate::overrides::{
     Decided, DecisionError, DecisionRequest, Overrides, PersistedOverrides, Wall,
 };
 use crate::ownership::{Ownership, OwnershipCounters, Stretch};
-use crate::probe_purpose::ProbePurpose;
 use crate::query::{PopQueries, TooManyQueries};
 use crate::replica::{self, Replicator, Store};
 use crate::reports::FailureReports;
@@ -129,7 +127,7 @@ fn initial_membership(
 }
 
 impl Node {
-    /// Creates a node that starts at `now`. Its first output is [`Output::PersistEpoch`] with the
+    /// Creates a node that starts at `now`. Its first output is [`Action::PersistEpoch`] with the
     /// epoch that it selected.
     #[must_use]
     pub fn new(mut config: NodeConfig, now: Time) -> Self {
@@ -200,7 +198,7 @@ impl Node {
             rng,
             config,
         };
-        node.out.push_back(Output::PersistEpoch(me.epoch));
+        node.out.push_back(Action::PersistEpoch(me.epoch).into());
         node.set_wall_clock(wall);
         node.publish_own_profile(now);
         node
@@ -223,9 +221,9 @@ impl Node {
                     Some(PacketType::Traffic) => self.handle_traffic_datagram(now, from, bytes),
                     // The gate counts and rejects every type but the first.
                     Some(PacketType::Base | PacketType::History) | None => {
-                        let opened = self
-                            .transport
-                            .open_datagram(now, from, bytes, &mut self.out);
+                        let opened =
+                            self.transport
+                                .open_datagram::<Packet>(now, from, bytes, &mut self.out);
                         if let Some(packet) = opened {
                             self.dispatch_datagram(now, from, packet, received_bytes);
                         }
@@ -242,24 +240,16 @@ impl Node {
                 });
             }
             Input::Report(Report {
-                kind:
-                    ReportKind::Summary {
-                        request_id,
-                        summary,
-                    },
+                kind: ReportKind::Summary { tag, summary },
                 ..
-            }) => self.queries.on_probe_finished(request_id, summary),
+            }) => self.queries.on_probe_finished(tag.id, summary),
             Input::Report(report) => {
                 self.record_probe_result(now, &report);
                 self.with_ownership(now, |ownership, ctx| {
                     ownership.on_probe_report(ctx, &report)
                 });
             }
-            Input::Failures(checks) => {
-                for &check in checks {
-                    self.report_finding(now, check, Finding::of_responses(Severity::Uncounted));
-                }
-            }
+            Input::Flush => {}
             Input::ProberHealthy(healthy) => {
                 self.prober_healthy = healthy;
                 self.publish_own_profile(now);
@@ -293,7 +283,7 @@ impl Node {
     }
 
     /// Applies an operator's override `request` and queues the resulting outputs. The caller must
-    /// write [`Output::PersistOverrides`] to disk before it replies to the operator.
+    /// write [`Action::PersistOverrides`] to disk before it replies to the operator.
     ///
     /// # Errors
     /// Returns an error if the request is invalid or not allowed on this node. Nothing is changed
@@ -327,7 +317,7 @@ impl Node {
     }
 
     /// Starts a POP-wide query, in which every live member probes `check` once and reports its
-    /// result. Returns the query's ID, under which [`Output::Queried`] delivers the results. Call
+    /// result. Returns the query's ID, under which [`Action::Queried`] delivers the results. Call
     /// [`handle`](Self::handle) next.
     ///
     /// # Errors
@@ -343,7 +333,8 @@ impl Node {
         let others = self.swim.living_ids().iter().copied();
         let (query, request_id) = self.queries.start_query(now, check, timeout, me, others)?;
         if self.ownership.checks().can_probe(check) {
-            self.out.push_back(Output::ProbeOnce { check, request_id });
+            let tag = ProbePurpose::Query.tag(request_id);
+            self.out.push_back(Output::ProbeOnce { check, tag });
         } else {
             self.queries.on_probe_finished(
                 request_id,
@@ -359,23 +350,13 @@ impl Node {
         &self.evictions
     }
 
-    /// Removes and returns the next action for the caller to perform, or `None` if there is none.
+    /// Removes and returns the next output, or `None` if there is none.
     #[inline]
-    pub fn poll_action(&mut self) -> Option<Action> {
-        match self.poll_output() {
-            Some(Output::ProbeOnce { check, request_id }) => Some(Action::Probe {
-                check,
-                purpose: ProbePurpose::of(request_id),
-                request_id,
-            }),
-            Some(output) => Some(Action::Output(output)),
-            None => self.poll_avoidance_change().map(Action::AvoidanceChanged),
-        }
-    }
-
-    /// Like [`poll_action`](Self::poll_action), but returns only the released kinds of action.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.out.pop_front()
+        self.out.pop_front().or_else(|| {
+            let check = self.ownership.avoided.changed.pop_first()?;
+            Some(Output::AvoidanceChanged(check))
+        })
     }
 
     /// Iterates over the queued outputs without removing them, in the order of
@@ -418,12 +399,6 @@ impl Node {
     #[must_use]
     pub const fn keys(&self) -> &Sealing {
         self.transport.gate.keys()
-    }
-
-    /// Returns the send budget, which rate-limits gossip traffic and counts withheld datagrams.
-    #[must_use]
-    pub(crate) const fn budget(&self) -> &Budget {
-        &self.transport.budget
     }
 
     /// Returns whether frames of a replication reply are queued for the TCP connection `conn`.

@@ -12,7 +12,7 @@ use watchfire_wire::{Actor, NodeId, Time};
 
 use super::transport::{Datagram, SealedTransport};
 use crate::budget::Class;
-use crate::io::Output;
+use crate::io::{Action, Output};
 use crate::limits;
 use crate::ownership::Ownership;
 use crate::query::PopQueries;
@@ -118,10 +118,13 @@ impl MessageSender<'_> {
             self.send_to_live_member(node, Class::Opinion, Replica::Query { question });
         }
         for (query, said) in queries.take_finished(self.now) {
-            self.out.push_back(Output::Queried {
-                query,
-                results: said,
-            });
+            self.out.push_back(
+                Action::Queried {
+                    query,
+                    results: said,
+                }
+                .into(),
+            );
         }
     }
 
@@ -166,10 +169,10 @@ impl MessageSender<'_> {
                 return;
             };
             if let Some(bytes) = self.transport.seal_bulk_frame(self.now, self.me, body) {
-                self.out.push_back(Output::BulkSend { conn, bytes });
+                self.out.push_back(Action::BulkSend { conn, bytes }.into());
             }
             if last {
-                self.out.push_back(Output::BulkClose { conn });
+                self.out.push_back(Action::BulkClose { conn }.into());
             }
         }
     }

@@ -3,8 +3,7 @@
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::PacketType;
-use watchfire_wire::message::evidence::{ArchivedEvidencePacket, EvidencePacket};
+use watchfire_wire::message::evidence::EvidencePacket;
 use watchfire_wire::message::replica::FailureShare;
 use watchfire_wire::{Actor, CheckId, Time};
 
@@ -96,9 +95,9 @@ impl Node {
         from: SocketAddr,
         bytes: &mut [u8],
     ) {
-        let access: fn(&[u8]) -> Result<&ArchivedEvidencePacket, _> = EvidencePacket::access;
-        let kind = (PacketType::Evidence, access);
-        let opened = (self.transport).open_datagram_as(now, (from, bytes), kind, &mut self.out);
+        let opened =
+            self.transport
+                .open_datagram::<EvidencePacket>(now, from, bytes, &mut self.out);
         let Some(packet) = opened else { return };
         let sender = Actor::from(&packet.from);
         if self.accept_member_packet(sender, from)

@@ -3,10 +3,7 @@
 use core::net::SocketAddr;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::PacketType;
-use watchfire_wire::message::traffic::{
-    ArchivedTrafficPacket, CheckReport, KnownBackground, Traffic, TrafficPacket,
-};
+use watchfire_wire::message::traffic::{CheckReport, KnownBackground, Traffic, TrafficPacket};
 use watchfire_wire::{Actor, CheckId, Finding, NodeId, Reason, Severity, Time, Verdict};
 
 use super::Node;
@@ -120,13 +117,9 @@ impl Node {
         from: SocketAddr,
         bytes: &mut [u8],
     ) {
-        let access: fn(&[u8]) -> Result<&ArchivedTrafficPacket, _> = TrafficPacket::access;
-        let opened = self.transport.open_datagram_as(
-            now,
-            (from, bytes),
-            (PacketType::Traffic, access),
-            &mut self.out,
-        );
+        let opened = self
+            .transport
+            .open_datagram::<TrafficPacket>(now, from, bytes, &mut self.out);
         let Some(Ok(packet)) = opened.map(rkyv::deserialize::<TrafficPacket, Failure>) else {
             return;
         };
@@ -145,7 +138,6 @@ impl Node {
             Traffic::ProbeRates(partial, total) => {
                 self.handle_probe_rates(now, packet.from.node, partial, total)
             }
-            _ => {}
         }
     }
 

@@ -3,24 +3,20 @@
 use core::net::SocketAddr;
 use std::collections::VecDeque;
 
-use watchfire_wire::frame::{FrameBuf, Unsealed};
 use watchfire_wire::message::batch::BatchPacket;
 use watchfire_wire::message::evidence::EvidencePacket;
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::message::traffic::TrafficPacket;
-use watchfire_wire::message::{ArchivedPacket, Body, DecodeError, EncodeError, Packet, PacketType};
+use watchfire_wire::message::{ArchivedPacket, Body, Message, Packet};
 use watchfire_wire::{Actor, Time};
 
 use super::counters::TransportCounters;
 use crate::budget::{Allowance, Budget, Class};
 use crate::gate::{FrameRefused, Gate};
-use crate::io::{Event, Output};
+use crate::io::{Action, Event, Output};
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
-
-/// A function that validates the bytes of a packet.
-type Access<T> = fn(&[u8]) -> Result<&T, DecodeError>;
 
 /// Converts between gossip messages and authenticated frames, and enforces the send budget.
 #[derive(Clone, Debug)]
@@ -71,33 +67,16 @@ impl SealedTransport {
     }
 
     /// Authenticates and decrypts a datagram in place. Returns `None` if the gate rejects it.
-    pub(super) fn open_datagram<'a>(
+    pub(super) fn open_datagram<'a, P: Message>(
         &mut self,
         now: Time,
         from: SocketAddr,
         bytes: &'a mut [u8],
         out: &mut VecDeque<Output>,
-    ) -> Option<&'a ArchivedPacket> {
+    ) -> Option<&'a P::Archived> {
         self.counters.datagrams_in += 1;
         self.counters.bytes_in += bytes.len() as u64;
-        let opened = self.gate.open_datagram(from, bytes);
-        opened
-            .map_err(|refused| self.on_frame_rejected(now, refused, out))
-            .ok()
-    }
-
-    /// Opens a datagram of `packet_type`, whose body `access` reads, like
-    /// [`open_datagram`](Self::open_datagram).
-    pub(super) fn open_datagram_as<'a, T>(
-        &mut self,
-        now: Time,
-        (from, bytes): (SocketAddr, &'a mut [u8]),
-        (packet_type, access): (PacketType, Access<T>),
-        out: &mut VecDeque<Output>,
-    ) -> Option<&'a T> {
-        self.counters.datagrams_in += 1;
-        self.counters.bytes_in += bytes.len() as u64;
-        let opened = (self.gate).open_unless_replayed(from, bytes, packet_type, access);
+        let opened = self.gate.open_datagram::<P>(from, bytes);
         opened
             .map_err(|refused| self.on_frame_rejected(now, refused, out))
             .ok()
@@ -115,9 +94,7 @@ impl SealedTransport {
         if !self.remaining_budget(now).is_nearly_full() {
             return false;
         }
-        self.send(PacketType::Traffic, now, to, out, |n, it| {
-            packet.encode(n, it)
-        })
+        self.send(now, to, packet, out)
     }
 
     /// Sends `packet` with the priority of second opinions.
@@ -131,9 +108,7 @@ impl SealedTransport {
         if !self.remaining_budget(now).allows(Class::Opinion) {
             return self.budget.record_withheld(Class::Opinion);
         }
-        self.send(PacketType::Evidence, now, to, out, |n, it| {
-            packet.encode(n, it)
-        });
+        self.send(now, to, packet, out);
     }
 
     /// Sends a batch of deltas, or a submission for one, with the priority of notifications.
@@ -147,28 +122,24 @@ impl SealedTransport {
         if !self.remaining_budget(now).allows(Class::News) {
             return self.budget.record_withheld(Class::News);
         }
-        self.send(PacketType::Batch, now, to, out, |n, it| {
-            packet.encode(n, it)
-        });
+        self.send(now, to, packet, out);
     }
 
     fn send(
         &mut self,
-        packet_type: PacketType,
         now: Time,
         to: SocketAddr,
+        packet: &impl Message,
         out: &mut VecDeque<Output>,
-        encode: impl FnOnce(usize, &mut FrameBuf) -> Result<Unsealed<'_>, EncodeError>,
     ) -> bool {
-        let max_bytes = self.datagram_bytes;
-        let Ok(bytes) = self.gate.seal_as(packet_type, |it| encode(max_bytes, it)) else {
+        let Ok(bytes) = self.gate.seal(packet, self.datagram_bytes) else {
             self.counters.unsendable += 1;
             return false;
         };
         self.budget.charge_datagram(now, bytes.len());
         self.counters.datagrams_out += 1;
         self.counters.bytes_out_replica += bytes.len() as u64;
-        out.push_back(Output::Datagram { to, bytes });
+        out.push_back(Action::Datagram { to, bytes }.into());
         true
     }
 
@@ -234,7 +205,7 @@ impl SealedTransport {
             &mut self.counters.bytes_out_replica
         };
         *counter += bytes.len() as u64;
-        out.push_back(Output::Datagram { to, bytes });
+        out.push_back(Action::Datagram { to, bytes }.into());
     }
 
     /// Encrypts `body` as a frame for a TCP stream, and charges it to the bandwidth limit. Returns

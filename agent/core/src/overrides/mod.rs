@@ -22,7 +22,7 @@ use watchfire_wire::limits::{WHO_BYTES, WHY_BYTES};
 use watchfire_wire::message::overrides::{
     ArchivedOverridesBody, Override as WireOverride, OverridesBody as Body,
 };
-use watchfire_wire::{Actor, NodeId, Time};
+use watchfire_wire::{Actor, Time};
 
 pub use self::map::Map;
 pub(crate) use self::map::MergeResult;
@@ -33,7 +33,7 @@ pub use crate::decision::{
     Decided, DecisionError, DecisionId, DecisionRequest, Op, Override, POP, PersistedOverrides,
     member_key, member_name_from_key,
 };
-use crate::io::{Event, Output};
+use crate::io::{Action, Event, Output};
 use crate::limits::{
     COUNTER_AHEAD_MS, EARLY_DECISIONS, HOPS, NAMES_PER_DECISION, OVERRIDE_BUCKETS, OVERRIDE_LONGEST,
 };
@@ -163,13 +163,6 @@ impl Overrides {
     #[must_use]
     pub(crate) const fn counters(&self) -> &OverrideCounters {
         &self.counters
-    }
-
-    /// Returns whether all active overrides have been published. Overrides with an expiry time are
-    /// withheld until POP time is known.
-    #[must_use]
-    pub(crate) const fn is_fully_published(&self) -> bool {
-        self.published_all
     }
 
     /// Returns a hash of all stored overrides, or 0 if there are none.
@@ -577,20 +570,11 @@ impl Overrides {
     fn persist_overrides(&mut self, now: Time, out: &mut VecDeque<Output>) {
         self.is_dirty = false;
         self.next_persist = now + PERSIST_INTERVAL;
-        out.push_back(Output::PersistOverrides(Arc::new(self.snapshot_for_disk())));
+        out.push_back(Action::PersistOverrides(Arc::new(self.snapshot_for_disk())).into());
     }
 
     fn queue_message(&mut self, class: Class, to: SocketAddr, body: Body) {
         self.out.push(OutgoingMessage { class, to, body });
-    }
-
-    /// Returns the live member with ID `node`, if there is one.
-    #[must_use]
-    pub(crate) fn find_live_peer(&self, node: NodeId) -> Option<Peer> {
-        let at = self
-            .peers
-            .binary_search_by_key(&node, |peer| peer.actor.node);
-        at.ok().map(|at| self.peers[at])
     }
 }
 

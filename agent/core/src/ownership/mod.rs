@@ -26,7 +26,6 @@ mod machine;
 mod path;
 mod placement;
 mod second_opinion;
-mod slot_flags;
 mod timeouts;
 
 pub use self::checks::Stretch;
@@ -34,8 +33,8 @@ pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
 pub use self::context::{Ctx, Load};
 pub use self::failure::{Failures, Symptom};
 pub use self::machine::{Clearance, Ownership};
+pub use self::path::PathState;
 pub(crate) use self::path::family_of;
-pub use self::path::{PathState, is_path_probe, is_repeated_path_probe};
 pub use self::placement::members::Candidacy;
 pub use self::placement::{hrw, ranks};
 pub use self::timeouts::timeout_period;

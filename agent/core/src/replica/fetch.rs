@@ -66,11 +66,6 @@ impl Fetcher {
         self.epoch_max = epoch_max.min(crate::swim::limits::EPOCH_MAX);
     }
 
-    /// Returns whether no pull or comparison is pending and no update is known to be missing.
-    pub(super) fn is_idle(&self) -> bool {
-        self.pulls.open.is_empty() && self.pulls.wanted.is_empty() && !self.comparison.is_running()
-    }
-
     pub(super) fn next_timeout(&self) -> Time {
         (self.pulls.next_timeout()).min(self.comparison.next_timeout().min(self.retry_at))
     }

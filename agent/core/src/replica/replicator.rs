@@ -115,14 +115,6 @@ impl Replicator {
         self.fetcher.comparison.is_synced()
     }
 
-    /// Returns whether no pull, notification, comparison or reply to a pull is pending.
-    #[must_use]
-    pub(crate) fn is_idle(&self) -> bool {
-        self.fetcher.is_idle()
-            && self.broadcast.next_timeout() == Time::NEVER
-            && self.server.next_reply_time() == Time::NEVER
-    }
-
     /// Adds `elapsed` to the time for which each known update has been missing.
     pub(crate) fn review_progress(
         &mut self,

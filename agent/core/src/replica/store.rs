@@ -14,7 +14,7 @@ use super::cells::{AuthoredSlot, NIL, append_actor_bytes};
 use super::delta::{MAX_ACTOR, PullReply, PullRequest};
 use super::floors::Floors;
 use super::merge::{self, Applied, MergeLimits};
-use super::quota::{SlotQuota, count_foreign_slots};
+use super::quota::SlotQuota;
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
 
@@ -407,8 +407,9 @@ impl Store {
     /// Returns the number of slots that all actors of `node` have for checks that are not
     /// configured on this node.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn foreign_slot_count(&self, node: NodeId) -> usize {
-        count_foreign_slots(&self.arena, node)
+        super::quota::count_foreign_slots(&self.arena, node)
     }
 
     /// Returns the quota that limits each node's slots for checks that are not configured on this

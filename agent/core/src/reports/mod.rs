@@ -13,6 +13,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::traffic::CheckReport;
+use watchfire_wire::timing::TokenBucket;
 use watchfire_wire::{CheckId, NodeId, Severity, Time};
 
 use self::background::{Assessment, Backgrounds};
@@ -24,7 +25,6 @@ use crate::limits::{
     REPORTS_FAILING_FOR, TRIGGER_BURST, TRIGGERS_PER_SECOND,
 };
 use crate::mutations::{Mutation, Mutations};
-use crate::rate::TokenBucket;
 
 /// The time between two datagrams of failure reports when their rate limit is reached.
 const SEND_GAP: Duration = Duration::from_micros(1_000_000 / REPORT_DATAGRAMS_PER_SECOND as u64);

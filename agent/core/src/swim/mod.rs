@@ -42,7 +42,7 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use watchfire_wire::message::swim::{ArchivedRumor, ArchivedSwim, Profile, Rumor};
+use watchfire_wire::message::swim::{ArchivedRumor, ArchivedSwim, Profile};
 use watchfire_wire::{Actor, NodeId, Time};
 
 pub use self::config::SwimConfig;
@@ -305,6 +305,7 @@ impl Membership {
     /// Returns a digest of all living members, including this node. Two nodes have the same digest
     /// if they know the same members at the same incarnations.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn view_digest(&self) -> u64 {
         self.router.members.view_digests().digest()
     }
@@ -374,20 +375,6 @@ impl Membership {
     /// Returns the replies to this node's join requests, if they keep arriving without admitting it.
     pub(crate) fn unfinished_join(&self, now: Time) -> Option<identity::join::JoinReplies> {
         self.router.identity.joining.unfinished(now)
-    }
-
-    /// Returns rumors of up to `budget_bytes` in total to piggyback on an outgoing packet. Each
-    /// returned rumor counts as transmitted once.
-    #[must_use]
-    pub(crate) fn take_piggyback_rumors(&mut self, budget_bytes: usize) -> Vec<Rumor> {
-        let mut rumors = Vec::new();
-        let (config, living) = (
-            &self.router.shared.config,
-            self.router.members.living_count(),
-        );
-        let dissemination = &mut self.router.dissemination;
-        dissemination.append_rumors(budget_bytes, config, living, &mut rumors);
-        rumors
     }
 
     /// Sets the part of the send budget that the following calls may spend.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use watchfire_core::io::Proximity;
 use watchfire_core::node::Node;
-use watchfire_wire::{CheckId, Time};
+use watchfire_wire::{CheckId, ProbeTag, Time};
 
 /// How long a host name keeps being refreshed after a call to `request_name`, even if this member
 /// does not probe the check that uses the name.
@@ -69,7 +69,7 @@ struct Tracked {
     reported: Option<NameDemand>,
     leased_until: Time,
     /// The IDs of the one-off probes that wait for the check's name to be resolved.
-    waiting: Vec<u64>,
+    waiting: Vec<ProbeTag>,
 }
 
 impl NameDemands {
@@ -101,20 +101,20 @@ impl NameDemands {
         }
     }
 
-    /// Defers the one-off probe `request_id` until the host name of `check` is resolved. Returns `false`
+    /// Defers the one-off probe `tag` until the host name of `check` is resolved. Returns `false`
     /// if the check is not tracked or too many probes are waiting.
-    pub(crate) fn defer_probe(&mut self, check: CheckId, request_id: u64) -> bool {
+    pub(crate) fn defer_probe(&mut self, check: CheckId, tag: ProbeTag) -> bool {
         let tracked = self.checks.get_mut(&check);
         let Some(tracked) = tracked.filter(|_| self.waiting < WAITING_PROBES) else {
             return false;
         };
-        tracked.waiting.push(request_id);
+        tracked.waiting.push(tag);
         self.waiting += 1;
         true
     }
 
     /// Removes and returns the one-off probes that wait for the name of `check`.
-    pub(crate) fn take_deferred_probes(&mut self, check: CheckId) -> Vec<u64> {
+    pub(crate) fn take_deferred_probes(&mut self, check: CheckId) -> Vec<ProbeTag> {
         let tracked = self.checks.get_mut(&check);
         let asks = tracked.map_or_else(Vec::new, |it| std::mem::take(&mut it.waiting));
         self.waiting -= asks.len();

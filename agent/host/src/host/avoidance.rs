@@ -9,9 +9,8 @@ use watchfire_table::Storage;
 use watchfire_wire::{CheckId, Time, Verdict};
 
 use super::Host;
-use crate::effect::Effect;
-use crate::effect::local::{AvoidanceCause, AvoidanceRecord, LocalChange};
 use crate::limits::AVOIDANCE_CHECKS;
+use crate::output::{AvoidanceCause, AvoidanceRecord, LocalChange, Output};
 use crate::view::Timer;
 use crate::view::admission::Purpose;
 use crate::view::suspect::{Action, Event, Role, Scope, Source, Suspect};
@@ -37,8 +36,7 @@ impl<H: Storage> Host<H> {
     }
 
     /// Handles a `signal` about a scheduled probe.
-    pub(super) fn observe_signal(&mut self, now: Time, signal: Signal) {
-        let check = signal.check;
+    pub(super) fn observe_signal(&mut self, now: Time, check: CheckId, signal: Signal) {
         if !self.node.is_probing(check) {
             return;
         }
@@ -147,7 +145,7 @@ impl<H: Storage> Host<H> {
             };
             view.history.record_start(record);
             self.out
-                .push_back(Effect::Local(LocalChange::Avoided(record)));
+                .push_back(Output::Local(LocalChange::Avoided(record)));
         } else if has_changed {
             view.history.record_end(check, wall_ms);
         }

@@ -1,10 +1,10 @@
 //! Counts this agent's probes by their cause.
 
 use watchfire_core::counters::{Counter, MetricFamily};
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
 use watchfire_table::Storage;
+use watchfire_wire::ProbePurpose;
 
 use super::Host;
 
@@ -41,19 +41,15 @@ pub(super) struct CauseCounts {
 impl CauseCounts {
     /// Counts `report` if it is the result of a one-off probe that reached its origin.
     pub(super) fn record_report(&mut self, report: &Report) {
-        if let ReportKind::Opinion {
-            request_id,
-            outcome,
-            ..
-        } = report.kind
+        if let ReportKind::Opinion { tag, outcome, .. } = report.kind
             && !matches!(outcome, Outcome::NotMeasured(_))
         {
-            let index = match ProbePurpose::of(request_id) {
+            let index = match tag.purpose {
+                ProbePurpose::Vote => 0,
                 ProbePurpose::PathTest { .. } => 1,
                 ProbePurpose::Local { .. } => 2,
                 ProbePurpose::Failover => 3,
                 ProbePurpose::Query => 4,
-                _ => 0,
             };
             self.one_off[index] += 1;
         }

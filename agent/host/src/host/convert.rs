@@ -1,12 +1,11 @@
 //! Converts between the types of the POP core and those of the probe engine.
 
 use watchfire_core::io::{Carried, Report, ReportKind};
-use watchfire_core::ownership::{Symptom, is_path_probe, is_repeated_path_probe};
-use watchfire_core::probe_purpose::ProbePurpose;
+use watchfire_core::ownership::Symptom;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{self, Inherited};
 use watchfire_wire::message::replica::ProbeSummary;
-use watchfire_wire::{Reason, Unmeasured, Verdict, Vote};
+use watchfire_wire::{ProbePurpose, Reason, Unmeasured, Verdict, Vote};
 
 /// The time after which Linux first repeats a SYN.
 const SYN_RETRANSMISSION_US: u32 = 1_000_000;
@@ -49,12 +48,12 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
             in_a_row,
         },
         engine::ReportKind::Opinion {
-            request_id,
+            tag,
             outcome,
             phases,
             ..
-        } if ProbePurpose::of(request_id) == ProbePurpose::Query => ReportKind::Summary {
-            request_id,
+        } if tag.purpose == ProbePurpose::Query => ReportKind::Summary {
+            tag,
             summary: ProbeSummary {
                 cause: outcome.cause(),
                 degraded: phases.degraded,
@@ -66,34 +65,28 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
             },
         },
         engine::ReportKind::Opinion {
-            request_id,
+            tag,
             answer,
             outcome,
             phases,
-        } if is_path_probe(request_id) => {
+        } if let ProbePurpose::PathTest { is_repeat } = tag.purpose => {
             let has_lost_nothing = |reason| {
                 Symptom::of(reason) != Some(Symptom::Silence)
                     && phases.connect_us < Some(SYN_RETRANSMISSION_US)
             };
             let answer = match outcome {
                 Outcome::Fail(reason) if reason.is_answer() => Vote::Pass,
-                Outcome::Fail(reason)
-                    if is_repeated_path_probe(request_id) && has_lost_nothing(reason) =>
-                {
-                    Vote::Pass
-                }
+                Outcome::Fail(reason) if is_repeat && has_lost_nothing(reason) => Vote::Pass,
                 Outcome::NotMeasured(Unmeasured::NetUnreachable | Unmeasured::NetDown) => {
                     Vote::Fail
                 }
                 _ => answer,
             };
-            ReportKind::Opinion { request_id, answer }
+            ReportKind::Opinion { tag, answer }
         }
-        engine::ReportKind::Opinion {
-            request_id, answer, ..
-        } => ReportKind::Opinion { request_id, answer },
-        // Certificate expiry times do not affect verdicts.
-        engine::ReportKind::Certificate { .. } => return None,
+        engine::ReportKind::Opinion { tag, answer, .. } => ReportKind::Opinion { tag, answer },
+        // Certificate expiry times and signals do not affect verdicts.
+        engine::ReportKind::Certificate { .. } | engine::ReportKind::Signal(_) => return None,
     };
     Some(Report {
         check: report.check,

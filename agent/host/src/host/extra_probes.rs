@@ -8,11 +8,10 @@ use watchfire_probe_core::Outcome;
 use watchfire_probe_core::check::CheckDraft;
 use watchfire_table::Storage;
 use watchfire_table::limits::CONNECTION_TEST_TIMEOUT;
-use watchfire_wire::{CheckId, Time, Vote};
+use watchfire_wire::{CheckId, ProbeTag, Time, Vote};
 
 use super::Host;
-use crate::effect::local::LocalChange;
-use crate::effect::{Effect, ProbeEffect};
+use crate::output::{LocalChange, Output, ProbeCommand};
 use crate::view::PendingProbe;
 use crate::view::admission::{Purpose, Request};
 use crate::view::local_check::unmeasured::is_missing_route;
@@ -43,14 +42,14 @@ impl<H: Storage> Host<H> {
             purpose: Purpose::ConnectionTest,
             deadline: now + 2 * CONNECTION_TEST_TIMEOUT,
         };
-        let request_id = self.publisher.view.register_probe(probe, true);
-        self.out.push_back(Effect::Probe(ProbeEffect::ProbeOnce {
+        let tag = self.publisher.view.register_probe(probe, true);
+        self.out.push_back(Output::Probe(ProbeCommand::ProbeOnce {
             check,
             spec,
             tenant: self.tenant_of(check),
-            request_id,
+            tag,
         }));
-        Some(request_id)
+        Some(tag.id)
     }
 
     /// Returns whether the quotas allow an extra probe or vote of `check` for `purpose`.
@@ -70,8 +69,8 @@ impl<H: Storage> Host<H> {
         is_admitted
     }
 
-    /// Returns whether the probe `request_id` of the path is admitted. If it is not, the core receives an abstention.
-    pub(super) fn admit_path_probe(&mut self, now: Time, check: CheckId, request_id: u64) -> bool {
+    /// Returns whether the probe `tag` of the path is admitted. If it is not, the core receives an abstention.
+    pub(super) fn admit_path_probe(&mut self, now: Time, check: CheckId, tag: ProbeTag) -> bool {
         let record = self.catalogue().check_record(check);
         let target = record.map(|record| record.spec().target().ip());
         let is_admitted = target.is_none_or(|ip| self.admit(now, check, Purpose::PathTest(ip)));
@@ -80,7 +79,7 @@ impl<H: Storage> Host<H> {
             let abstention = Report {
                 check,
                 generation: 0,
-                kind: ReportKind::Opinion { request_id, answer },
+                kind: ReportKind::Opinion { tag, answer },
             };
             self.node.handle(now, Input::Report(abstention));
         }
@@ -102,9 +101,9 @@ impl<H: Storage> Host<H> {
             purpose,
             deadline: now + 4 * timeout.unwrap_or_default() + RESULT_SLACK,
         };
-        let request_id = self.publisher.view.register_probe(probe, is_single_address);
+        let tag = self.publisher.view.register_probe(probe, is_single_address);
         self.demands.request_name(now, check);
-        if let Some(command) = self.one_off_probe_command(check, request_id) {
+        if let Some(command) = self.one_off_probe_command(check, tag) {
             self.probes.handle_command(now, command, &mut self.out);
         }
     }
@@ -122,7 +121,7 @@ impl<H: Storage> Host<H> {
         };
         if purpose == Purpose::ConnectionTest {
             let change = LocalChange::ConnectionTested(request_id, outcome == Outcome::Pass);
-            self.out.push_back(Effect::Local(change));
+            self.out.push_back(Output::Local(change));
             return true;
         }
         match outcome {

@@ -11,9 +11,8 @@ use watchfire_table::Storage;
 use watchfire_wire::{CheckId, Finding, Reason, Severity, Time, Unmeasured, Verdict};
 
 use super::Host;
-use crate::effect::Effect;
-use crate::effect::local::LocalChange;
 use crate::limits::LOCAL_CHECKS;
+use crate::output::{LocalChange, Output};
 use crate::view::admission::Purpose;
 use crate::view::local_check::{Decision, LocalCheck, ProbeSettings, Step, capacity_for};
 use crate::view::{LocalCounters, OwnedCheck, Timer, suspect};
@@ -144,7 +143,7 @@ impl<H: Storage> Host<H> {
         let unreachable = self.node.path_states().map(PathState::is_dark);
         if self.unreachable_families() != unreachable {
             self.publisher.writer.set_unreachable(unreachable);
-            (self.out).push_back(Effect::Local(LocalChange::Unreachable(unreachable)));
+            (self.out).push_back(Output::Local(LocalChange::Unreachable(unreachable)));
         }
     }
 
@@ -307,7 +306,7 @@ impl<H: Storage> Host<H> {
             (Some(_), None) if reason.is_none() => LocalChange::UnmeasuredEnded(check),
             _ => return,
         };
-        self.out.push_back(Effect::Local(change));
+        self.out.push_back(Output::Local(change));
     }
 
     pub(super) fn set_local_down(&mut self, now: Time, check: CheckId, reason: Option<Reason>) {
@@ -326,7 +325,7 @@ impl<H: Storage> Host<H> {
             Some(down) => LocalChange::Down(check, self.explain_down(check, down).reason),
             None => LocalChange::Ended(check),
         };
-        self.out.push_back(Effect::Local(change));
+        self.out.push_back(Output::Local(change));
     }
 
     pub(super) fn is_overloaded(&self, now: Time) -> bool {

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use watchfire_core::io::Input;
 use watchfire_core::ownership::timeout_period;
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::check::HealthRule;
-use watchfire_probe_core::engine::{self, Notification};
+use watchfire_probe_core::engine;
 use watchfire_table::Storage;
-use watchfire_wire::{Time, Verdict};
+use watchfire_wire::{ProbePurpose, Time, Verdict};
 
 use super::Host;
 use super::convert::to_core_report;
-use crate::effect::ProbeEffect;
+use crate::output::ProbeCommand;
 use crate::view::local_check::ProbeSettings;
 
 /// The time by which an early vote follows the start of the deciding probe, so that a prompt pass
@@ -20,16 +19,14 @@ use crate::view::local_check::ProbeSettings;
 const EARLY_VOTE_DELAY: Duration = Duration::from_millis(50);
 
 impl<H: Storage> Host<H> {
-    /// Handles a notification from a probe thread, and queues the resulting effects.
-    pub fn handle_probe_notification(&mut self, now: Time, notification: Notification) {
-        match notification {
-            Notification::Signal(signal) => self.observe_signal(now, signal),
-            Notification::Report(report) => {
-                self.causes.record_report(&report);
-                let combined = self.probes.handle_report(now, report, &mut self.out);
-                self.finish_probe(now, combined);
-            }
+    /// Handles a report from a probe thread, and queues the resulting outputs.
+    pub fn handle_probe_report(&mut self, now: Time, report: engine::Report) {
+        if let engine::ReportKind::Signal(signal) = report.kind {
+            return self.observe_signal(now, report.check, signal);
         }
+        self.causes.record_report(&report);
+        let combined = self.probes.handle_report(now, report, &mut self.out);
+        self.finish_probe(now, combined);
     }
 
     /// Routes `report`, if there is one, and runs the timers if the POP core has received it.
@@ -47,12 +44,10 @@ impl<H: Storage> Host<H> {
     pub(super) fn route_report(&mut self, now: Time, report: engine::Report) -> bool {
         self.observe_measurement(now, &report);
         match report.kind {
-            engine::ReportKind::Opinion {
-                request_id,
-                outcome,
-                ..
-            } if matches!(ProbePurpose::of(request_id), ProbePurpose::Local { .. }) => {
-                if self.finish_extra_probe(now, request_id, outcome) {
+            engine::ReportKind::Opinion { tag, outcome, .. }
+                if matches!(tag.purpose, ProbePurpose::Local { .. }) =>
+            {
+                if self.finish_extra_probe(now, tag.id, outcome) {
                     self.run_local_checks(now);
                 }
                 return false;
@@ -95,7 +90,7 @@ impl<H: Storage> Host<H> {
         if failures < pace.fall - 1 {
             self.probes.handle_command(
                 now,
-                ProbeEffect::ReportNextOutcome(report.check),
+                ProbeCommand::ReportNextOutcome(report.check),
                 &mut self.out,
             );
             return;

@@ -2,11 +2,10 @@
 
 use watchfire_core::limits::REPORT_MEMORY;
 use watchfire_core::ownership::PathState;
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
 use watchfire_table::Storage;
-use watchfire_wire::{CheckId, Time, Unmeasured};
+use watchfire_wire::{CheckId, ProbePurpose, Time, Unmeasured};
 
 use super::Host;
 use crate::view::OwnedCheck;
@@ -45,11 +44,9 @@ impl<H: Storage> Host<H> {
             ReportKind::Measured { .. } => {
                 self.publisher.view.owned.remove(&check);
             }
-            ReportKind::Opinion {
-                request_id,
-                outcome,
-                ..
-            } if matches!(ProbePurpose::of(request_id), ProbePurpose::PathTest { .. }) => {
+            ReportKind::Opinion { tag, outcome, .. }
+                if matches!(tag.purpose, ProbePurpose::PathTest { .. }) =>
+            {
                 let family = self.family_of(check);
                 self.publisher.view.lacks_route[family] =
                     matches!(outcome, Outcome::NotMeasured(cause) if is_missing_route(cause));

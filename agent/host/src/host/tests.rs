@@ -28,8 +28,8 @@ fn a_single_host_probes_its_origins_and_publishes_their_verdicts() {
     host.configure_origins(Time::ZERO, &OriginChange::between(None, &origins));
     let mut now = Time::ZERO;
     let generation = loop {
-        match host.poll_effect() {
-            Some(Effect::Probe(ProbeEffect::Start {
+        match host.poll_output() {
+            Some(Output::Probe(ProbeCommand::Start {
                 spec: given,
                 generation,
                 ..
@@ -56,7 +56,7 @@ fn a_single_host_probes_its_origins_and_publishes_their_verdicts() {
             latency_us: 300,
         },
     };
-    host.handle_probe_notification(now, engine::Notification::Report(report));
+    host.handle_probe_report(now, report);
     let mut reader = HeapReader::open(&home).unwrap();
     let entry = reader.get(b"shop", 1).entry().expect("it is configured");
     assert_eq!(entry.verdict, TableVerdict::Up);
@@ -66,18 +66,15 @@ fn a_single_host_probes_its_origins_and_publishes_their_verdicts() {
         kind: engine::ReportKind::Certificate { not_after_s: 7 },
         ..report
     };
-    host.handle_probe_notification(now, engine::Notification::Report(certificate(spec.id())));
-    host.handle_probe_notification(
-        now,
-        engine::Notification::Report(certificate(CheckId([9; 16]))),
-    );
+    host.handle_probe_report(now, certificate(spec.id()));
+    host.handle_probe_report(now, certificate(CheckId([9; 16])));
     assert_eq!(
         host.probes().earliest_certificate_expiries(9),
         (vec![(7, spec.id())], 1)
     );
     let none = OriginChange::between(Some(&origins), &Origins::default());
     host.configure_origins(now, &none);
-    while host.poll_effect().is_some() {}
+    while host.poll_output().is_some() {}
     assert_eq!(
         host.probes().earliest_certificate_expiries(9),
         (vec![], 0),

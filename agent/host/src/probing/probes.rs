@@ -11,10 +11,9 @@ use watchfire_probe_core::{CheckSpec, Tenant};
 use watchfire_wire::{CheckId, Time};
 
 use super::overload::OverloadMeter;
-use crate::effect::{Effect, ProbeEffect};
-use crate::origins::addresses::Failovers;
-use crate::origins::addresses::MultiAddressChecks;
+use crate::origins::addresses::{Failovers, MultiAddressChecks};
 use crate::origins::destination_load::rate_limited_interval;
+use crate::output::{Output, ProbeCommand};
 
 /// The adapter between the POP core and the probe threads. It presents a check with several
 /// addresses to the core as one check, handles address failover, and computes each check's probe
@@ -83,7 +82,7 @@ impl Probes {
         &mut self,
         now: Time,
         report: Report,
-        out: &mut VecDeque<Effect>,
+        out: &mut VecDeque<Output>,
     ) -> Option<Report> {
         let report = self.multi_address.handle_report(now, report)?;
         let report = self.failovers.handle_report(now, report);
@@ -92,7 +91,7 @@ impl Probes {
 
     /// Ends the address failover attempts that have timed out, and returns the resulting reports
     /// for the POP core.
-    pub(crate) fn expire_sweeps(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Vec<Report> {
+    pub(crate) fn expire_sweeps(&mut self, now: Time, out: &mut VecDeque<Output>) -> Vec<Report> {
         let mut reports = self.failovers.expire_sweeps(now);
         reports.extend(self.flush_commands(now, out));
         reports
@@ -100,10 +99,10 @@ impl Probes {
 
     /// Moves the queued probe commands to `out`, as one command per address. Returns a report for
     /// the core if a change of addresses has changed a verdict.
-    fn flush_commands(&mut self, now: Time, out: &mut VecDeque<Effect>) -> Option<Report> {
+    fn flush_commands(&mut self, now: Time, out: &mut VecDeque<Output>) -> Option<Report> {
         let mut last = None;
         while let Some(command) = self.failovers.out.pop_front() {
-            let push = |command| out.push_back(Effect::Probe(command));
+            let push = |command| out.push_back(Output::Probe(command));
             if let Some(report) = self.multi_address.handle_command(command, push) {
                 last = self.failovers.handle_report(now, report).or(last);
             }
@@ -117,10 +116,10 @@ impl Probes {
     pub(crate) fn handle_command(
         &mut self,
         now: Time,
-        command: ProbeEffect,
-        out: &mut VecDeque<Effect>,
+        command: ProbeCommand,
+        out: &mut VecDeque<Output>,
     ) -> Option<Report> {
-        if let ProbeEffect::Stop(check) = command {
+        if let ProbeCommand::Stop(check) = command {
             self.certificates.remove(&check);
         }
         self.failovers.handle_command(now, command);

@@ -25,12 +25,12 @@ use super::entries::{
 };
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
-use crate::effect::OriginTransition;
 use crate::origins::catalogue::{Catalogue, Viewpoint};
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::check_record::CheckRecord;
 use crate::origins::combine::{CombinedVerdict, OriginChecks};
 use crate::origins::group;
+use crate::output::OriginTransition;
 use crate::view::LocalView;
 use crate::view::entry::published_to_entry;
 
@@ -42,7 +42,7 @@ pub struct Publisher<H: Storage> {
     pub(crate) view: LocalView,
     pub(crate) catalogue: Catalogue,
     me: NodeId,
-    /// The changes of origin verdicts that no `Effect::Published` reports.
+    /// The changes of origin verdicts that no `Output::Published` reports.
     pub(crate) transitions: Vec<OriginTransition>,
     /// The names that currently inherit an override: per-address entries from their origin, and
     /// origins from their group.
@@ -161,7 +161,7 @@ impl<H: Storage> Publisher<H> {
             return;
         }
         let before = std::mem::replace(&mut record.published, what);
-        // `Effect::Published` shows a transition only if the check has a verdict before or after.
+        // `Output::Published` shows a transition only if the check has a verdict before or after.
         let has_verdict =
             |it: Option<Published>| it.is_some_and(|it| it.verdict != Verdict::Unknown);
         let is_observed = has_verdict(what) || (what.is_some() && has_verdict(before));

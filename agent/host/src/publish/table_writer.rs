@@ -13,7 +13,7 @@ use watchfire_wire::{NodeId, Unmeasured};
 
 use super::overrides::ActiveOverrides;
 use super::retry_queue::WriteRetryQueue;
-use crate::effect::TableProblem;
+use crate::output::TableProblem;
 use crate::view::entry::Shown;
 
 /// Wraps the table's [`Writer`]. It applies overrides and the freeze to each entry, and queues the

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use watchfire_wire::CheckId;
 
-use crate::effect::local::AvoidanceRecord;
 use crate::limits::AVOIDANCE_HISTORY;
+use crate::output::AvoidanceRecord;
 
 /// The last [`AVOIDANCE_HISTORY`] avoidances, oldest first.
 #[derive(Debug, Default)]

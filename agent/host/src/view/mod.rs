@@ -21,9 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::io::Published;
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_wire::timing::Deadlines;
-use watchfire_wire::{CheckId, Finding, Time, Unmeasured};
+use watchfire_wire::{CheckId, Finding, ProbePurpose, ProbeTag, Time, Unmeasured};
 
 use self::admission::{Admission, Purpose};
 use self::history::AvoidanceHistory;
@@ -264,14 +263,17 @@ impl LocalView {
         Some(result)
     }
 
-    /// Registers `probe`, and returns its request ID.
-    pub(crate) fn register_probe(&mut self, probe: PendingProbe, is_single_address: bool) -> u64 {
+    /// Registers `probe`, and returns its tag.
+    pub(crate) fn register_probe(
+        &mut self,
+        probe: PendingProbe,
+        is_single_address: bool,
+    ) -> ProbeTag {
         self.counters.check_probes += 1;
-        let request_id =
-            ProbePurpose::Local { is_single_address }.request_id(self.counters.check_probes);
-        self.probes.insert(request_id, probe);
-        self.timers.insert(Timer::Probe(request_id), probe.deadline);
-        request_id
+        let id = self.counters.check_probes;
+        self.probes.insert(id, probe);
+        self.timers.insert(Timer::Probe(id), probe.deadline);
+        ProbePurpose::Local { is_single_address }.tag(id)
     }
 
     pub(crate) fn take_probe(&mut self, request_id: u64) -> Option<PendingProbe> {

@@ -9,10 +9,10 @@ use watchfire_probe_core::Outcome;
 use watchfire_wire::timing::Backoff;
 use watchfire_wire::{Time, Vote};
 
-use crate::effect::local::AvoidanceCause;
 use crate::limits::{
     AVOIDANCE_BACKOFF_INTERVALS, AVOIDANCE_BACKOFF_MAX, AVOIDANCE_RETRIES, AVOIDANCE_VOTERS,
 };
+use crate::output::AvoidanceCause;
 
 /// The time for which a report shows that requests fail.
 const REPORT_FRESHNESS: Duration = Duration::from_secs(2);

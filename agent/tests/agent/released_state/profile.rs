@@ -9,7 +9,7 @@ use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::swim::{
     ArchivedMemberState, ArchivedSwim, MemberState, Profile, Rumor, Swim,
 };
-use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType, decode, encode};
+use watchfire_wire::message::{ArchivedBody, Body, Message, Packet, PacketType};
 use watchfire_wire::{Actor, NodeId};
 
 use super::{TIMEOUT, query, restore_state, start_agent, wait_until};
@@ -79,7 +79,7 @@ fn join_member(protocol_max: u8) -> (Running, Receiver<(u8, u8)>) {
             }
             let mut received = FrameBuf::from_slice(&datagram[..length]);
             let body = frame::decrypt(received.as_mut_slice(), Seal::Checksum).unwrap();
-            let packet = decode(body).unwrap();
+            let packet = Packet::decode(body).unwrap();
             if let Some(ArchivedMemberState::Alive(profile)) =
                 packet.rumors.first().map(|rumor| &rumor.state)
             {
@@ -96,7 +96,7 @@ fn join_member(protocol_max: u8) -> (Running, Receiver<(u8, u8)>) {
                 let mut nonce = [0; NONCE_BYTES];
                 nonce[..4].copy_from_slice(&counter.to_le_bytes());
                 let mut buffer = FrameBuf::new();
-                let body = encode(&reply, DATAGRAM_BYTES, &mut buffer).unwrap();
+                let body = reply.encode(DATAGRAM_BYTES, &mut buffer).unwrap();
                 let frame = body.seal(PacketType::Base.code(), Seal::Checksum, &nonce);
                 socket.send_to(frame, agent).unwrap();
             }

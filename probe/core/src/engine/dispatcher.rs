@@ -15,7 +15,7 @@ use super::fault_detector::FaultDetector;
 use super::flight::Stage;
 use super::nonces::Nonces;
 use super::probe::{DeadlineResult, Probe, ProbeAction, ProbeResult};
-use super::report::{Notification, Report};
+use super::report::Report;
 use super::report_queue::ReportQueue;
 use super::sessions::Sessions;
 use super::slots::Slots;
@@ -24,8 +24,7 @@ use super::timetable::Timetable;
 use crate::check::CheckSpec;
 use crate::health::Transition;
 use crate::kind::ProbeParams;
-use crate::limits::ASKS;
-use crate::limits::TLS_LINGER;
+use crate::limits::{ASKS, TLS_LINGER};
 use crate::outcome::{Outcome, Phases};
 use crate::rate::Caps;
 use crate::stats::Stats;
@@ -84,7 +83,7 @@ impl Dispatcher {
     /// Queues a second-opinion probe to start as soon as possible. If too many are pending, reports
     /// it as not measured.
     pub(super) fn queue_second_opinion(&mut self, request: RunningCheck, now: Time) {
-        let (id, request_id) = (request.id, request.request_id);
+        let (id, tag) = (request.id, request.tag);
         let until = now + request.spec.timeout;
         let inserted = if self.pending_opinions < ASKS {
             self.insert_check(request)
@@ -106,10 +105,8 @@ impl Dispatcher {
                 self.stats.count_outcome(full);
                 // If the report queue is full as well, drop the request without a report.
                 if self.reports.opinions.len() < 2 * ASKS {
-                    let report = Report::second_opinion(id, request_id, full, Phases::default());
-                    self.reports
-                        .opinions
-                        .push_back(Notification::Report(report));
+                    let report = Report::second_opinion(id, tag, full, Phases::default());
+                    self.reports.opinions.push_back(report);
                 }
             }
         }
@@ -200,14 +197,14 @@ impl Dispatcher {
     }
 
     /// Removes and returns the next report. Second opinions come first.
-    pub(super) fn poll_notification(&mut self) -> Option<Notification> {
+    pub(super) fn poll_report(&mut self) -> Option<Report> {
         if let Some(opinion) = self.reports.opinions.pop_front() {
             return Some(opinion);
         }
         while let Some(&index) = self.reports.pending_checks.front() {
             let entry = &mut self.entries[index];
             if let Some(report) = entry.take_report() {
-                return Some(Notification::Report(report));
+                return Some(report);
             }
             entry.flags.clear(CheckFlags::QUEUED);
             self.reports.pending_checks.pop_front();
@@ -572,10 +569,8 @@ impl Dispatcher {
             self.slots.shares.count_outcome(entry.destination, outcome);
         }
         if entry.flags.contains(CheckFlags::SECOND_OPINION) {
-            let report = Report::second_opinion(entry.id, entry.request_id, outcome, phases);
-            self.reports
-                .opinions
-                .push_back(Notification::Report(report));
+            let report = Report::second_opinion(entry.id, entry.tag, outcome, phases);
+            self.reports.opinions.push_back(report);
             self.stop_check(index);
             return None;
         }

@@ -4,7 +4,7 @@ use core::ops::{Index, IndexMut};
 use core::time::Duration;
 use std::sync::Arc;
 
-use watchfire_wire::{CheckId, Reason, Time, Unmeasured};
+use watchfire_wire::{CheckId, ProbePurpose, ProbeTag, Reason, Time, Unmeasured};
 
 use super::boundary::{NONE, TooManyChecks};
 use super::report::{Report, ReportKind};
@@ -57,8 +57,8 @@ pub(super) struct RunningCheck {
     pub(super) id: CheckId,
     /// The TLS state that persists from one probe to the next.
     pub(super) tls: Option<Box<TlsMemory>>,
-    /// The id of the second-opinion request, if this entry serves one.
-    pub(super) request_id: u64,
+    /// The tag of the one-off probe, if this entry serves one.
+    pub(super) tag: ProbeTag,
     pub(super) caps: Caps,
 }
 
@@ -202,7 +202,7 @@ impl RunningCheck {
             spec: Arc::clone(spec),
             id,
             tls: None,
-            request_id: 0,
+            tag: ProbePurpose::Vote.tag(0),
             caps,
         }
     }

@@ -36,18 +36,6 @@ use core::time::Duration;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use watchfire_wire::{CheckId, Time, Verdict};
-
-use crate::check::CheckSpec;
-use crate::egress::Egress;
-use crate::health::Health;
-use crate::rate::Caps;
-use crate::stats::Stats;
-use crate::stream::proxy::{self, ProxyHeader};
-use crate::stream::tls::TlsContext;
-use crate::tape::Recorder;
-use crate::trace::EndedProbe;
-
 pub use boundary::{
     Completion, During, Endpoint, EngineConfig, Inherited, Pacing, Slot, SocketAction, Start,
     TooManyChecks,
@@ -56,10 +44,20 @@ use dispatcher::Dispatcher;
 use entry::{CheckFlags, RunningCheck};
 pub use fault_detector::FaultDetector;
 use flight::Stage;
-pub use report::{Notification, Report, ReportKind};
+pub use report::{Report, ReportKind};
 pub use timeliness::{Signal, Timeliness};
+use watchfire_wire::{CheckId, ProbeTag, Time, Verdict};
 
+use crate::check::CheckSpec;
+use crate::egress::Egress;
+use crate::health::Health;
+use crate::rate::Caps;
 pub use crate::socket_mode::SocketMode;
+use crate::stats::Stats;
+use crate::stream::proxy::{self, ProxyHeader};
+use crate::stream::tls::TlsContext;
+use crate::tape::Recorder;
+use crate::trace::EndedProbe;
 
 /// The probe engine of one thread.
 #[derive(Debug)]
@@ -218,34 +216,29 @@ impl Engine {
     }
 
     /// Runs one unscheduled probe of `spec` for a second opinion, and reports it as
-    /// [`ReportKind::Opinion`] with the request id `request_id`. If [`ASKS`](crate::limits::ASKS) requests
+    /// [`ReportKind::Opinion`] with the tag `tag`. If [`ASKS`](crate::limits::ASKS) requests
     /// are already pending, the probe is immediately reported as not measured.
     pub fn probe_once(
         &mut self,
         id: CheckId,
         spec: &Arc<CheckSpec>,
-        request_id: u64,
+        tag: ProbeTag,
         caps: Caps,
         now: Time,
     ) {
         let health = Health::new(spec.rule);
         let mut entry = RunningCheck::new(id, spec, 0, health, caps, &self.user_agent);
         entry.due = now;
-        entry.request_id = request_id;
+        entry.tag = tag;
         entry.latency = None;
         entry.flags.set(CheckFlags::SECOND_OPINION);
         self.dispatcher.queue_second_opinion(entry, now);
     }
 
-    /// Removes and returns the next pending notification. Reports that are not collected are
+    /// Removes and returns the next pending report. Reports that are not collected are
     /// coalesced, so that only the latest state of each check remains.
-    pub fn poll_notification(&mut self) -> Option<Notification> {
-        self.dispatcher.poll_notification()
-    }
-
-    /// Removes and returns the next report, and discards the signals before it.
     pub fn poll_report(&mut self) -> Option<Report> {
-        core::iter::from_fn(|| self.poll_notification()).find_map(Notification::into_report)
+        self.dispatcher.poll_report()
     }
 
     /// Returns the definition of check `id`, or `None` if it is not running.

@@ -1,29 +1,9 @@
 //! The reports that an engine sends to the POP core.
 
-use watchfire_wire::{CheckId, Reason, Unmeasured, Verdict, Vote};
+use watchfire_wire::{CheckId, ProbeTag, Reason, Unmeasured, Verdict, Vote};
 
 use super::timeliness::Signal;
 use crate::outcome::{Outcome, Phases};
-
-/// An output of the engine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Notification {
-    /// A result for the POP core, or for the requester of a one-off probe.
-    Report(Report),
-    /// An observation for early avoidance.
-    Signal(Signal),
-}
-
-impl Notification {
-    /// Returns the report, or `None` for a signal.
-    #[must_use]
-    pub const fn into_report(self) -> Option<Report> {
-        match self {
-            Self::Report(report) => Some(report),
-            Self::Signal(_) => None,
-        }
-    }
-}
 
 /// A result of the probes of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,10 +50,13 @@ pub enum ReportKind {
         /// The certificate's expiry time, in seconds since the Unix epoch.
         not_after_s: u64,
     },
-    /// A second-opinion probe has finished.
+    /// A scheduled probe has deviated from its usual latency or has returned to it. Only a check with
+    /// early avoidance reports this.
+    Signal(Signal),
+    /// A one-off probe has finished.
     Opinion {
-        /// The request id that was passed to [`Engine::probe_once`](super::Engine::probe_once).
-        request_id: u64,
+        /// The tag that was passed to [`Engine::probe_once`](super::Engine::probe_once).
+        tag: ProbeTag,
         /// The vote that follows from the outcome.
         answer: Vote,
         /// The outcome of the probe.
@@ -86,7 +69,7 @@ pub enum ReportKind {
 impl Report {
     pub(super) const fn second_opinion(
         check: CheckId,
-        request_id: u64,
+        tag: ProbeTag,
         outcome: Outcome,
         phases: Phases,
     ) -> Self {
@@ -102,7 +85,7 @@ impl Report {
             generation: 0,
             degraded: phases.degraded,
             kind: ReportKind::Opinion {
-                request_id,
+                tag,
                 answer,
                 outcome,
                 phases,

@@ -8,7 +8,7 @@ use watchfire_wire::{Time, Verdict};
 
 use super::entry::{CheckFlags, RunningCheck};
 use super::flight::Flight;
-use super::report::Notification;
+use super::report::{Report, ReportKind};
 use super::timeliness::{Signal, Timeliness};
 use crate::health::Transition;
 use crate::limits::ASKS;
@@ -22,7 +22,7 @@ pub(super) struct ReportQueue {
     /// The indexes of the checks that have a pending report.
     pub(super) pending_checks: VecDeque<u32>,
     /// The results of second-opinion probes, and the signals.
-    pub(super) opinions: VecDeque<Notification>,
+    pub(super) opinions: VecDeque<Report>,
     /// The history records of finished probes, or `None` if the history is disabled.
     pub(super) history: Option<Vec<EndedProbe>>,
     /// The recorder for sent and received data, if a single probe is being displayed.
@@ -52,12 +52,16 @@ impl ReportQueue {
             // The next timely probe repeats the signal that ends an avoidance.
             watch.is_settled = false;
         } else if signal == Timeliness::Timely || entry.health.verdict() == Verdict::Up {
-            self.opinions.push_back(Notification::Signal(Signal {
+            self.opinions.push_back(Report {
                 check: entry.id,
-                timeliness: signal,
-                outcome,
-                limit: Duration::from_micros(watch.new_connection_limit_us().into()),
-            }));
+                generation: entry.generation,
+                degraded: false,
+                kind: ReportKind::Signal(Signal {
+                    timeliness: signal,
+                    outcome,
+                    limit: Duration::from_micros(watch.new_connection_limit_us().into()),
+                }),
+            });
         }
     }
 

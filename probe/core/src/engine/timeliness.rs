@@ -2,8 +2,6 @@
 
 use core::time::Duration;
 
-use watchfire_wire::CheckId;
-
 use crate::limits::OVERDUE_MARGIN_MIN;
 use crate::outcome::{Outcome, Phases};
 
@@ -25,8 +23,6 @@ pub enum Timeliness {
 /// A scheduled probe that deviates from the usual latency of its check, or that returns to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signal {
-    /// The probed check.
-    pub check: CheckId,
     /// The state of the probe.
     pub timeliness: Timeliness,
     /// The outcome of the probe, unless it is still running.

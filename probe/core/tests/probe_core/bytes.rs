@@ -10,7 +10,7 @@ use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::{CheckDraft, Kind, Schedule, TlsSpec};
-use watchfire_wire::Time;
+use watchfire_wire::{ProbePurpose, Time};
 
 struct TestKeys(Option<(&'static str, KeyValue)>);
 
@@ -101,7 +101,13 @@ fn count_outcomes(spec: &CheckDraft, pieces: &[Vec<u8>], tls: &Arc<TlsContext>) 
     };
     let mut engine = Engine::new(config, now);
     let spec = Arc::new(spec.clone().build().unwrap());
-    engine.probe_once(spec.id(), &spec, 1, Caps::default(), now);
+    engine.probe_once(
+        spec.id(),
+        &spec,
+        ProbePurpose::Vote.tag(1),
+        Caps::default(),
+        now,
+    );
     engine.advance(now);
     let mut actions = Vec::new();
     let mut next = 0;

@@ -10,7 +10,7 @@ use watchfire_probe_core::keys::{KeyValue, Keys};
 use watchfire_probe_core::limits::DATAGRAMS;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::{CheckDraft, Kind, Outcome, Schedule};
-use watchfire_wire::{Reason, Time, Unmeasured, Vote};
+use watchfire_wire::{ProbePurpose, Reason, Time, Unmeasured, Vote};
 
 const START: Time = Time(5_000_000);
 
@@ -51,7 +51,13 @@ impl Probe {
             seed: [7; 32],
         };
         let mut engine = Engine::new(config, START);
-        engine.probe_once(spec.id(), &spec, 1, Caps::default(), START);
+        engine.probe_once(
+            spec.id(),
+            &spec,
+            ProbePurpose::Vote.tag(1),
+            Caps::default(),
+            START,
+        );
         let mut probe = Self(engine);
         assert_eq!(probe.advance_to(0), [SocketAction::Open(0)]);
         assert_eq!(probe.0.target(0).socket_mode, SocketMode::Udp);

@@ -9,6 +9,7 @@ use watchfire_probe_core::check::HostName;
 use watchfire_probe_core::engine::SocketAction;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::{CheckDraft, Kind};
+use watchfire_wire::ProbePurpose;
 use watchfire_wire::{Reason, Unmeasured, Verdict};
 
 fn with_host_name(spec: CheckDraft) -> CheckDraft {
@@ -115,7 +116,7 @@ fn without_an_address_nothing_is_opened_and_nothing_measured() {
     world.engine.probe_once(
         spec.id(),
         &Arc::new(spec.clone().build().unwrap()),
-        7,
+        ProbePurpose::Vote.tag(7),
         Caps::default(),
         world.now,
     );

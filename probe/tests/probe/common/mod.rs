@@ -19,7 +19,7 @@ use watchfire_probe::{
 use watchfire_probe_core::TlsSpec;
 use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::stream::tls::TlsOptions;
-use watchfire_wire::{CheckId, Unmeasured};
+use watchfire_wire::{CheckId, ProbePurpose, Unmeasured};
 
 /// Returns the backends that this host supports. Reports a skip if io_uring is unavailable.
 pub(crate) fn backends() -> Vec<Backend> {
@@ -125,8 +125,10 @@ impl Bench {
         let until = Instant::now() + timeout;
         loop {
             self.prober.flush();
-            if let Some(report) = self.prober.poll() {
-                return Some(report);
+            while let Some(report) = self.prober.poll_report() {
+                if !matches!(report.kind, ReportKind::Signal(_)) {
+                    return Some(report);
+                }
             }
             if Instant::now() > until {
                 return None;
@@ -202,11 +204,11 @@ impl Bench {
     fn ask_once(&mut self, specs: &[CheckDraft]) -> Vec<(Outcome, Phases)> {
         let base = self.asked;
         self.asked += specs.len() as u64;
-        for (spec, request_id) in specs.iter().zip(base..) {
+        for (spec, id) in specs.iter().zip(base..) {
             self.prober.probe_once(
                 Tenant::NOBODY,
                 Arc::new(spec.clone().build().unwrap()),
-                request_id,
+                ProbePurpose::Vote.tag(id),
             );
         }
         let mut found = vec![None; specs.len()];
@@ -215,7 +217,7 @@ impl Bench {
                 .report(Duration::from_secs(20))
                 .expect("every question is answered");
             let ReportKind::Opinion {
-                request_id,
+                tag,
                 outcome,
                 phases,
                 ..
@@ -223,7 +225,7 @@ impl Bench {
             else {
                 panic!("only questions were asked: {report:?}")
             };
-            let index = usize::try_from(request_id - base).unwrap();
+            let index = usize::try_from(tag.id - base).unwrap();
             let before = found[index].replace((outcome, phases));
             assert!(before.is_none(), "answered twice");
         }

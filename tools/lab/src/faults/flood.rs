@@ -18,7 +18,7 @@ use rand_chacha::ChaCha8Rng;
 use socket2::{Domain, Protocol, Socket, Type};
 use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, Unsealed};
 use watchfire_wire::keys::{Key, KeyId, KeyRing};
-use watchfire_wire::message::{ArchivedBody, PacketType, decode};
+use watchfire_wire::message::{ArchivedBody, Message, Packet, PacketType};
 
 use crate::action::Flood;
 use crate::clock::{self, SECOND};
@@ -105,7 +105,7 @@ pub(crate) fn select_one_per_message_type(seen: &[Vec<u8>], keys: &KeyRing) -> V
         let Ok(body) = frame::decrypt(frame.as_mut_slice(), Seal::Keyed(id, key)) else {
             continue;
         };
-        if let Ok(message) = decode(body) {
+        if let Ok(message) = Packet::decode(body) {
             kinds.insert(message_type_name(&message.body), packet.clone());
         }
     }

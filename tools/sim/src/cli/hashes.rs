@@ -22,7 +22,7 @@ pub(crate) struct HashesArgs {
     /// First seed to run.
     #[arg(long, default_value_t = 0)]
     first_seed: u64,
-    /// Run only the first seed, and write its effects and table entries to this file.
+    /// Run only the first seed, and write its outputs and table entries to this file.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// Print one JSON object per seed.

@@ -1,6 +1,6 @@
 //! Models the order in which one iteration (turn) of the gossip thread's event loop handles its
 //! inputs. If the order in the agent's `gossip` module changes, change it here too and check the
-//! effect.
+//! output.
 
 use std::time::Duration;
 

@@ -17,6 +17,6 @@ pub(crate) mod threads;
 pub use costs::{Costs, InvalidCosts};
 pub use machine::Cores;
 pub(crate) use machine::{Task, gossip_task, probe_task};
-pub(crate) use probes::{ProbeCommand, ProbeThread, SocketEvent};
+pub(crate) use probes::{ProbeThread, SocketEvent, ThreadCommand};
 pub(crate) use processors::Processors;
 pub(crate) use threads::{GossipThread, ProcessCommand};

@@ -11,7 +11,7 @@ use watchfire_probe_core::engine::{
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::schedule::Schedule;
 use watchfire_probe_core::thread_health::ThreadHealthTracker;
-use watchfire_wire::{CheckId, First, Time};
+use watchfire_wire::{CheckId, First, ProbeTag, Time};
 
 /// The longest time for which a probe thread sleeps. The value matches the production probe thread,
 /// as do `STUCK_AFTER` and `PUBLISH_EVERY`.
@@ -29,7 +29,7 @@ const SLOTS: u32 = 4_096;
 #[derive(Debug)]
 pub(crate) struct ProbeThread {
     pub(crate) engine: Engine,
-    pub(crate) commands: VecDeque<ProbeCommand>,
+    pub(crate) commands: VecDeque<ThreadCommand>,
     pub(crate) completions: VecDeque<(Slot, SocketEvent)>,
     /// The ID of the pending socket operation of each slot, or 0 if there is none.
     pub(crate) operations: Vec<u32>,
@@ -62,7 +62,7 @@ pub(crate) enum ProbeStage {
 
 /// A command from a node to its probe thread.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ProbeCommand {
+pub(crate) enum ThreadCommand {
     Start {
         check: u32,
         generation: u32,
@@ -74,7 +74,7 @@ pub(crate) enum ProbeCommand {
     Expedite(u32),
     Ask {
         check: u32,
-        request_id: u64,
+        tag: ProbeTag,
     },
 }
 
@@ -122,7 +122,7 @@ impl ProbeThread {
     }
 
     /// Queues `command` for the thread's next iteration.
-    pub(crate) fn enqueue_command(&mut self, command: ProbeCommand) {
+    pub(crate) fn enqueue_command(&mut self, command: ThreadCommand) {
         self.commands.push_back(command);
     }
 
@@ -157,11 +157,11 @@ impl ProbeThread {
         &mut self,
         specs: &[Arc<CheckSpec>],
         id: CheckId,
-        it: ProbeCommand,
+        it: ThreadCommand,
         now: Time,
     ) {
         match it {
-            ProbeCommand::Start {
+            ThreadCommand::Start {
                 check,
                 generation,
                 inherit,
@@ -178,14 +178,13 @@ impl ProbeThread {
                 let taken = engine.start(id, spec, start, caps, now);
                 taken.expect("a simulated node has no more checks than an engine holds");
             }
-            ProbeCommand::Stop(_) => self.engine.stop(id),
-            ProbeCommand::ReportNextOutcome(_) => self.engine.report_next_outcome(id),
-            ProbeCommand::Expedite(_) => self.engine.expedite(id, now),
-            ProbeCommand::Ask { check, request_id } => {
+            ThreadCommand::Stop(_) => self.engine.stop(id),
+            ThreadCommand::ReportNextOutcome(_) => self.engine.report_next_outcome(id),
+            ThreadCommand::Expedite(_) => self.engine.expedite(id, now),
+            ThreadCommand::Ask { check, tag } => {
                 *self.pending_opinions.entry(check).or_default() += 1;
                 let spec = &specs[check as usize];
-                self.engine
-                    .probe_once(id, spec, request_id, Caps::default(), now);
+                self.engine.probe_once(id, spec, tag, Caps::default(), now);
             }
         }
     }
@@ -229,7 +228,7 @@ impl ProbeThread {
     }
 }
 
-impl ProbeCommand {
+impl ThreadCommand {
     pub(crate) const fn check_index(self) -> u32 {
         match self {
             Self::Start { check, .. }

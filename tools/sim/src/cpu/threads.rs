@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use watchfire_core::io::ConnId;
+use watchfire_host::CpuBudget;
+use watchfire_probe_core::engine::Report;
+use watchfire_wire::Time;
+
 use super::costs::Nanos;
 use super::event_loop::GossipTurn;
 use super::socket::Socket;
-use watchfire_core::io::ConnId;
-use watchfire_host::CpuBudget;
-use watchfire_probe_core::engine::Notification;
-use watchfire_wire::Time;
-
 use crate::endpoint::Endpoint;
 use crate::options::CpuOptions;
 
@@ -19,7 +19,7 @@ use crate::options::CpuOptions;
 pub(crate) struct GossipThread {
     pub(crate) socket: Socket<Endpoint>,
     pub(crate) streams: VecDeque<(ConnId, Option<Vec<u8>>)>,
-    pub(crate) reports: VecDeque<Notification>,
+    pub(crate) reports: VecDeque<Report>,
     pub(crate) commands: VecDeque<ProcessCommand>,
     pub(crate) turn: GossipTurn,
     /// The CPU budget for bulk streams. It runs on virtual time, not on the host's clock.

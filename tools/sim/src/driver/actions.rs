@@ -352,7 +352,7 @@ fn inject_junk_and_replays(world: &mut World) {
             }
         }
         world.fired.record(Fault::Junk);
-        // Run the expired timers first, so that their effects are not attributed to the datagram.
+        // Run the expired timers first, so that their outputs are not attributed to the datagram.
         inputs::deliver_input(world, host, Input::Tick);
         let before = state_digest(world, host);
         let sent_bytes = world.oracles.gate.total_sent_bytes();

@@ -178,9 +178,11 @@ fn apply_check_changes(world: &mut World, host: usize, add: &[u32], remove: &[u3
         let announced = Vec::from_iter(world.script.holders.keys().copied());
         return inputs::with_agent(world, host, |agent, now| {
             for template in announced {
-                agent.set_announced(now, template);
+                agent
+                    .host
+                    .set_announced(now, template, Some(Box::default()));
             }
-            agent.configure_origins(now, &change)
+            agent.host.configure_origins(now, &change)
         });
     }
     let given: BTreeSet<usize> = add.iter().map(|&check| check as usize % names).collect();
@@ -206,6 +208,6 @@ fn apply_check_changes(world: &mut World, host: usize, add: &[u32], remove: &[u3
         ..OriginChange::default()
     };
     inputs::with_agent(world, host, |agent, now| {
-        agent.configure_origins(now, &change)
+        agent.host.configure_origins(now, &change)
     });
 }

@@ -129,7 +129,7 @@ fn pending_inputs(world: &World, host: usize) -> Ready {
         streams_wait: world.now_us < gossip.cpu.next_bulk_time().0,
         reports: gossip.reports.len(),
         commands: gossip.commands.len(),
-        tick: agent.next_timeout() <= it.clock.monotonic_time(world.now_us),
+        tick: agent.host.next_timeout() <= it.clock.monotonic_time(world.now_us),
         heartbeat: gossip.last_heartbeat_us + HEARTBEAT_US <= world.now_us,
         now_us: world.now_us,
     }
@@ -141,7 +141,7 @@ fn schedule_wakeup(world: &mut World, host: usize) {
     let (Some(gossip), Some(agent)) = (&mut it.gossip, &it.agent) else {
         return;
     };
-    let node_us = it.clock.virtual_time_us(agent.next_timeout());
+    let node_us = it.clock.virtual_time_us(agent.host.next_timeout());
     let streams_us = if gossip.streams.is_empty() {
         u64::MAX
     } else {
@@ -171,8 +171,8 @@ fn report_prober_health(world: &mut World, host: usize) {
     let delay = probes.engine.schedule_delay();
     let mut has_changed = false;
     inputs::with_agent(world, host, |agent, now| {
-        agent.observe_probe_load(now, delay);
-        has_changed = agent.set_prober_healthy(now, healthy)
+        agent.host.observe_probe_load(now, delay, false);
+        has_changed = agent.host.set_prober_healthy(now, healthy)
     });
     if has_changed {
         world.cpu.charge_us(world.cpu.gossip_costs().log_us);

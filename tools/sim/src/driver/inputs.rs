@@ -1,43 +1,43 @@
-//! Delivers inputs to the agents, and executes the resulting effects.
+//! Delivers inputs to the agents, and executes the resulting outputs.
 
 use std::time::Duration;
 
 use rkyv::util::AlignedVec;
-use watchfire_core::io::{BulkEvent, ConnId, Event as NodeEvent, Input};
+use watchfire_core::io::{Action, BulkEvent, ConnId, Event as NodeEvent, Input};
 use watchfire_core::prefetch::prefetch;
-use watchfire_host::Effect;
+use watchfire_host::Output;
 use watchfire_probe_core::engine;
 use watchfire_wire::{Reason, Time, Verdict};
 
 use crate::agent::Agent;
 use crate::cpu::threads::Charged;
-use crate::driver::{bulk, effects, forgery};
+use crate::driver::{bulk, forgery, outputs};
 use crate::endpoint::Endpoint;
 use crate::limits;
 use crate::oracle::writes;
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
 
-/// Passes `input` to the agent on `host`, and executes the resulting effects.
+/// Passes `input` to the agent on `host`, and executes the resulting outputs.
 pub(crate) fn deliver_input(world: &mut World, host: usize, input: Input<'_>) {
-    with_agent(world, host, |agent, now| agent.handle_input(now, input));
+    with_agent(world, host, |agent, now| agent.host.handle(now, input));
 }
 
-/// Calls `call` with the agent on `host` and its local time, and executes the resulting effects.
+/// Calls `call` with the agent on `host` and its local time, and executes the resulting outputs.
 /// Does nothing if no agent is running.
 pub(crate) fn with_agent(world: &mut World, host: usize, call: impl FnOnce(&mut Agent, Time)) {
     let it = &mut world.hosts[host];
     let Some(agent) = &mut it.agent else { return };
     let now = it.clock.monotonic_time(world.now_us);
-    let mut effects = std::mem::take(&mut world.effects);
-    run_agent(agent, now, call, &mut effects);
+    let mut outputs = std::mem::take(&mut world.outputs);
+    run_agent(agent, now, call, &mut outputs);
     world
         .trace
-        .record_input((world.now_us, host), now, &effects, &it.table_storage);
-    if effects.len() > limits::OUTPUTS_PER_INPUT {
+        .record_input((world.now_us, host), now, &outputs, &it.table_storage);
+    if outputs.len() > limits::OUTPUTS_PER_INPUT {
         world.record_violation(Some(host), "bounds", || {
             format!(
-                "more than {} effects of one input",
+                "more than {} outputs of one input",
                 limits::OUTPUTS_PER_INPUT
             )
         });
@@ -46,34 +46,36 @@ pub(crate) fn with_agent(world: &mut World, host: usize, call: impl FnOnce(&mut 
     if has_cpu {
         charge_input_cost(world, host);
     }
-    prefetch(&effects, |effect| match effect {
-        Effect::Published { check, .. } => {
+    prefetch(&outputs, |output| match output {
+        Output::Published { check, .. } => {
             world.hosts[host].table.verdicts[world.catalog.check_index(*check) as usize]
         }
         _ => None,
     });
-    for effect in effects.drain(..) {
+    for output in outputs.drain(..) {
         if has_cpu {
-            charge_effect_cost(world, &effect);
+            charge_output_cost(world, &output);
         }
-        effects::execute_effect(world, host, effect);
+        outputs::handle_output(world, host, output);
     }
-    world.effects = effects;
+    world.outputs = outputs;
     update_name_demand(world, host);
     schedule_tick(world, host);
 }
 
-/// Calls `call` with `agent`, and collects its `effects`. The `instructions` subcommand counts what
+/// Calls `call` with `agent`, and collects its `outputs`. The `instructions` subcommand counts what
 /// runs inside this function, and refers to it by name.
 #[inline(never)]
 fn run_agent(
     agent: &mut Agent,
     now: Time,
     call: impl FnOnce(&mut Agent, Time),
-    effects: &mut Vec<Effect>,
+    outputs: &mut Vec<Output>,
 ) {
     call(agent, now);
-    effects.extend(std::iter::from_fn(|| agent.poll_effect()).take(limits::OUTPUTS_PER_INPUT + 1));
+    outputs.extend(
+        std::iter::from_fn(|| agent.host.poll_output()).take(limits::OUTPUTS_PER_INPUT + 1),
+    );
 }
 
 /// Notifies the DNS resolver on `host` of changes in which names the agent needs resolved.
@@ -83,7 +85,7 @@ fn update_name_demand(world: &mut World, host: usize) {
     let (Some(resolver), Some(agent)) = (&mut it.resolver, &mut it.agent) else {
         return;
     };
-    let changes = agent.poll_name_demand(now);
+    let changes = agent.host.poll_name_demand(now);
     if changes.is_empty() {
         return;
     }
@@ -106,7 +108,7 @@ pub(crate) fn schedule_tick(world: &mut World, host: usize) {
     };
     let due_us = it
         .clock
-        .virtual_time_us(agent.next_timeout())
+        .virtual_time_us(agent.host.next_timeout())
         .max(world.now_us);
     if due_us < it.tick_due_us {
         it.tick_due_us = due_us;
@@ -185,21 +187,17 @@ fn copy_to_aligned_buffer(world: &mut World, bytes: &[u8]) -> AlignedVec<16> {
 }
 
 /// Delivers a report from the probe thread to the agent on `host`.
-pub(crate) fn deliver_probe_report(
-    world: &mut World,
-    host: usize,
-    notification: engine::Notification,
-) {
-    let check = world.catalog.check_index(match &notification {
-        engine::Notification::Report(report) => report.check,
-        engine::Notification::Signal(signal) => signal.check,
-    });
-    crate::oracle::reports::record_result(world, host, &notification);
-    let kind = notification.into_report().map(|report| report.kind);
-    if kind.is_some_and(|kind| !matches!(kind, engine::ReportKind::Opinion { .. })) {
+pub(crate) fn deliver_probe_report(world: &mut World, host: usize, report: engine::Report) {
+    let check = world.catalog.check_index(report.check);
+    crate::oracle::reports::record_result(world, host, &report);
+    let kind = report.kind;
+    if !matches!(
+        kind,
+        engine::ReportKind::Opinion { .. } | engine::ReportKind::Signal(_)
+    ) {
         writes::record_outcome(world, host, check);
     }
-    if let Some(engine::ReportKind::Measured { reason, .. }) = kind {
+    if let engine::ReportKind::Measured { reason, .. } = kind {
         let failed = &mut world.hosts[host].failed;
         if reason == Reason::Passed {
             failed.remove(&check);
@@ -209,23 +207,19 @@ pub(crate) fn deliver_probe_report(
     }
     if matches!(
         kind,
-        Some(engine::ReportKind::Measured {
+        engine::ReportKind::Measured {
             verdict: Verdict::Unknown,
             ..
-        })
+        }
     ) {
         world.load.undecided_us[check as usize] = world.now_us;
     }
     world
         .trace
         .update_fingerprint(4, world.now_us ^ (host as u64) << 48 ^ u64::from(check));
-    world.write_trace(host, || {
-        format!("reports of check {check}: {notification:?}")
-    });
+    world.write_trace(host, || format!("reports of check {check}: {report:?}"));
     with_agent(world, host, |agent, now| {
-        agent
-            .host_mut()
-            .handle_probe_notification(now, notification);
+        agent.host.handle_probe_report(now, report);
     });
 }
 
@@ -249,17 +243,17 @@ fn charge_input_cost(world: &mut World, host: usize) {
     world.cpu.charge_us(us);
 }
 
-/// Charges the CPU cost of producing and executing `effect`.
-fn charge_effect_cost(world: &mut World, effect: &Effect) {
+/// Charges the CPU cost of producing and executing `output`.
+fn charge_output_cost(world: &mut World, output: &Output) {
     let costs = world.cpu.gossip_costs();
     let crypt = |bytes: &[u8]| bytes.len() as f64 * costs.crypt_ns_per_byte / 1e3;
-    let us = match effect {
-        Effect::Datagram { .. } => costs.send_us + costs.seal_us,
-        Effect::BulkConnect { hello, .. } => costs.stream_open_us + crypt(hello),
-        Effect::BulkSend { bytes, .. } => costs.stream_frame_us + crypt(bytes),
-        Effect::BulkClose { .. } => costs.stream_frame_us / 2.0,
-        Effect::Published { .. } => costs.table_write_us,
-        Effect::Event(event) => match event {
+    let us = match output {
+        Output::Action(Action::Datagram { .. }) => costs.send_us + costs.seal_us,
+        Output::Action(Action::BulkConnect { hello, .. }) => costs.stream_open_us + crypt(hello),
+        Output::Action(Action::BulkSend { bytes, .. }) => costs.stream_frame_us + crypt(bytes),
+        Output::Action(Action::BulkClose { .. }) => costs.stream_frame_us / 2.0,
+        Output::Published { .. } => costs.table_write_us,
+        Output::Event(event) => match event {
             NodeEvent::Joined(..)
             | NodeEvent::Suspected(_)
             | NodeEvent::Refuted(_)

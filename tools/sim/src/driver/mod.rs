@@ -2,18 +2,18 @@
 //! (`dispatch`) in time order, and runs the oracles periodically.
 //!
 //! Both actions and events deliver inputs to the agents (`inputs`) and execute the resulting
-//! effects (`effects`).
+//! outputs (`outputs`).
 
 pub(crate) mod actions;
 mod bulk;
 pub(crate) mod command;
 mod cores;
 mod dispatch;
-mod effects;
 mod forgery;
 mod gossip_thread;
 pub(crate) mod inputs;
 mod operators;
+mod outputs;
 mod phases;
 mod probe_thread;
 pub(crate) mod probing;

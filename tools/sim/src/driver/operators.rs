@@ -32,7 +32,7 @@ pub(crate) fn submit_override(
     };
     let mut answer = None;
     inputs::with_agent(world, host, |agent, now| {
-        answer = Some(agent.submit_override(now, request))
+        answer = Some(agent.host.submit_override(now, request))
     });
     let Some(Ok(decided)) = answer else {
         world.record_violation(Some(host), "overrides", || {
@@ -79,7 +79,7 @@ fn submit_member_operation(world: &mut World, op: Op, member: usize, why: &str) 
         why: why.into(),
     };
     inputs::with_agent(world, at, |agent, now| {
-        let decided = agent.submit_override(now, request);
+        let decided = agent.host.submit_override(now, request);
         assert!(
             decided.is_ok() || op != Op::Evict,
             "the eviction was rejected"

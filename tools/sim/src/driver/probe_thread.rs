@@ -252,7 +252,7 @@ fn simulate_http_response(world: &mut World, host: usize, slot: Slot) -> (u64, S
 fn forward_reports(world: &mut World, host: usize) {
     // Handling a report may end the process, so look the thread up again each time.
     while let Some(probes) = &mut world.hosts[host].probes
-        && let Some(report) = probes.engine.poll_notification()
+        && let Some(report) = probes.engine.poll_report()
     {
         if let Some(gossip) = &mut world.hosts[host].gossip {
             gossip.reports.push_back(report);

@@ -5,7 +5,7 @@ use watchfire_wire::{Reason, Unmeasured};
 
 use crate::action::{OriginHealth, Phase};
 use crate::clock::SECOND_US;
-use crate::cpu::{ProbeCommand, probe_task};
+use crate::cpu::{ThreadCommand, probe_task};
 use crate::faults::Fault;
 use crate::oracle::reports;
 use crate::uplink::Uplink;
@@ -38,7 +38,7 @@ pub(crate) enum SimOutcome {
 }
 
 /// Queues `command` for the probe thread of `host`, and wakes the thread.
-pub(crate) fn send_probe_command(world: &mut World, host: usize, command: ProbeCommand) {
+pub(crate) fn send_probe_command(world: &mut World, host: usize, command: ThreadCommand) {
     if let Some(probes) = &mut world.hosts[host].probes {
         probes.enqueue_command(command);
         world.wake_thread(probe_task(host));

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use watchfire_wire::{Finding, Severity};
+
 use crate::driver::inputs;
 use crate::oracle::reports;
 use crate::world::World;
@@ -26,7 +28,11 @@ pub(crate) fn report_failures(world: &mut World, host: usize, checks: &[u32]) {
     };
     let (connects, responses): (Vec<_>, Vec<_>) = checks.iter().map(report).partition(|it| it.1);
     inputs::with_agent(world, host, |agent, now| {
-        agent.report_failures(now, responses.iter().map(|it| &*it.0));
-        agent.report_connect_failures(now, connects.iter().map(|it| &*it.0));
+        for (reports, finding) in [
+            (responses, Finding::of_responses(Severity::Uncounted)),
+            (connects, Finding::of_connections(Severity::Uncounted)),
+        ] {
+            agent.report_failures(now, reports.iter().map(|(name, _)| &**name), finding);
+        }
     });
 }

@@ -76,7 +76,7 @@ fn origin_name(number: usize) -> Arc<str> {
 impl Run {
     fn with_host(&mut self, host: usize, call: impl FnOnce(&mut Host<HeapStorage>, Time)) {
         inputs::with_agent(&mut self.world, host, |agent, now| {
-            call(agent.host_mut(), now);
+            call(&mut agent.host, now);
         });
     }
 
@@ -146,7 +146,8 @@ impl Run {
         let finding = [Finding::of_responses, Finding::of_connections][self.rng.index(2)](severity);
         if fails || self.rng.index(10) == 0 {
             self.with_host(host, |agent, now| {
-                agent.report_findings(now, [(&*name, finding)]);
+                agent.report_failure(now, &name, finding);
+                agent.flush(now);
             });
         }
     }

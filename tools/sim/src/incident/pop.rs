@@ -87,7 +87,9 @@ pub(super) fn perform_step(world: &mut World, site: &Site, timeline: &Timeline, 
                 ..TriggerQuota::default()
             };
             let quotas = BTreeMap::from([(Tenant::from_name(LIMITED_TENANT), quota)]);
-            inputs::with_agent(world, host, |agent, _| agent.set_trigger_quotas(quotas));
+            inputs::with_agent(world, host, |agent, _| {
+                agent.host.set_trigger_quotas(quotas)
+            });
         }
         Step::Action(action) => actions::execute_action(world, action),
         Step::ReloadOrigins => {
@@ -102,7 +104,7 @@ pub(super) fn perform_step(world: &mut World, site: &Site, timeline: &Timeline, 
                     [&old, &new].map(|origins| world.script.select_origins(origins, host));
                 let change = OriginChange::between(Some(&old), &new);
                 inputs::with_agent(world, host, |agent, now| {
-                    agent.configure_origins(now, &change)
+                    agent.host.configure_origins(now, &change)
                 });
             }
         }

@@ -214,7 +214,7 @@ impl ProxyServer {
             {
                 let name = String::from_utf8_lossy(found.origin.as_bytes());
                 inputs::with_agent(world, self.index, |agent, now| {
-                    agent.report_finding(now, &name, finding)
+                    agent.report_failures(now, [&*name], finding)
                 });
             }
         }

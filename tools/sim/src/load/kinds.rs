@@ -3,7 +3,7 @@
 use watchfire_wire::frame::{FrameBuf, HEADER_BYTES, OVERHEAD_BYTES, TAG_BYTES};
 use watchfire_wire::message::replica::ArchivedReplica;
 use watchfire_wire::message::swim::ArchivedSwim;
-use watchfire_wire::message::{self, ArchivedBody, PacketType};
+use watchfire_wire::message::{ArchivedBody, Message, Packet, PacketType};
 
 /// The names of the message kinds that the traffic statistics distinguish.
 pub(crate) const MESSAGE_KINDS: [&str; 17] = [
@@ -31,7 +31,7 @@ impl MessageClassifier {
         }
         self.body
             .copy_from(&frame[HEADER_BYTES..frame.len() - TAG_BYTES]);
-        let Ok(packet) = message::decode(self.body.as_slice()) else {
+        let Ok(packet) = Packet::decode(self.body.as_slice()) else {
             return OTHER;
         };
         match &packet.body {

@@ -76,7 +76,10 @@ pub(crate) fn check_probe(world: &mut World, host: usize, check: u32) {
         ReportScenario::Single | ReportScenario::SingleHttp => true,
         _ => return,
     };
-    let (now_us, sent) = (world.monotonic_time(host).0, agent.local_probe_count());
+    let (now_us, sent) = (
+        world.monotonic_time(host).0,
+        agent.host.local_counters().check_probes,
+    );
     let memory = &mut world.oracles.local;
     if memory.counted.insert(host, sent).unwrap_or(0) == sent {
         return;
@@ -122,7 +125,10 @@ pub(crate) fn check_tables(world: &mut World) {
 pub(crate) fn check_cut_off(world: &mut World) {
     for host in world.running_hosts().collect::<Vec<_>>() {
         let (now, it) = (world.monotonic_time(host), &world.hosts[host]);
-        let says = it.agent.as_ref().is_some_and(|agent| agent.is_cut_off(now));
+        let says = it
+            .agent
+            .as_ref()
+            .is_some_and(|agent| agent.host.is_cut_off(now));
         if says != it.blind {
             world.record_violation(Some(host), "local", || format!("is cut off: {says}"));
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use watchfire_core::io::{BrakeReleaseReason, Event};
 use watchfire_probe_core::Outcome;
-use watchfire_probe_core::engine::{Notification, ReportKind};
+use watchfire_probe_core::engine::{Report, ReportKind};
 use watchfire_wire::Verdict;
 use watchfire_wire::message::PacketType;
 
@@ -122,17 +122,11 @@ pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
 }
 
 /// Records the result of one of the probes of `host`.
-pub(crate) fn record_result(world: &mut World, host: usize, result: &Notification) {
-    let kind = match result {
-        Notification::Report(report) => report.kind,
-        Notification::Signal(signal) => {
-            if !matches!(signal.outcome, Some(Outcome::Fail(reason)) if reason.is_answer()) {
-                record_suspicion(world, host);
-            }
-            return;
+pub(crate) fn record_result(world: &mut World, host: usize, report: &Report) {
+    let is_response = match report.kind {
+        ReportKind::Signal(signal) => {
+            matches!(signal.outcome, Some(Outcome::Fail(reason)) if reason.is_answer())
         }
-    };
-    let is_response = match kind {
         ReportKind::Measured { reason, .. }
         | ReportKind::Opinion {
             outcome: Outcome::Fail(reason),

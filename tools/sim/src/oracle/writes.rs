@@ -52,7 +52,7 @@ pub(crate) fn count_held_failures(world: &mut World) {
                 .node()
                 .store()
                 .find_slot(agent.actor(), world.catalog.check_id(check));
-            if slot.is_some_and(|slot| slot.hold == Hold::Live && slot.value.contrary > 0) {
+            if slot.is_some_and(|slot| slot.is_marked_not_current()) {
                 let written = host.writes.entry(check).or_default();
                 let was_marked = std::mem::replace(&mut written.is_marked, true);
                 world.oracles.reasons_to_write += u64::from(!was_marked);
@@ -98,6 +98,6 @@ pub(crate) fn check_idle_writes(world: &mut World) {
 /// is *not measured* or it only marks the previous verdict as not current.
 fn own_measured_slot_seq(agent: &Agent, check: CheckId) -> Option<u64> {
     let slot = agent.node().store().find_slot(agent.actor(), check)?;
-    let measured = slot.value.reason.unmeasured().is_none() && slot.value.contrary == 0;
+    let measured = slot.value.reason.unmeasured().is_none() && !slot.is_marked_not_current();
     (slot.hold == Hold::Live && measured).then_some(slot.seq)
 }

@@ -5,7 +5,8 @@ use std::hash::{Hash, Hasher};
 
 use rustc_hash::FxHasher;
 use serde::Serialize;
-use watchfire_host::{Effect, LocalChange};
+use watchfire_core::io::Action;
+use watchfire_host::{LocalChange, Output};
 use watchfire_table::{HeapReader, HeapStorage, Server};
 use watchfire_wire::Time;
 
@@ -22,7 +23,7 @@ pub struct Hashes {
     pub probes: u64,
     /// The datagrams and the frames of bulk streams.
     pub datagrams: u64,
-    /// All other effects.
+    /// All other outputs.
     pub events: u64,
     /// The number of avoidances in any table, which shows what the run covers.
     pub avoidances: u64,
@@ -39,13 +40,13 @@ pub(crate) struct Recorder {
 }
 
 impl History {
-    /// Hashes the `effects` of one input and the `table` after it, if the run is hashed. `place` has the
+    /// Hashes the `outputs` of one input and the `table` after it, if the run is hashed. `place` has the
     /// virtual time and the host, on whose clock it is `now`.
     pub(crate) fn record_input(
         &mut self,
         place: (u64, usize),
         now: Time,
-        effects: &[Effect],
+        outputs: &[Output],
         table: &HeapStorage,
     ) {
         let Some(mut recorder) = self.recorder.take() else {
@@ -53,26 +54,26 @@ impl History {
         };
         let (now_us, host) = place;
         let hashes = &mut recorder.hashes;
-        for effect in effects {
-            match effect {
-                Effect::Datagram { to, bytes }
-                | Effect::BulkConnect {
+        for output in outputs {
+            match output {
+                Output::Action(Action::Datagram { to, bytes })
+                | Output::Action(Action::BulkConnect {
                     to, hello: bytes, ..
-                } => {
+                }) => {
                     mix(&mut hashes.datagrams, (place, to, bytes));
                     continue;
                 }
-                Effect::BulkSend { conn, bytes } => {
+                Output::Action(Action::BulkSend { conn, bytes }) => {
                     mix(&mut hashes.datagrams, (place, conn, bytes));
                     continue;
                 }
-                Effect::Local(LocalChange::Avoided(_)) => hashes.avoidances += 1,
-                Effect::Local(LocalChange::Down(..)) => hashes.local_downs += 1,
+                Output::Local(LocalChange::Avoided(_)) => hashes.avoidances += 1,
+                Output::Local(LocalChange::Down(..)) => hashes.local_downs += 1,
                 _ => {}
             }
-            let text = format!("{effect:?}");
-            match effect {
-                Effect::Probe(_) => mix(&mut hashes.probes, (place, &text)),
+            let text = format!("{output:?}");
+            match output {
+                Output::Probe(_) => mix(&mut hashes.probes, (place, &text)),
                 _ => mix(&mut hashes.events, (place, &text)),
             }
             self.write_line(now_us, Some(host), format_args!("{text}"));

@@ -3,9 +3,8 @@
 
 use watchfire_core::rng::Rng;
 use watchfire_wire::frame::{self, FrameBuf, HEADER_BYTES, Seal, TAG_BYTES, Unsealed};
-use watchfire_wire::message::PacketType;
 use watchfire_wire::message::batch::BatchPacket;
-use watchfire_wire::message::decode;
+use watchfire_wire::message::{Message, Packet, PacketType};
 
 /// The maximum number of values that are remembered from other hosts' packets.
 const KNOWN: usize = 256;
@@ -44,8 +43,8 @@ impl Garbler {
                 self.corrupt_random_integer(body.as_mut_slice());
             }
             let is_valid = match PacketType::of_frame(bytes) {
-                Some(PacketType::Batch) => BatchPacket::access(body.as_slice()).is_ok(),
-                _ => decode(body.as_slice()).is_ok(),
+                Some(PacketType::Batch) => BatchPacket::decode(body.as_slice()).is_ok(),
+                _ => Packet::decode(body.as_slice()).is_ok(),
             };
             if is_valid {
                 self.corrupted += 1;

@@ -4,18 +4,19 @@
 //! An honest agent keeps running under the same name, so that the liar remains a member. The liar
 //! intercepts that agent's replication requests and answers them itself.
 
+use std::time::Duration;
+
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 use watchfire_core::gate::{Gate, Sealing};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::PacketType;
 use watchfire_wire::message::overrides::{Op as WireOp, Override, OverridesBody};
 use watchfire_wire::message::replica::{
     ArchivedReplica, Claim, Delta, Floor, Head, Hold, Opinion, ProbeRequest, Replica, Slot, Value,
 };
 use watchfire_wire::message::swim::{MemberState, Profile, Rumor, Swim};
-use watchfire_wire::message::{ArchivedBody, Body, Packet};
+use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 use crate::world::host::SimHost;
@@ -298,11 +299,7 @@ fn forge_replication_messages(
         check,
         answer: watchfire_wire::Vote::Fail,
     };
-    let question = ProbeRequest {
-        request_id: u64::MAX,
-        check,
-        wait_ms: u32::MAX,
-    };
+    let question = ProbeRequest::new(u64::MAX, check, Duration::MAX).into_prompt();
     let head = |actor, seq| Head { actor, seq };
     [
         Replica::Notify {

@@ -22,7 +22,7 @@ use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 
 use rkyv::util::AlignedVec;
-use watchfire_host::Effect;
+use watchfire_host::Output;
 use watchfire_testkit::{EventQueue, SeededRng};
 use watchfire_wire::{Actor, NodeId, Time};
 
@@ -79,8 +79,8 @@ pub(crate) struct World {
     /// The simulated DNS, if origins are addressed by name.
     pub(crate) dns: Option<Dns>,
     pub(crate) script: Script,
-    /// A scratch buffer for effects, which is kept to reuse its allocation.
-    pub(crate) effects: Vec<Effect>,
+    /// A scratch buffer for outputs, which is kept to reuse its allocation.
+    pub(crate) outputs: Vec<Output>,
     pub(crate) buffer: AlignedVec<16>,
 }
 
@@ -119,7 +119,7 @@ impl World {
             liar: None,
             dns: options.by_name.then(|| Dns::new(&options)),
             script: Script::default(),
-            effects: Vec::new(),
+            outputs: Vec::new(),
             buffer: AlignedVec::new(),
             hosts,
             catalog: Catalog::new(&options),

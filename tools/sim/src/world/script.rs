@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use watchfire_core::io::Event;
+use watchfire_core::io::{Action, Event};
 use watchfire_core::node::NodeConfig;
-use watchfire_host::{Effect, Origins, ProbeEffect};
+use watchfire_host::{Origins, Output, ProbeCommand};
 use watchfire_wire::{CheckId, Time};
 
 use crate::world::World;
@@ -55,32 +55,33 @@ impl Script {
     }
 }
 
-/// Records `effect` of the agent on `host`, and applies the script's faults to it. Returns `false`
-/// if the effect must be dropped.
-pub(crate) fn intercept_effect(world: &mut World, host: usize, effect: &mut Effect) -> bool {
+/// Records `output` of the agent on `host`, and applies the script's faults to it. Returns `false`
+/// if the output must be dropped.
+pub(crate) fn intercept_output(world: &mut World, host: usize, output: &mut Output) -> bool {
     let script = &mut world.script;
-    let frame = match effect {
-        Effect::Datagram { bytes, .. } if script.drops_replication => {
+    let frame = match output {
+        Output::Action(Action::Datagram { bytes, .. }) if script.drops_replication => {
             let replication = ["pull", "part", "offer", "notify", "opinion", "set"];
             return !replication.contains(&world.load.message_kind(bytes));
         }
-        Effect::Datagram { bytes, .. } => Some(bytes),
-        Effect::BulkConnect { hello: bytes, .. } | Effect::BulkSend { bytes, .. } => {
+        Output::Action(Action::Datagram { bytes, .. }) => Some(bytes),
+        Output::Action(Action::BulkConnect { hello: bytes, .. })
+        | Output::Action(Action::BulkSend { bytes, .. }) => {
             script.bulk_bytes += bytes.len() as u64;
             Some(bytes)
         }
-        Effect::Probe(ProbeEffect::Stop(check) | ProbeEffect::ReportNextOutcome(check)) => {
+        Output::Probe(ProbeCommand::Stop(check) | ProbeCommand::ReportNextOutcome(check)) => {
             let index = world.catalog.check_index(*check);
             let is_probed = world.hosts[host].probed.contains(&index);
             assert!(is_probed, "host {host} has not started {check}");
             None
         }
-        Effect::Published { check, .. } => {
+        Output::Published { check, .. } => {
             let now = Time::from_micros(world.now_us);
             script.published_at.insert((host, *check), now);
             None
         }
-        Effect::Event(event) => {
+        Output::Event(event) => {
             script.events.push((host, event.clone()));
             None
         }

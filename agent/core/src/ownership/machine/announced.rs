@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use watchfire_wire::timing::TokenBucket;
 use watchfire_wire::{CheckId, Time, Verdict};
 
 use super::Ownership;
@@ -14,8 +15,6 @@ use crate::limits::NEW_ADDRESSES_PER_S;
 use crate::ownership::checks::{Check, CheckIx, Presence};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::slot_view::{SlotView, is_lone_down};
-use crate::ownership::slot_flags::is_marked_not_current;
-use crate::rate::TokenBucket;
 use crate::replica::AuthoredSlot;
 
 #[derive(Clone, Debug)]
@@ -83,7 +82,7 @@ impl Reconciler<'_, '_> {
     /// Returns whether `slots` have the lone Down of a member that still measures the check.
     pub(super) fn has_lone_down_as_vote(&self, slots: &SlotView) -> bool {
         (slots.lone_down)
-            .is_some_and(|down| self.is_measuring(down) && !is_marked_not_current(down))
+            .is_some_and(|down| self.is_measuring(down) && !down.slot.is_marked_not_current())
     }
 
     /// Gives up the check at `ix` if another holder has answered this node's lone Down with an Up.
@@ -101,7 +100,7 @@ impl Reconciler<'_, '_> {
         let is_refutation = |winner: AuthoredSlot| {
             winner.slot.value.verdict == Verdict::Up
                 && self.is_measuring(winner)
-                && !is_marked_not_current(winner)
+                && !winner.slot.is_marked_not_current()
         };
         if is_lone_down(check, own)
             && self.is_measuring(own)

@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use watchfire_wire::message::replica::{Hold, Opinion};
+use watchfire_wire::message::replica::{Hold, Opinion, ProbeRequest};
 use watchfire_wire::{CheckId, Time, Verdict, Vote};
 
 use super::Ownership;
@@ -12,8 +12,6 @@ use crate::ownership::checks::{CheckIx, Stretch};
 use crate::ownership::context::Ctx;
 use crate::ownership::path::family_of;
 use crate::ownership::placement::slot_view::SlotView;
-use crate::ownership::second_opinion::prompt;
-use crate::ownership::slot_flags::{is_avoided, with_avoided};
 use crate::replica::Store;
 
 impl Ownership {
@@ -29,10 +27,9 @@ impl Ownership {
             self.roster
                 .select_voters(self.find_check(check)?, store, &|_| false, rank + 1);
         let voter = *voters.get(rank)?;
-        let request_id =
-            self.opinions
-                .rounds
-                .queue_single_request(voter, check, prompt::encode_limit(limit));
+        let request_id = self.opinions.rounds.queue_single_request(voter, |id| {
+            ProbeRequest::new(id, check, limit).into_prompt()
+        });
         self.opinions.prompt.record_request(request_id, voter);
         Some(request_id)
     }
@@ -45,7 +42,7 @@ impl Ownership {
     pub(super) fn expire_prompt_votes(&mut self, ctx: &mut Ctx<'_>) {
         while let Some(request_id) = self.opinions.prompt.served.pop_due(ctx.now) {
             let is_own_delay = ctx.load.late || self.checks.load.stretch != Stretch::NONE;
-            self.on_one_off_result(
+            self.cast_vote(
                 ctx,
                 request_id,
                 if is_own_delay {
@@ -91,13 +88,13 @@ impl Reconciler<'_, '_> {
         let is_wanted = self.checks[ix]
             .probing()
             .is_some_and(|probing| probing.is_avoided);
-        if (is_wanted || before.winner.is_some_and(is_avoided))
+        if (is_wanted || before.winner.is_some_and(|winner| winner.slot.is_avoided()))
             && let Some(winner) = self.slot_view(ix).winner
             && winner.actor == self.ctx.store.local_actor()
             && (winner.slot.hold, winner.slot.value.verdict) == (Hold::Live, Verdict::Up)
-            && is_avoided(winner) != is_wanted
+            && winner.slot.is_avoided() != is_wanted
         {
-            self.write_slot(ix, with_avoided(winner.slot.value, is_wanted));
+            self.write_slot(ix, winner.slot.value.with_avoided(is_wanted));
         }
     }
 }

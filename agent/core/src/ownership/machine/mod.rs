@@ -17,7 +17,7 @@ mod unmeasured;
 use std::collections::BTreeMap;
 
 use watchfire_wire::message::replica::{Hold, Opinion, ProbeRequest};
-use watchfire_wire::{Actor, CheckId, NodeId, Time, Verdict, Vote};
+use watchfire_wire::{Actor, CheckId, NodeId, ProbePurpose, Time, Verdict, Vote};
 
 use self::announced::AnnouncedChecks;
 use self::backlog::Backlog;
@@ -30,7 +30,7 @@ use super::brake::Brake;
 use super::checks::{CheckIx, Checks, ProbeLoad, Stretch};
 use super::config::OwnershipConfig;
 use super::context::Ctx;
-use super::path::{Paths, Summaries, family_of, is_path_probe};
+use super::path::{Paths, Summaries, family_of};
 use super::placement::assignments::{Assignments, Release};
 use super::placement::members::Candidacy;
 use super::placement::proximity::compute_proximity;
@@ -40,7 +40,7 @@ use super::placement::shedding::LoadShedder;
 use super::second_opinion::responder::{Intake, Responder};
 use super::second_opinion::rounds::RoundResult;
 use super::second_opinion::tally::Confirmation;
-use super::second_opinion::{SecondOpinions, VoterPool, prompt};
+use super::second_opinion::{SecondOpinions, VoterPool};
 use crate::holdings::Holdings;
 use crate::io::{CheckMeta, Output, Proximity, Report, ReportKind};
 use crate::limits;
@@ -359,8 +359,13 @@ impl Ownership {
 
     /// Handles a result from a probe thread.
     pub(crate) fn on_probe_report(&mut self, ctx: &mut Ctx<'_>, report: &Report) {
-        if let ReportKind::Opinion { request_id, answer } = report.kind {
-            self.on_one_off_result(ctx, request_id, answer);
+        if let ReportKind::Opinion { tag, answer } = report.kind {
+            if let ProbePurpose::PathTest { .. } = tag.purpose {
+                self.paths.on_probe_result(ctx.now, tag.id, answer);
+                self.advance_paths(ctx);
+            } else {
+                self.cast_vote(ctx, tag.id, answer);
+            }
         } else {
             self.scale_opinion_limits(ctx.now);
             self.reconciler(ctx).on_probe_report(report);
@@ -428,7 +433,7 @@ impl Ownership {
         &mut self,
         ctx: &mut Ctx<'_>,
         from: Actor,
-        mut question: ProbeRequest,
+        question: ProbeRequest,
     ) {
         self.scale_opinion_limits(ctx.now);
         let members = &self.roster.members;
@@ -439,33 +444,29 @@ impl Ownership {
         let me = members.get(self.roster.me);
         let healthy = me.is_some_and(|me| me.healthy);
         let check = question.check;
-        let limit = prompt::take_limit(&mut question);
         let able = healthy
             && self.checks.can_probe(check)
-            && (limit.is_none() || self.can_vote_promptly(ctx.now, check));
+            && (!question.is_prompt() || self.can_vote_promptly(ctx.now, check));
         let linger = ctx.config.opinion_bound;
         let responder = &mut self.responder;
         match responder.on_vote_request(ctx.now, from, question, able, linger) {
             Intake::Probe(request_id) => {
-                if let Some(limit) = limit {
+                if question.is_prompt() {
                     self.opinions
                         .prompt
                         .served
-                        .insert(request_id, ctx.now + limit);
+                        .insert(request_id, ctx.now + question.wait());
                 }
-                ctx.out.push_back(Output::ProbeOnce { check, request_id });
+                let tag = ProbePurpose::Vote.tag(request_id);
+                ctx.out.push_back(Output::ProbeOnce { check, tag });
             }
             Intake::Refused => ctx.counters.opinions_refused += 1,
             Intake::Known => {}
         }
     }
 
-    /// Handles the result of the one-off probe `request_id`, which tested the path or served a peer's request.
-    fn on_one_off_result(&mut self, ctx: &mut Ctx<'_>, request_id: u64, answer: Vote) {
-        if is_path_probe(request_id) {
-            self.paths.on_probe_result(ctx.now, request_id, answer);
-            return self.advance_paths(ctx);
-        }
+    /// Replies with the result of the probe `request_id`, which served a peer's request for a vote.
+    fn cast_vote(&mut self, ctx: &mut Ctx<'_>, request_id: u64, answer: Vote) {
         // A failure is no evidence if nothing responds here although peers reach origins. A joining
         // node knows nothing about its path yet.
         let check = self

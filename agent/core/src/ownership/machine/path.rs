@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use watchfire_wire::message::replica::FailureShare;
+use watchfire_wire::message::replica::{FailureShare, ProbeRequest};
 use watchfire_wire::{Cause, CheckId, NodeId, Reason, Time, Verdict};
 
 use super::Ownership;
@@ -99,7 +99,7 @@ impl Ownership {
             let wait = ctx.config.opinion_deadline(check.meta.timeout, false);
             self.opinions
                 .rounds
-                .queue_single_request(voter, check.id, wait);
+                .queue_single_request(voter, |id| ProbeRequest::new(id, check.id, wait));
         }
     }
 

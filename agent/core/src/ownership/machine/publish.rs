@@ -1,7 +1,7 @@
 //! Decides which verdict of a check the table shows, and whether that verdict is current.
 //!
 //! A verdict is current while its check has an owner that holds back no failure. An owner announces
-//! a held failure with a [mark](is_marked_not_current) on its slot.
+//! a held failure with a [mark](watchfire_wire::message::replica::Slot::is_marked_not_current) on its slot.
 
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{Unmeasured, Verdict};
@@ -12,7 +12,6 @@ use crate::limits::OWNERLESS_GRACE;
 use crate::ownership::checks::CheckIx;
 use crate::ownership::path::{PathState, family_of};
 use crate::ownership::placement::slot_view::{is_lone_down, is_weak};
-use crate::ownership::slot_flags::{is_avoided, is_marked_not_current, with_not_current_mark};
 use crate::ownership::timeouts::{timeout_excess, timeout_period};
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
@@ -59,7 +58,7 @@ impl Reconciler<'_, '_> {
         self.publish_if_changed(ix, what);
         self.set_current(ix, is_current);
         let is_flagged =
-            effective.is_some_and(|shown| is_avoided(shown) && self.is_measuring(shown));
+            effective.is_some_and(|shown| shown.slot.is_avoided() && self.is_measuring(shown));
         self.avoided.set(self.checks[ix].id, is_flagged);
     }
 
@@ -134,8 +133,8 @@ impl Reconciler<'_, '_> {
         let check = &self.checks[ix];
         let winner = winner?;
         let (author, value) = (winner.actor.node, winner.slot.value);
-        let is_doubtful =
-            is_marked_not_current(winner) || value.verdict == Verdict::Down && value.agreed == 0;
+        let is_doubtful = winner.slot.is_marked_not_current()
+            || value.verdict == Verdict::Down && value.agreed == 0;
         let (members, store) = (&self.roster.members, &self.ctx.store);
         let other = if author == self.ctx.local_id() {
             None
@@ -160,7 +159,7 @@ impl Reconciler<'_, '_> {
         };
         let incumbent = other.filter(|&other| {
             let verdict = other.slot.value.verdict;
-            let disagrees = verdict != value.verdict || is_marked_not_current(winner);
+            let disagrees = verdict != value.verdict || winner.slot.is_marked_not_current();
             let applies_here = other.actor.node == self.roster.me || !is_lone_down(check, other);
             other.actor.node != author
                 && applies_here
@@ -193,7 +192,8 @@ impl Reconciler<'_, '_> {
         let silent_since = up.and_then(|shown| self.roster.members.silent_since(shown.actor.node));
         let is_kept = self.checks[ix].rare_state().kept_until.is_some();
         let owned = shows.filter(|&shown| self.is_measuring(shown) && !is_kept);
-        let owned = owned.filter(|&shown| silent_since.is_none() || is_marked_not_current(shown));
+        let owned =
+            owned.filter(|&shown| silent_since.is_none() || shown.slot.is_marked_not_current());
         let check = &mut self.checks[ix];
         let has_verdict = shows.is_some() || check.rare_state().carried.is_some();
         let is_expiring = owned.is_none() && has_verdict && check.is_current;
@@ -218,7 +218,7 @@ impl Reconciler<'_, '_> {
             return until > now;
         }
         match owned {
-            Some(owned) if is_marked_not_current(owned) => false,
+            Some(owned) if owned.slot.is_marked_not_current() => false,
             Some(owned) if owned.slot.value.verdict != Verdict::Unknown => true,
             _ => check.is_current,
         }
@@ -257,11 +257,11 @@ impl Reconciler<'_, '_> {
     /// Repeats the verdict of the check at `ix` with the mark, unless another member measures it.
     fn mark_unconfirmed(&mut self, ix: CheckIx) {
         let (slots, me) = (self.slot_view(ix), self.ctx.local_id());
-        let is_marked = |it: &AuthoredSlot| it.actor.node == me && is_marked_not_current(*it);
+        let is_marked = |it: &AuthoredSlot| it.actor.node == me && it.slot.is_marked_not_current();
         if let Some(winner) = slots.winner.filter(|it| !is_marked(it))
             && !slots.is_measured_by_other(me)
         {
-            self.write_slot(ix, with_not_current_mark(winner.slot.value, true));
+            self.write_slot(ix, winner.slot.value.with_not_current_mark(true));
         }
     }
 }

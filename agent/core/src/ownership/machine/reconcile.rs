@@ -29,7 +29,6 @@ use crate::ownership::placement::slot_writes::{
     self, Stamp, WriteDecision, WriteFacts, decide_write,
 };
 use crate::ownership::second_opinion::{SecondOpinions, VoterPool};
-use crate::ownership::slot_flags::with_not_current_mark;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 
@@ -378,7 +377,7 @@ impl Reconciler<'_, '_> {
         let mut value =
             slot_writes::measured_value(&measured, votes, slots, carried, self.current_stamp());
         // A result that contradicts the verdict does not make it current again.
-        value = with_not_current_mark(value, measured.contrary > 0 && !self.checks[ix].is_current);
+        value = value.with_not_current_mark(measured.contrary > 0 && !self.checks[ix].is_current);
         if value.verdict == Verdict::Down && self.has_lone_down_as_vote(slots) {
             value.agreed = value.agreed.max(1);
         }

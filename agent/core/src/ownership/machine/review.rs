@@ -1,7 +1,7 @@
 //! Reviews lasting Down verdicts. An origin that has recovered but blocks its owner receives no
 //! requests, so no failure report can reveal the wrong verdict.
 
-use watchfire_wire::message::replica::Opinion;
+use watchfire_wire::message::replica::{Opinion, ProbeRequest};
 use watchfire_wire::{Reason, Verdict, Vote};
 
 use super::reconcile::Reconciler;
@@ -62,7 +62,7 @@ impl Reconciler<'_, '_> {
         let request_id = self
             .opinions
             .rounds
-            .queue_single_request(voter, check.id, wait);
+            .queue_single_request(voter, |id| ProbeRequest::new(id, check.id, wait));
         if let Some(probing) = self.checks[ix].probing_mut()
             && let Some(review) = &mut probing.review
         {

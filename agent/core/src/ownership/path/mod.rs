@@ -24,12 +24,6 @@ use super::config::BrakeConfig;
 use super::context::Ctx;
 use super::failure::{Failures, Symptom};
 use crate::limits::{FAILURES_PER_LOST_PROBE, PATH_ORIGINS_MIN, UNCONFIRMED_WAIT};
-use crate::probe_purpose::ProbePurpose;
-
-/// The bit that marks the request ID of a probe that tests the path. Such a probe should open one
-/// connection. Its result is [`Vote::Pass`] for any response, even an error, and [`Vote::Fail`] for
-/// none.
-pub(crate) const PATH_PROBE_FLAG: u64 = ProbePurpose::PathTest { is_repeat: false }.request_id(0);
 
 /// The reason why failures without a response cannot become a Down yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,23 +36,8 @@ pub(crate) enum Obstacle {
     Untested,
 }
 
-/// Returns whether the probe `request_id` only looks for packet loss, so that a prompt handshake passes it.
-#[must_use]
-pub const fn is_repeated_path_probe(request_id: u64) -> bool {
-    matches!(
-        ProbePurpose::of(request_id),
-        ProbePurpose::PathTest { is_repeat: true }
-    )
-}
-
 /// The checks on which single votes are wanted.
 pub(crate) type Requests = Vec<CheckId>;
-
-/// Returns whether `request_id` is the request ID of a probe that tests the path.
-#[must_use]
-pub const fn is_path_probe(request_id: u64) -> bool {
-    matches!(ProbePurpose::of(request_id), ProbePurpose::PathTest { .. })
-}
 
 /// The state of a node's path to the origins of one address family.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use watchfire_wire::timing::Backoff;
-use watchfire_wire::{CheckId, Time, Vote};
+use watchfire_wire::{CheckId, ProbePurpose, Time, Vote};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Requests;
@@ -16,7 +16,6 @@ use crate::limits::{
 };
 use crate::ownership::checks::Checks;
 use crate::ownership::context::Ctx;
-use crate::probe_purpose::ProbePurpose;
 
 /// The number of votes that are requested when a test finds the path silent.
 const FIRST_VOTES: usize = 3;
@@ -294,9 +293,9 @@ impl Sampler {
         if let Some(test) = &self.test {
             let number = u64::from(self.number) << 9 | (family << 8 | index) as u64;
             let is_repeat = test.is_repeat(index);
-            let request_id = ProbePurpose::PathTest { is_repeat }.request_id(number);
+            let tag = ProbePurpose::PathTest { is_repeat }.tag(number);
             let check = test.panel.witnesses[index].check;
-            ctx.out.push_back(Output::ProbeOnce { check, request_id });
+            ctx.out.push_back(Output::ProbeOnce { check, tag });
         }
     }
 }

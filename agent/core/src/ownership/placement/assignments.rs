@@ -9,7 +9,6 @@ use crate::io::{Inherit, Output, Report, ReportKind};
 use crate::ownership::checks::{Basis, Check, LastResult, Probing, Request, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::slot_view::SlotView;
-use crate::ownership::slot_flags::is_marked_not_current;
 
 /// Average time between the POP's slots that repeat the verdicts of a crashed member. These slots
 /// then fill about half of each batch.
@@ -274,14 +273,11 @@ fn inherited_state(slots: &SlotView, timing: FirstProbe) -> Option<Inherit> {
     let authored = slots.winner?;
     let value = authored.slot.value;
     // A Down that is not current needs `fall` failures again.
-    let is_expired = value.verdict == Verdict::Down && is_marked_not_current(authored);
+    let is_expired = value.verdict == Verdict::Down && authored.slot.is_marked_not_current();
     (value.verdict != Verdict::Unknown && !is_expired).then_some(Inherit {
         verdict: value.verdict,
-        contrary: if authored.slot.hold.is_released() {
-            (value.contrary).saturating_sub(u8::from(timing == FirstProbe::CatchUp))
-        } else {
-            0
-        },
+        contrary: (authored.slot.handed_over_contrary())
+            .saturating_sub(u8::from(timing == FirstProbe::CatchUp)),
     })
 }
 

@@ -6,7 +6,6 @@ use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 use super::slot_view::{SlotView, is_weak};
 use crate::io::Carried;
 use crate::ownership::checks::Measured;
-use crate::ownership::slot_flags::{is_avoided, is_marked_not_current};
 use crate::replica::AuthoredSlot;
 
 /// The facts from which this node decides whether to write a verdict record (slot) for a check.
@@ -64,7 +63,7 @@ pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDeci
             && authored.slot.value.verdict == measured.verdict
             && !changes_effect(measured, authored.slot.value.reason)
             && !is_weak(authored)
-            && (!is_marked_not_current(authored) || measured.contrary > 0)
+            && (!authored.slot.is_marked_not_current() || measured.contrary > 0)
     });
     if known.own_wins && same {
         return WriteDecision::Nothing;
@@ -94,7 +93,7 @@ pub(crate) fn repeats_winner(measured: &Measured, slots: &SlotView) -> bool {
         let value = winner.slot.value;
         (value.verdict, measured.contrary) == (measured.verdict, 0)
             && !changes_effect(measured, value.reason)
-            && !(is_weak(winner) || is_marked_not_current(winner) || is_avoided(winner))
+            && !(is_weak(winner) || winner.slot.is_marked_not_current() || winner.slot.is_avoided())
     })
 }
 

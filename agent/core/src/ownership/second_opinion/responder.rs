@@ -82,9 +82,7 @@ impl Responder {
         linger: Duration,
     ) -> Intake {
         let ProbeRequest {
-            request_id,
-            check,
-            wait_ms,
+            request_id, check, ..
         } = question;
         match self.known.get(&(from, request_id)) {
             Some(Some(answer)) => {
@@ -104,7 +102,7 @@ impl Responder {
         self.next += 1;
         let (id, asker) = (self.next, (from, request_id));
         // The number may expire only when no request with a lower number can be in transit.
-        let until = now + Duration::from_millis(u64::from(wait_ms)) + linger;
+        let until = now + question.wait() + linger;
         self.known.insert(asker, None);
         self.by_time.insert((id, from, request_id), until);
         self.pending.insert(id, Pending { asker, check });
@@ -191,12 +189,8 @@ mod tests {
     const CHECK: CheckId = CheckId([3; 16]);
     const LINGER: Duration = Duration::from_secs(2);
 
-    const fn vote_request(request_id: u64) -> ProbeRequest {
-        ProbeRequest {
-            request_id,
-            check: CHECK,
-            wait_ms: 500,
-        }
+    fn vote_request(request_id: u64) -> ProbeRequest {
+        ProbeRequest::new(request_id, CHECK, Duration::from_millis(500))
     }
 
     #[test]

@@ -182,19 +182,18 @@ impl OpinionRounds {
             .scale_to_rate(per_s.max(limits::QUESTIONS_PER_S).into());
     }
 
-    /// Queues a request to `peer` that belongs to no round and is not repeated. Returns its number.
+    /// Queues a request to `peer` that belongs to no round and is not repeated. `build` creates the
+    /// request from its ID, which is also returned.
     pub(crate) fn queue_single_request(
         &mut self,
         peer: NodeId,
-        check: CheckId,
-        wait: Duration,
+        build: impl FnOnce(u64) -> ProbeRequest,
     ) -> u64 {
         self.next_ask += 1;
-        self.questions.entry(peer).or_default().push(ProbeRequest {
-            request_id: self.next_ask,
-            check,
-            wait_ms: saturating_millis(wait),
-        });
+        self.questions
+            .entry(peer)
+            .or_default()
+            .push(build(self.next_ask));
         self.next_ask
     }
 
@@ -414,11 +413,11 @@ impl OpinionRounds {
     fn queue_requests(&mut self, now: Time, round: &Round, from: usize) {
         for (&(peer, given), &request_id) in round.peers.iter().zip(&round.asks).skip(from) {
             if given.is_none() {
-                let question = ProbeRequest {
+                let question = ProbeRequest::new(
                     request_id,
-                    check: round.subject.check,
-                    wait_ms: saturating_millis(round.ends.saturating_duration_since(now)),
-                };
+                    round.subject.check,
+                    round.ends.saturating_duration_since(now),
+                );
                 let questions = self.questions.entry(peer).or_default();
                 // Replace a queued copy of the request, so that it is not sent twice.
                 questions.retain(|other| other.request_id != question.request_id);
@@ -426,10 +425,6 @@ impl OpinionRounds {
             }
         }
     }
-}
-
-fn saturating_millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
@@ -537,7 +532,7 @@ mod tests {
         assert_eq!(rounds.on_vote_received(at(5), NodeId(1), pass), None);
         assert_eq!(rounds.on_vote_received(at(10_000), NodeId(2), fail), None);
         let question = rounds.take_requests()[&NodeId(3)][0];
-        assert_eq!(question.wait_ms, 10_150);
+        assert_eq!(question.wait(), Duration::from_millis(10_150));
         assert!(question.request_id > short_round);
         let last = latest_reply(&rounds, Vote::Pass);
         let result = rounds

@@ -11,7 +11,9 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::replica::{Delta, Hold, Opinion, Slot, Value};
-use watchfire_wire::{Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
+use watchfire_wire::{
+    Cause, CheckId, NodeId, ProbePurpose, Reason, Time, Unmeasured, Verdict, Vote,
+};
 
 use super::*;
 use crate::fixtures::test_actor as actor;
@@ -142,14 +144,14 @@ impl Bench {
         while self.ownership.backlog_deadline() <= ctx.now {
             self.ownership.process_backlog(&mut ctx);
         }
-        let is_path_probe = |output: &Output| matches!(output, Output::ProbeOnce { request_id, .. } if is_path_probe(*request_id));
+        let is_path_probe = |output: &Output| matches!(output, Output::ProbeOnce { tag, .. } if matches!(tag.purpose, ProbePurpose::PathTest { .. }));
         while let Some(index) = ctx.out.iter().position(is_path_probe)
-            && let Some(Output::ProbeOnce { check, request_id }) = ctx.out.remove(index)
+            && let Some(Output::ProbeOnce { check, tag }) = ctx.out.remove(index)
         {
             let network = self.ownership.checks().meta(check).unwrap().network;
             let answer = (self.respond)(network, self.path_probes);
             self.path_probes += 1;
-            let (generation, kind) = (0, ReportKind::Opinion { request_id, answer });
+            let (generation, kind) = (0, ReportKind::Opinion { tag, answer });
             self.ownership.on_probe_report(
                 &mut ctx,
                 &Report {

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
-use watchfire_wire::message::{ArchivedBody, Packet, decode, encode};
+use watchfire_wire::message::{ArchivedBody, Message, Packet};
 use watchfire_wire::{Actor, NodeId};
 
 use super::world::{Datagram, World, make_profile, node_addr};
@@ -27,7 +27,7 @@ fn encode_with_rumors(
         rumors,
     };
     let mut frame = FrameBuf::new();
-    let body = encode(&packet, 1_400, &mut frame).expect("the packet fits");
+    let body = packet.encode(1_400, &mut frame).expect("the packet fits");
     Datagram {
         from: node_addr(from),
         to: node_addr(to),
@@ -92,7 +92,7 @@ fn a_join_token_is_valid_only_for_its_address() {
     let request_id = encode_datagram(99, 0, non_member_actor(), Body::JoinRequest { nonce: 5 });
     let sent = inject_and_collect_replies(&mut world, request_id);
     let buffer = FrameBuf::from_slice(&sent[0].body);
-    let packet = decode(buffer.as_slice()).expect("the packet is valid");
+    let packet = Packet::decode(buffer.as_slice()).expect("the packet is valid");
     let ArchivedBody::Swim(watchfire_wire::message::swim::ArchivedSwim::JoinToken {
         token, ..
     }) = &packet.body

@@ -5,7 +5,7 @@ use core::time::Duration;
 use proptest::prelude::*;
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
-use watchfire_wire::message::{Packet, decode, encode};
+use watchfire_wire::message::{Message, Packet};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::world::{make_profile, node_addr};
@@ -69,9 +69,9 @@ fn deliver_rumors(swim: &mut Membership, now: Time, rumors: &[Rumor]) -> Vec<Out
             rumors: rumors.to_vec(),
         };
         let mut frame = FrameBuf::new();
-        let body = encode(&packet, 1_400, &mut frame).expect("the packet fits");
+        let body = packet.encode(1_400, &mut frame).expect("the packet fits");
         let body = FrameBuf::from_slice(body.body());
-        let read = decode(body.as_slice()).expect("the packet is valid");
+        let read = Packet::decode(body.as_slice()).expect("the packet is valid");
         swim.handle_rumors(now, node_addr(9), packet.from, &read.rumors, &mut out);
     }
     out

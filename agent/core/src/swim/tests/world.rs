@@ -10,7 +10,7 @@ use watchfire_testkit::{CutLinks, EventQueue};
 use watchfire_wire::frame::{FrameBuf, OVERHEAD_BYTES};
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::swim::Profile;
-use watchfire_wire::message::{ArchivedBody, Body, Packet, decode, encode};
+use watchfire_wire::message::{ArchivedBody, Body, Message, Packet};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::budget::Budget;
@@ -235,7 +235,7 @@ impl World {
 
     fn send_packet(&mut self, index: usize, to: SocketAddr, packet: &Packet) {
         let mut frame = FrameBuf::new();
-        let body = encode(packet, DATAGRAM_BYTES, &mut frame);
+        let body = packet.encode(DATAGRAM_BYTES, &mut frame);
         let body = body.expect("the packet fits in a datagram").body().to_vec();
         let node = &mut self.nodes[index];
         node.bytes += (body.len() + OVERHEAD_BYTES) as u64 + IP_UDP_BYTES;
@@ -321,7 +321,7 @@ impl World {
             return self.inject_datagram(datagram, wait);
         }
         let buffer = FrameBuf::from_slice(&datagram.body);
-        let packet = decode(buffer.as_slice()).expect("the packet is valid");
+        let packet = Packet::decode(buffer.as_slice()).expect("the packet is valid");
         let sender = Actor::from(&packet.from);
         let ArchivedBody::Swim(body) = &packet.body else {
             panic!("expected a membership message")

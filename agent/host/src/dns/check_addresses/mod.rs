@@ -18,7 +18,7 @@ use watchfire_wire::{CheckId, Time, Unmeasured};
 use self::selection::{new_refusal, select_permitted};
 pub use self::source::AddressSource;
 use super::demand::NameDemand;
-use super::resolve::{NameChange, NameTenants, PersistedAddresses, Resolution};
+use super::resolve::{NameChange, NameTenants, Resolution};
 pub use crate::origins::addresses::PROBED_ADDRESSES;
 use crate::origins::change::{OriginChange, Origins, Refusal};
 use crate::origins::per_address::ENTRIES;
@@ -54,14 +54,6 @@ pub struct CheckAddresses {
 }
 
 impl CheckAddresses {
-    /// Creates an instance that uses the addresses persisted by a previous run until DNS answers
-    /// arrive.
-    #[must_use]
-    pub(crate) fn with_persisted_addresses(persisted: PersistedAddresses) -> Self {
-        let resolution = |(name, addresses)| (name, Resolution::from_persisted(Some(addresses)));
-        Self::with_persisted_resolutions(persisted.into_iter().map(resolution).collect())
-    }
-
     /// Creates an instance that uses the resolutions of a previous run until DNS answers arrive.
     ///
     /// If `persisted` lacks a trusted (operator-configured) host name, the entry of the untrusted
@@ -436,40 +428,10 @@ impl CheckAddresses {
         self.known.iter()
     }
 
-    /// Returns each host name that has at least one address, together with its addresses.
-    pub(crate) fn resolved_addresses(&self) -> impl Iterator<Item = (&HostName, &[SocketAddr])> {
-        let known = self.known.iter().filter(|(_, it)| !it.addresses.is_empty());
-        known.map(|(name, known)| (name, &*known.addresses))
-    }
-
     /// Returns all host names that the configured checks use.
     pub fn host_names(&self) -> impl Iterator<Item = &HostName> {
         self.checks.keys()
     }
-
-    /// Returns whether the last DNS query for `name` failed.
-    #[must_use]
-    pub(crate) fn is_failing(&self, name: &HostName) -> bool {
-        self.failing.contains(name)
-    }
-}
-
-/// Returns the addresses at which the check `spec` is probed regularly; see [`select_addresses`].
-///
-/// # Errors
-///
-/// Returns a [`Refusal`] if the host name is unresolved or has no permitted address.
-pub(crate) fn active_addresses(
-    spec: &CheckSpec,
-    known: Option<&Resolution>,
-    policy: ProbePolicy<'_>,
-) -> Result<Vec<SocketAddr>, Refusal> {
-    let Some(known) = known else {
-        let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
-        let because = format!("{name} has not been resolved yet");
-        return Err(new_refusal(Unmeasured::NotYet, because));
-    };
-    Ok(select_addresses(spec, known, policy)?.active)
 }
 
 /// Selects the addresses in `known` at which `policy` permits probing the check `spec`. Members

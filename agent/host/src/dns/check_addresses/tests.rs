@@ -36,12 +36,12 @@ fn default_policy(spec: &CheckSpec) -> Option<Refusal> {
 
 #[test]
 fn the_lowest_address_that_may_be_probed_is_taken() {
-    let select = |addresses: &[&str]| match active_addresses(
+    let select = |addresses: &[&str]| match select_addresses(
         &named_check(),
-        Some(&resolution_with(addresses)),
+        &resolution_with(addresses),
         &default_policy,
     ) {
-        Ok(addresses) => format_address(addresses[0]),
+        Ok(selection) => format_address(selection.active[0]),
         Err(refusal) => format!("{}: {}", refusal.reason.key(), refusal.because),
     };
     assert_eq!(select(&["192.0.2.1", "192.0.2.2"]), "192.0.2.1");
@@ -77,14 +77,18 @@ fn all_addresses_mode_probes_permitted_addresses_up_to_the_limit() {
     .build()
     .unwrap();
     let inside = resolution_with(&["127.0.0.1", "192.0.2.1", "192.0.2.2", "224.0.0.1"]);
-    let found = active_addresses(&all, Some(&inside), &default_policy).unwrap();
+    let found = select_addresses(&all, &inside, &default_policy)
+        .unwrap()
+        .active;
     assert_eq!(
         all.with_addresses(&found).build().unwrap().parts().count(),
         2
     );
     let many: Vec<_> = (0..60).map(|n| format!("198.51.100.{n}")).collect();
     let many: Vec<_> = many.iter().map(String::as_str).collect();
-    let found = active_addresses(&all, Some(&resolution_with(&many)), &default_policy).unwrap();
+    let found = select_addresses(&all, &resolution_with(&many), &default_policy)
+        .unwrap()
+        .active;
     assert_eq!(found.len(), PROBED_ADDRESSES);
     assert_eq!(format_address(found[0]), "198.51.100.0");
 }

@@ -18,10 +18,12 @@ use watchfire_core::io::Published;
 use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
-use watchfire_wire::{Cause, CheckId, First, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
+use watchfire_wire::{
+    Cause, CheckId, First, NodeId, ProbeTag, Reason, Time, Unmeasured, Verdict, Vote,
+};
 
-use crate::effect::ProbeEffect;
 use crate::origins::combine::{Combine, CombinedVerdict, combine_verdicts};
+use crate::output::ProbeCommand;
 
 /// The maximum number of one-off probe requests that wait for results. At the limit, the oldest
 /// request is dropped and gets no reply, which the requester tolerates.
@@ -65,7 +67,7 @@ struct AddressState {
 #[derive(Debug)]
 struct PendingRequest {
     check: CheckId,
-    request_id: u64,
+    tag: ProbeTag,
     combine: Combine,
     parts: Vec<(CheckId, Option<(Outcome, Phases)>)>,
 }
@@ -85,11 +87,11 @@ impl MultiAddressChecks {
     /// addresses. Returns a report if the command itself changes the check's verdict.
     pub(crate) fn handle_command(
         &mut self,
-        command: ProbeEffect,
-        mut out: impl FnMut(ProbeEffect),
+        command: ProbeCommand,
+        mut out: impl FnMut(ProbeCommand),
     ) -> Option<Report> {
         match command {
-            ProbeEffect::Start {
+            ProbeCommand::Start {
                 check,
                 spec,
                 tenant,
@@ -115,7 +117,7 @@ impl MultiAddressChecks {
                 self.sync_addresses(check, &spec, tenant, params, &mut out);
                 None
             }
-            ProbeEffect::Retarget {
+            ProbeCommand::Retarget {
                 check,
                 spec,
                 tenant,
@@ -136,27 +138,27 @@ impl MultiAddressChecks {
                     .then(|| self.combined_report(check, None))
                     .flatten()
             }
-            ProbeEffect::Stop(check) if self.checks.contains_key(&check) => {
+            ProbeCommand::Stop(check) if self.checks.contains_key(&check) => {
                 let state = self.checks.remove(&check)?;
                 for part in state.parts {
                     self.parents.remove(&part.id);
-                    out(ProbeEffect::Stop(part.id));
+                    out(ProbeCommand::Stop(part.id));
                 }
                 None
             }
-            ProbeEffect::ReportNextOutcome(check) => {
-                self.send_per_address(check, ProbeEffect::ReportNextOutcome, out)
+            ProbeCommand::ReportNextOutcome(check) => {
+                self.send_per_address(check, ProbeCommand::ReportNextOutcome, out)
             }
-            ProbeEffect::Expedite(check) => {
-                self.send_per_address(check, ProbeEffect::Expedite, out)
+            ProbeCommand::Expedite(check) => {
+                self.send_per_address(check, ProbeCommand::Expedite, out)
             }
-            ProbeEffect::ProbeOnce {
+            ProbeCommand::ProbeOnce {
                 check,
                 spec,
                 tenant,
-                request_id,
+                tag,
             } if spec.addresses.several().is_some() => {
-                self.start_one_off_probes(check, &spec, tenant, request_id, &mut out);
+                self.start_one_off_probes(check, &spec, tenant, tag, &mut out);
                 None
             }
             other => {
@@ -170,8 +172,8 @@ impl MultiAddressChecks {
     fn send_per_address(
         &self,
         check: CheckId,
-        command: fn(CheckId) -> ProbeEffect,
-        mut out: impl FnMut(ProbeEffect),
+        command: fn(CheckId) -> ProbeCommand,
+        mut out: impl FnMut(ProbeCommand),
     ) -> Option<Report> {
         match self.checks.get(&check) {
             Some(state) => state.parts.iter().for_each(|part| out(command(part.id))),
@@ -180,15 +182,15 @@ impl MultiAddressChecks {
         None
     }
 
-    /// Requests a one-off probe of each address of `check`, and records the request `request_id` as
+    /// Requests a one-off probe of each address of `check`, and records the request `tag` as
     /// pending.
     fn start_one_off_probes(
         &mut self,
         check: CheckId,
         spec: &CheckSpec,
         tenant: Tenant,
-        request_id: u64,
-        out: &mut impl FnMut(ProbeEffect),
+        tag: ProbeTag,
+        out: &mut impl FnMut(ProbeCommand),
     ) {
         if self.pending.len() >= PENDING_REQUESTS_MAX {
             self.pending.pop_front();
@@ -198,17 +200,17 @@ impl MultiAddressChecks {
             let check = spec.id();
             parts.push((check, None));
             let spec = Arc::new(spec);
-            out(ProbeEffect::ProbeOnce {
+            out(ProbeCommand::ProbeOnce {
                 check,
                 spec,
                 tenant,
-                request_id,
+                tag,
             });
         }
         let combine = combine_rule(spec);
         self.pending.push_back(PendingRequest {
             check,
-            request_id,
+            tag,
             combine,
             parts,
         });
@@ -222,7 +224,7 @@ impl MultiAddressChecks {
         spec: &CheckSpec,
         tenant: Tenant,
         params: StartParams,
-        out: &mut impl FnMut(ProbeEffect),
+        out: &mut impl FnMut(ProbeCommand),
     ) {
         let Some(state) = self.checks.get_mut(&check) else {
             return;
@@ -234,7 +236,7 @@ impl MultiAddressChecks {
         state.parts = parts;
         for part in &removed {
             self.parents.remove(&part.id);
-            out(ProbeEffect::Stop(part.id));
+            out(ProbeCommand::Stop(part.id));
         }
         let mut removed = removed.into_iter().peekable();
         for (id, spec) in wanted {
@@ -249,7 +251,7 @@ impl MultiAddressChecks {
                 self.parents.insert(id, check);
                 state.parts.push(added);
             }
-            out(ProbeEffect::Start {
+            out(ProbeCommand::Start {
                 check: id,
                 spec: Arc::new(spec),
                 tenant,
@@ -271,13 +273,13 @@ impl MultiAddressChecks {
     /// through.
     pub(crate) fn handle_report(&mut self, now: Time, report: Report) -> Option<Report> {
         if let ReportKind::Opinion {
-            request_id,
+            tag,
             outcome,
             phases,
             ..
         } = report.kind
         {
-            return self.handle_one_off_result(report, request_id, (outcome, phases));
+            return self.handle_one_off_result(report, tag, (outcome, phases));
         }
         let Some(&check) = self.parents.get(&report.check) else {
             return Some(report);
@@ -325,7 +327,7 @@ impl MultiAddressChecks {
             ReportKind::Unmeasured { reason, in_a_row } => {
                 part.unmeasured = Some((reason, in_a_row));
             }
-            ReportKind::Opinion { .. } => return None,
+            ReportKind::Opinion { .. } | ReportKind::Signal(_) => return None,
         }
         self.combined_report(check, Some(report))
     }
@@ -386,17 +388,16 @@ impl MultiAddressChecks {
         report(degraded, kind)
     }
 
-    /// Records one address's result for the one-off probe request `request_id`. Returns the combined
+    /// Records one address's result for the one-off probe request `tag`. Returns the combined
     /// report once all addresses have a result.
     fn handle_one_off_result(
         &mut self,
         report: Report,
-        request_id: u64,
+        tag: ProbeTag,
         found: (Outcome, Phases),
     ) -> Option<Report> {
         let is_match = |request: &PendingRequest| {
-            request.request_id == request_id
-                && request.parts.iter().any(|(id, _)| *id == report.check)
+            request.tag == tag && request.parts.iter().any(|(id, _)| *id == report.check)
         };
         let Some(index) = self.pending.iter().position(is_match) else {
             return Some(report);
@@ -448,7 +449,7 @@ impl MultiAddressChecks {
         Some(Report {
             check: request.check,
             kind: ReportKind::Opinion {
-                request_id,
+                tag,
                 answer,
                 outcome,
                 phases,

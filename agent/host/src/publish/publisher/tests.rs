@@ -9,9 +9,9 @@ use watchfire_table::{Condition, Flags, HeapReader, HeapStorage, Server, WriterO
 use watchfire_wire::{Actor, Reason};
 
 use super::*;
-use crate::effect::TableProblem;
 use crate::origins::change::Origins;
 use crate::origins::combine::{Combine, CombinedChecks};
+use crate::output::TableProblem;
 use crate::publish::overrides::tests::override_with_op;
 
 const OTHER: NodeId = NodeId(2);

@@ -9,12 +9,13 @@ mod stalls;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::world::{Net, SECOND, World, http_check, keep_alive_check, tcp_check};
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Start};
 use watchfire_probe_core::limits::ASKS;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::{CheckDraft, Outcome};
-use watchfire_wire::{First, Reason, Unmeasured, Verdict, Vote};
+use watchfire_wire::{First, ProbePurpose, Reason, Unmeasured, Verdict, Vote};
+
+use crate::world::{Net, SECOND, World, http_check, keep_alive_check, tcp_check};
 
 #[test]
 fn one_probe_per_check_and_interval_evenly_spread() {
@@ -230,20 +231,22 @@ fn a_rate_limit_skips_probes_without_changing_verdicts() {
 fn a_second_opinion_runs_once_outside_the_schedule() {
     let mut world = World::new(16);
     let spec = Arc::new(tcp_check(1).build().unwrap());
-    for (request_id, net) in [(7, Net::Answers), (8, Net::Refuses), (9, Net::NoFiles)] {
+    for (id, net) in [(7, Net::Answers), (8, Net::Refuses), (9, Net::NoFiles)] {
         world.net = net;
-        world
-            .engine
-            .probe_once(spec.id(), &spec, request_id, Caps::default(), world.now);
+        world.engine.probe_once(
+            spec.id(),
+            &spec,
+            ProbePurpose::Vote.tag(id),
+            Caps::default(),
+            world.now,
+        );
         world.run_for(Duration::from_millis(20));
     }
     let answers: Vec<(u64, Vote)> = world
         .reports
         .iter()
         .map(|report| match report.kind {
-            ReportKind::Opinion {
-                request_id, answer, ..
-            } => (request_id, answer),
+            ReportKind::Opinion { tag, answer, .. } => (tag.id, answer),
             other => panic!("{other:?}"),
         })
         .collect();
@@ -259,10 +262,14 @@ fn second_opinions_beyond_the_limit_are_not_measured() {
     let mut world = World::new(4);
     world.net = Net::Hangs;
     let spec = Arc::new(tcp_check(1).build().unwrap());
-    for request_id in 0..ASKS as u64 + 5 {
-        world
-            .engine
-            .probe_once(spec.id(), &spec, request_id, Caps::default(), world.now);
+    for id in 0..ASKS as u64 + 5 {
+        world.engine.probe_once(
+            spec.id(),
+            &spec,
+            ProbePurpose::Vote.tag(id),
+            Caps::default(),
+            world.now,
+        );
     }
     let silent: Vec<Report> = std::iter::from_fn(|| world.engine.poll_report()).collect();
     assert_eq!(silent.len(), 5);
@@ -430,9 +437,13 @@ fn the_history_has_every_probe_and_the_responses_of_transitions() {
     // A second-opinion probe is not recorded in the history.
     let spec = Arc::new(http_check(2).build().unwrap());
     let now = world.now;
-    world
-        .engine
-        .probe_once(spec.id(), &spec, 7, Caps::default(), now);
+    world.engine.probe_once(
+        spec.id(),
+        &spec,
+        ProbePurpose::Vote.tag(7),
+        Caps::default(),
+        now,
+    );
     world.engine.stop(id);
     world.run_for(SECOND);
     let mut more = Vec::new();

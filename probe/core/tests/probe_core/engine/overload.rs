@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use watchfire_probe_core::engine::ReportKind;
 use watchfire_probe_core::{CheckDraft, Schedule};
-use watchfire_wire::Time;
+use watchfire_wire::{ProbePurpose, ProbeTag, Time};
 
 use crate::world::{Net, SECOND, World, tcp_check};
 
@@ -122,11 +122,19 @@ fn a_second_opinion_does_not_wait_behind_the_backlog() {
     let mut world = overloaded_world();
     let spec = std::sync::Arc::new(tcp_check(40_000).build().unwrap());
     let (caps, now) = (Default::default(), world.now);
-    world.engine.probe_once(spec.id(), &spec, 7, caps, now);
+    world
+        .engine
+        .probe_once(spec.id(), &spec, ProbePurpose::Vote.tag(7), caps, now);
     world.reports.clear();
     world.run_at_cost(Duration::from_millis(15), COST);
     let mut kinds = world.reports.iter().map(|report| report.kind);
-    assert!(kinds.any(|kind| matches!(kind, ReportKind::Opinion { request_id: 7, .. })));
+    assert!(kinds.any(|kind| matches!(
+        kind,
+        ReportKind::Opinion {
+            tag: ProbeTag { id: 7, .. },
+            ..
+        }
+    )));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use watchfire_probe_core::engine::ReportKind;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::{HealthRule, Kind};
+use watchfire_wire::ProbePurpose;
 
 use crate::world::{Net, SECOND, World, http_check, tcp_check};
 
@@ -63,7 +64,7 @@ proptest! {
                 }
                 Operation::Ask(n) => {
                     let spec = Arc::new(spec(n, false).build().unwrap());
-                    world.engine.probe_once(spec.id(), &spec, asked, Caps::default(), world.now);
+                    world.engine.probe_once(spec.id(), &spec, ProbePurpose::Vote.tag(asked), Caps::default(), world.now);
                     asked += 1;
                 }
                 Operation::Net(net) => world.net = net,

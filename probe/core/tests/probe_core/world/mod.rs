@@ -224,7 +224,9 @@ impl World {
         self.perform_actions();
         self.peak = self.peak.max(self.engine.slots_in_use());
         while let Some(report) = self.engine.poll_report() {
-            self.reports.push(report);
+            if !matches!(report.kind, ReportKind::Signal(_)) {
+                self.reports.push(report);
+            }
         }
     }
 

@@ -14,15 +14,14 @@ use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
-use watchfire_wire::{CheckId, First, Reason, Time, Verdict, Vote};
+use watchfire_wire::{CheckId, First, ProbePurpose, ProbeTag, Reason, Time, Verdict, Vote};
 
 use self::sweep::{Purpose, SweepResult, Sweeps, is_transient, spec_at_addresses};
 use super::PROBED_ADDRESSES;
-use crate::effect::ProbeEffect;
+use crate::output::ProbeCommand;
 
 /// The limit on concurrent sweeps, each of which probes one check's alternate addresses once. At
 /// the limit, a check's failover, and thus its Down verdict, waits for the check's next probe.
@@ -37,7 +36,7 @@ pub(crate) struct Failovers {
     running: HashMap<CheckId, Failover>,
     sweeps: Sweeps,
     /// The commands that are queued for the probe threads.
-    pub(crate) out: VecDeque<ProbeEffect>,
+    pub(crate) out: VecDeque<ProbeCommand>,
 }
 
 #[derive(Debug)]
@@ -82,9 +81,9 @@ impl Failovers {
 
     /// Updates the failover state for a probe `command` from the core, and queues the resulting
     /// commands for the probe threads.
-    pub(crate) fn handle_command(&mut self, now: Time, mut command: ProbeEffect) {
+    pub(crate) fn handle_command(&mut self, now: Time, mut command: ProbeCommand) {
         match &mut command {
-            ProbeEffect::Start {
+            ProbeCommand::Start {
                 check,
                 spec,
                 tenant,
@@ -107,30 +106,27 @@ impl Failovers {
                 self.stop_check(*check);
                 self.running.insert(*check, failover);
             }
-            ProbeEffect::Stop(check) => self.stop_check(*check),
-            ProbeEffect::Retarget { check, spec, .. } if self.running.contains_key(check) => {
+            ProbeCommand::Stop(check) => self.stop_check(*check),
+            ProbeCommand::Retarget { check, spec, .. } if self.running.contains_key(check) => {
                 return self.apply_new_addresses(*check, spec);
             }
-            ProbeEffect::ProbeOnce {
-                check,
-                spec,
-                request_id,
-                ..
-            } if ProbePurpose::of(*request_id).is_single_address() => {
+            ProbeCommand::ProbeOnce {
+                check, spec, tag, ..
+            } if tag.purpose.is_single_address() => {
                 let active = self.substitute_spec(*check).unwrap_or(spec);
                 *spec = match target_addresses(active) {
                     [first, _, ..] => spec_at_addresses(active, &[*first]),
                     _ => Arc::clone(active),
                 };
             }
-            ProbeEffect::ProbeOnce {
+            ProbeCommand::ProbeOnce {
                 check,
                 spec,
                 tenant,
-                request_id,
+                tag,
             } if self.alternates.contains_key(check) => {
                 let all = self.candidate_addresses(*check, spec);
-                let purpose = Purpose::Opinion(*request_id);
+                let purpose = Purpose::Opinion(*tag);
                 let subject = (*check, &*spec, *tenant);
                 self.sweeps.start(now, subject, all, purpose, &mut self.out);
                 return;
@@ -165,23 +161,23 @@ impl Failovers {
             self.out.push_back(it.retarget_command(check));
         }
         if it.verdict == Verdict::Down && has_alternates {
-            self.out.push_back(ProbeEffect::ReportNextOutcome(check));
+            self.out.push_back(ProbeCommand::ReportNextOutcome(check));
         }
     }
 
     /// Handles a report from the probe threads, and returns the report to pass to the core, if any.
     pub(crate) fn handle_report(&mut self, now: Time, report: Report) -> Option<Report> {
         if let ReportKind::Opinion {
-            request_id,
+            tag,
             outcome,
             phases,
             ..
         } = report.kind
-            && ProbePurpose::of(request_id) == ProbePurpose::Failover
+            && tag.purpose == ProbePurpose::Failover
         {
             let result =
                 self.sweeps
-                    .record_outcome(now, request_id, (outcome, phases), &mut self.out)?;
+                    .record_outcome(now, tag.id, (outcome, phases), &mut self.out)?;
             return self.finish_sweep(now, &result);
         }
         let it = self.running.get_mut(&report.check);
@@ -265,7 +261,7 @@ impl Failovers {
             others.extend(active);
         }
         if self.sweeps.len() >= SWEEPS {
-            return self.out.push_back(ProbeEffect::ReportNextOutcome(check));
+            return self.out.push_back(ProbeCommand::ReportNextOutcome(check));
         }
         let subject = (check, &it.preferred, it.tenant);
         let sweep = (self.sweeps).start(now, subject, others, Purpose::Failover, &mut self.out);
@@ -276,13 +272,8 @@ impl Failovers {
 
     fn finish_sweep(&mut self, now: Time, result: &SweepResult) -> Option<Report> {
         let check = result.check;
-        if let Purpose::Opinion(request_id) = result.purpose {
-            return Some(opinion_report(
-                check,
-                request_id,
-                result.outcome,
-                result.phases,
-            ));
+        if let Purpose::Opinion(tag) = result.purpose {
+            return Some(opinion_report(check, tag, result.outcome, result.phases));
         }
         let all = self.candidate_addresses(check, &self.running.get(&check)?.preferred);
         let it = self.running.get_mut(&check)?;
@@ -301,12 +292,12 @@ impl Failovers {
             // The host name no longer resolves to this address. The next outcome starts another
             // sweep.
             Outcome::Pass => {
-                self.out.push_back(ProbeEffect::ReportNextOutcome(check));
+                self.out.push_back(ProbeCommand::ReportNextOutcome(check));
                 None
             }
             Outcome::NotMeasured(reason) if is_transient(reason) => {
                 let withheld = withheld?;
-                self.out.push_back(ProbeEffect::ReportNextOutcome(check));
+                self.out.push_back(ProbeCommand::ReportNextOutcome(check));
                 it.inconclusive += 1;
                 let in_a_row = it.inconclusive;
                 let kind = ReportKind::Unmeasured { reason, in_a_row };
@@ -315,7 +306,7 @@ impl Failovers {
             Outcome::Fail(_) | Outcome::NotMeasured(_) => {
                 let down = withheld?;
                 (it.verdict, it.inconclusive) = (Verdict::Down, 0);
-                self.out.push_back(ProbeEffect::ReportNextOutcome(check));
+                self.out.push_back(ProbeCommand::ReportNextOutcome(check));
                 Some(down)
             }
         }
@@ -346,7 +337,7 @@ impl Failovers {
             }
             self.out.push_back(it.retarget_command(check));
         }
-        self.out.push_back(ProbeEffect::ReportNextOutcome(check));
+        self.out.push_back(ProbeCommand::ReportNextOutcome(check));
     }
 
     pub(crate) fn next_timeout(&self) -> Time {
@@ -382,8 +373,8 @@ impl Failover {
         self.substitute = spec.has_moved(&self.preferred).then_some(spec);
     }
 
-    fn retarget_command(&self, check: CheckId) -> ProbeEffect {
-        ProbeEffect::Retarget {
+    fn retarget_command(&self, check: CheckId) -> ProbeCommand {
+        ProbeCommand::Retarget {
             check,
             spec: Arc::clone(self.active_spec()),
             tenant: self.tenant,
@@ -391,10 +382,10 @@ impl Failover {
     }
 
     /// Restarts probing at the active addresses, without the failures counted so far.
-    fn restart_probing(&mut self, now: Time, check: CheckId, out: &mut VecDeque<ProbeEffect>) {
+    fn restart_probing(&mut self, now: Time, check: CheckId, out: &mut VecDeque<ProbeCommand>) {
         self.inconclusive = 0;
-        out.push_back(ProbeEffect::Stop(check));
-        out.push_back(ProbeEffect::Start {
+        out.push_back(ProbeCommand::Stop(check));
+        out.push_back(ProbeCommand::Start {
             check,
             spec: Arc::clone(self.active_spec()),
             tenant: self.tenant,
@@ -409,10 +400,10 @@ impl Failover {
     }
 }
 
-/// Builds the report that answers the core's one-off probe request `request_id` with `outcome`.
+/// Builds the report that answers the core's one-off probe request `tag` with `outcome`.
 pub(crate) const fn opinion_report(
     check: CheckId,
-    request_id: u64,
+    tag: ProbeTag,
     outcome: Outcome,
     phases: watchfire_probe_core::Phases,
 ) -> Report {
@@ -425,7 +416,7 @@ pub(crate) const fn opinion_report(
         check,
         generation: 0,
         kind: ReportKind::Opinion {
-            request_id,
+            tag,
             answer,
             outcome,
             phases,

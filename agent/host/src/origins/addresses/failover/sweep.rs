@@ -6,12 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::timing::Deadlines;
-use watchfire_wire::{CheckId, Time, Unmeasured};
+use watchfire_wire::{CheckId, ProbePurpose, ProbeTag, Time, Unmeasured};
 
-use crate::effect::ProbeEffect;
+use crate::output::ProbeCommand;
 
 /// The number of low bits of a sweep's request ID that hold the index of the address.
 const INDEX_BITS: u32 = 10;
@@ -28,8 +27,8 @@ const GRACE: Duration = Duration::from_secs(1);
 pub(super) enum Purpose {
     /// Find a working address for a failing check.
     Failover,
-    /// Answer the POP core's request for a one-off probe. Contains the request ID.
-    Opinion(u64),
+    /// Answer the POP core's request for a one-off probe. Contains its tag.
+    Opinion(ProbeTag),
 }
 
 /// The result of probing several addresses of a check once each.
@@ -97,7 +96,7 @@ impl Sweeps {
         (check, spec, tenant): (CheckId, &Arc<CheckSpec>, Tenant),
         addresses: Vec<SocketAddr>,
         purpose: Purpose,
-        out: &mut VecDeque<ProbeEffect>,
+        out: &mut VecDeque<ProbeCommand>,
     ) -> u64 {
         self.next_id += 1;
         let sweep = Sweep {
@@ -124,18 +123,18 @@ impl Sweeps {
         now: Time,
         id: u64,
         mut sweep: Sweep,
-        out: &mut VecDeque<ProbeEffect>,
+        out: &mut VecDeque<ProbeCommand>,
     ) {
         let end = sweep.addresses.len().min(sweep.finished + CONCURRENCY);
         for index in sweep.started..end {
             let whole = spec_at_addresses(&sweep.spec, &sweep.addresses[index..=index]);
             let part = whole.parts().next().map(Arc::new);
             let check = part.as_ref().map_or(sweep.result.check, |part| part.id());
-            out.push_back(ProbeEffect::ProbeOnce {
+            out.push_back(ProbeCommand::ProbeOnce {
                 check,
                 spec: part.unwrap_or(whole),
                 tenant: sweep.tenant,
-                request_id: ProbePurpose::Failover.request_id(id << INDEX_BITS | index as u64),
+                tag: ProbePurpose::Failover.tag(id << INDEX_BITS | index as u64),
             });
         }
         sweep.started = end;
@@ -144,16 +143,15 @@ impl Sweeps {
         self.running.insert(id, sweep);
     }
 
-    /// Records the outcome of the probe with the request ID `request_id`. Returns the sweep's result if
+    /// Records the outcome of the probe with the ID `number`. Returns the sweep's result if
     /// that outcome ends the sweep.
     pub(super) fn record_outcome(
         &mut self,
         now: Time,
-        request_id: u64,
+        number: u64,
         (outcome, phases): (Outcome, Phases),
-        out: &mut VecDeque<ProbeEffect>,
+        out: &mut VecDeque<ProbeCommand>,
     ) -> Option<SweepResult> {
-        let number = ProbePurpose::number_of(request_id);
         let (id, index) = (number >> INDEX_BITS, number % (1 << INDEX_BITS));
         let mut sweep = self.remove_sweep(id)?;
         let weight = |outcome| match outcome {

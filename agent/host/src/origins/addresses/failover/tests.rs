@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use watchfire_probe_core::{CheckDraft, Health, HostName, Phases};
-use watchfire_wire::Unmeasured;
+use watchfire_wire::{ProbePurpose, ProbeTag, Unmeasured};
 
 use super::*;
-use crate::effect::Effect;
+use crate::output::Output;
 use crate::probing::probes::Probes;
 
 const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
 
 struct Fixture {
     probes: Probes,
-    out: VecDeque<Effect>,
+    out: VecDeque<Output>,
     now: Time,
     spec: Arc<CheckSpec>,
     /// The outcome at each address, by its last octet. Other addresses refuse connections.
@@ -57,7 +57,7 @@ impl Fixture {
             .probes
             .failovers
             .set_alternates(spec.id(), all[active..].into());
-        fixture.send_command(ProbeEffect::Start {
+        fixture.send_command(ProbeCommand::Start {
             check: spec.id(),
             spec,
             tenant: Tenant::NOBODY,
@@ -76,7 +76,7 @@ impl Fixture {
         Self::new(Addresses::First, 1, count)
     }
 
-    fn send_command(&mut self, command: ProbeEffect) {
+    fn send_command(&mut self, command: ProbeCommand) {
         self.probes.handle_command(self.now, command, &mut self.out);
         self.execute_commands();
     }
@@ -97,9 +97,9 @@ impl Fixture {
     }
 
     fn execute_commands(&mut self) {
-        while let Some(Effect::Probe(command)) = self.out.pop_front() {
+        while let Some(Output::Probe(command)) = self.out.pop_front() {
             match command {
-                ProbeEffect::Start {
+                ProbeCommand::Start {
                     check,
                     spec,
                     inherited,
@@ -109,23 +109,15 @@ impl Fixture {
                     let health = Health::inherited(spec.rule, verdict, 0);
                     self.running.insert(check, (spec.target, health));
                 }
-                ProbeEffect::Stop(check) => drop(self.running.remove(&check)),
-                ProbeEffect::Retarget { check, spec, .. } => {
+                ProbeCommand::Stop(check) => drop(self.running.remove(&check)),
+                ProbeCommand::Retarget { check, spec, .. } => {
                     self.running.get_mut(&check).unwrap().0 = spec.target;
                 }
-                ProbeEffect::ProbeOnce {
-                    check,
-                    spec,
-                    request_id,
-                    ..
+                ProbeCommand::ProbeOnce {
+                    check, spec, tag, ..
                 } if !self.loses_asks => {
                     let outcome = self.simulate_probe(spec.target);
-                    self.deliver_report(opinion_report(
-                        check,
-                        request_id,
-                        outcome,
-                        Phases::default(),
-                    ));
+                    self.deliver_report(opinion_report(check, tag, outcome, Phases::default()));
                 }
                 _ => {}
             }
@@ -255,7 +247,7 @@ fn an_address_that_could_not_be_tried_prevents_down() {
     assert!(fixture.has_unmeasured_report());
     fixture.loses_asks = false;
     assert_eq!(fixture.run_intervals(4), [Verdict::Down]);
-    fixture.send_command(ProbeEffect::Stop(fixture.spec.id()));
+    fixture.send_command(ProbeCommand::Stop(fixture.spec.id()));
     assert_eq!(fixture.probes.failovers.next_timeout(), Time::NEVER);
 }
 
@@ -269,15 +261,19 @@ fn a_second_opinion_covers_all_addresses() {
     ] {
         let mut fixture = Fixture::with_one_active_address(40);
         fixture.origins.insert(40, last);
-        fixture.send_command(ProbeEffect::ProbeOnce {
+        fixture.send_command(ProbeCommand::ProbeOnce {
             check: fixture.spec.id(),
             spec: Arc::clone(&fixture.spec),
             tenant: Tenant::NOBODY,
-            request_id: 9,
+            tag: ProbePurpose::Vote.tag(9),
         });
         let [
             ReportKind::Opinion {
-                request_id: 9,
+                tag:
+                    ProbeTag {
+                        purpose: ProbePurpose::Vote,
+                        id: 9,
+                    },
                 answer,
                 ..
             },

@@ -1,6 +1,7 @@
 //! Tests multi-address checks between a scripted core and scripted probe threads.
 
 use watchfire_probe_core::{CheckDraft, Health, HostName};
+use watchfire_wire::ProbePurpose;
 
 use super::*;
 
@@ -12,7 +13,7 @@ const C: [u8; 4] = [192, 0, 2, 3];
 struct Fixture {
     multi_address: MultiAddressChecks,
     spec: Arc<CheckSpec>,
-    commands: Vec<ProbeEffect>,
+    commands: Vec<ProbeCommand>,
 }
 
 impl Fixture {
@@ -42,14 +43,14 @@ impl Fixture {
         Arc::new(self.spec.with_addresses(&addresses).build().unwrap())
     }
 
-    fn send_command(&mut self, command: ProbeEffect) -> Option<Report> {
+    fn send_command(&mut self, command: ProbeCommand) -> Option<Report> {
         let commands = &mut self.commands;
         self.multi_address
             .handle_command(command, |command| commands.push(command))
     }
 
     fn start_check(&mut self, generation: u32, inherited: Option<Verdict>) {
-        let start = ProbeEffect::Start {
+        let start = ProbeCommand::Start {
             check: self.spec.id(),
             spec: Arc::clone(&self.spec),
             tenant: Tenant::NOBODY,
@@ -66,7 +67,7 @@ impl Fixture {
 
     fn retarget_to(&mut self, at: &[[u8; 4]]) -> Option<(Verdict, Reason)> {
         self.spec = self.spec_at_addresses(at);
-        let report = self.send_command(ProbeEffect::Retarget {
+        let report = self.send_command(ProbeCommand::Retarget {
             check: self.spec.id(),
             spec: Arc::clone(&self.spec),
             tenant: Tenant::NOBODY,
@@ -112,10 +113,10 @@ impl Fixture {
         let commands = std::mem::take(&mut self.commands);
         let starts = commands
             .iter()
-            .filter(|it| matches!(it, ProbeEffect::Start { .. }));
+            .filter(|it| matches!(it, ProbeCommand::Start { .. }));
         let stops = commands
             .iter()
-            .filter(|it| matches!(it, ProbeEffect::Stop(_)));
+            .filter(|it| matches!(it, ProbeCommand::Stop(_)));
         (starts.count(), stops.count())
     }
 }
@@ -149,9 +150,9 @@ fn each_address_is_probed_and_all_of_them_are_one_check() {
     // Reports of an earlier generation are ignored.
     fixture.start_check(2, None);
     assert_eq!(fixture.report_verdict(B, Verdict::Up), None);
-    fixture.send_command(ProbeEffect::ReportNextOutcome(fixture.spec.id()));
+    fixture.send_command(ProbeCommand::ReportNextOutcome(fixture.spec.id()));
     fixture.take_start_and_stop_counts();
-    fixture.send_command(ProbeEffect::Stop(fixture.spec.id()));
+    fixture.send_command(ProbeCommand::Stop(fixture.spec.id()));
     assert_eq!(fixture.take_start_and_stop_counts(), (0, 2));
     assert!(fixture.multi_address.parents.is_empty() && fixture.multi_address.checks.is_empty());
 
@@ -203,7 +204,7 @@ fn consecutive_outcomes_count_across_changing_addresses() {
                 .iter()
                 .rev()
                 .find_map(|commands| match commands {
-                    ProbeEffect::Start { inherited, .. } => Some(*inherited),
+                    ProbeCommand::Start { inherited, .. } => Some(*inherited),
                     _ => None,
                 });
             let rule = fixture.spec.rule;
@@ -279,16 +280,16 @@ fn a_one_off_probe_is_reported_once_all_addresses_have_a_result() {
         (any(), Outcome::Pass, silent, Vote::Pass),
     ] {
         let mut fixture = Fixture::new(addresses, &[A, B]);
-        let request_id = ProbeEffect::ProbeOnce {
+        let command = ProbeCommand::ProbeOnce {
             check: fixture.spec.id(),
             spec: Arc::clone(&fixture.spec),
             tenant: Tenant::NOBODY,
-            request_id: 9,
+            tag: ProbePurpose::Vote.tag(9),
         };
-        fixture.send_command(request_id);
+        fixture.send_command(command);
         assert_eq!(fixture.commands.len(), 2);
         let opinion = |outcome| ReportKind::Opinion {
-            request_id: 9,
+            tag: ProbePurpose::Vote.tag(9),
             answer: Vote::Abstain,
             outcome,
             phases: Phases::default(),

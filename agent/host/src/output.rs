@@ -1,64 +1,22 @@
-//! The actions that a [`Host`](crate::Host) requests from its caller.
+//! The outputs of a [`Host`](crate::Host).
 
-pub(crate) mod local;
-
-use core::net::SocketAddr;
 use std::sync::Arc;
 
-use watchfire_core::io::{ConnId, Event, Published};
-use watchfire_core::overrides::PersistedOverrides;
-use watchfire_core::query::QueryResults;
+use watchfire_core::io::{Action, Event, Published};
 use watchfire_probe_core::Tenant;
 use watchfire_probe_core::check::CheckSpec;
 use watchfire_probe_core::engine::Inherited;
 use watchfire_table::{Notice, TableError};
-use watchfire_wire::{Actor, CheckId, First, Verdict};
+use watchfire_wire::{Cause, CheckId, First, ProbeTag, Verdict};
 
-use self::local::LocalChange;
-
-/// An action that the caller of a [`Host`](crate::Host) must perform. Effects must be performed in
-/// the order in which they are returned.
+/// An output of a [`Host`](crate::Host). The caller must handle the outputs in order.
 #[derive(Debug)]
-pub enum Effect {
-    /// Send a UDP datagram. Delivery is best effort.
-    Datagram {
-        /// The destination address.
-        to: SocketAddr,
-        /// The sealed gossip frame to send.
-        bytes: Vec<u8>,
-    },
-    /// Open a TCP connection for a bulk transfer, and send `hello` on it first. If the connection
-    /// fails immediately, notify the host that the stream is closed.
-    BulkConnect {
-        /// The ID by which later inputs and effects refer to the stream.
-        conn: ConnId,
-        /// The address of the member to connect to.
-        to: SocketAddr,
-        /// The sealed gossip frame to send as soon as the connection is established.
-        hello: Vec<u8>,
-    },
-    /// Send a frame on a bulk TCP stream.
-    BulkSend {
-        /// The stream to send the frame on.
-        conn: ConnId,
-        /// The sealed frame to send.
-        bytes: Vec<u8>,
-    },
-    /// Close a bulk TCP stream once all its queued frames have been sent.
-    BulkClose {
-        /// The stream to close.
-        conn: ConnId,
-    },
+pub enum Output {
+    /// An action that the core has requested.
+    Action(Action),
     /// Send a command to the probe threads.
-    Probe(ProbeEffect),
-    /// A POP-wide query has finished, because every member has either replied or timed out.
-    Queried {
-        /// The ID that [`Host::start_pop_query`](crate::Host::start_pop_query) returned.
-        query: u64,
-        /// The probe result from each member.
-        responses: QueryResults,
-    },
-    /// The POP's verdict on a check has changed. The table has already been updated, so this effect
+    Probe(ProbeCommand),
+    /// The POP's verdict on a check has changed. The table has already been updated, so this output
     /// serves only logs and tests.
     Published {
         /// The check whose verdict changed.
@@ -66,24 +24,10 @@ pub enum Effect {
         /// The new verdict, or `None` if the POP no longer has one.
         verdict: Option<Published>,
     },
-    /// The verdict of an origin has changed, and no [`Published`](Self::Published) effect reports
+    /// The verdict of an origin has changed, and no [`Published`](Self::Published) output reports
     /// the change. This happens if the origin has several checks, if its definition changed, or if
     /// no member can measure it any longer.
     Transition(OriginTransition),
-    /// Persist this epoch to disk, so that the next start of the agent uses a higher one.
-    PersistEpoch(u64),
-    /// Persist this complete set of overrides before replying to any waiting operator, and restore
-    /// it at the next start.
-    PersistOverrides(Arc<PersistedOverrides>),
-    /// The agent has announced that it is leaving the POP, so the process may exit.
-    Left,
-    /// Another running agent has the same node name, so this process must exit with an error.
-    Conflict {
-        /// The gossip address of the other agent.
-        addr: SocketAddr,
-        /// The identity of the other agent instance.
-        actor: Actor,
-    },
     /// An event from the core, for use in logs, metrics and tests.
     Event(Event),
     /// A problem with the verdict table that an operator should investigate.
@@ -92,7 +36,7 @@ pub enum Effect {
     Local(LocalChange),
 }
 
-/// A change of an origin's verdict that cannot be derived from an [`Effect::Published`], such as a
+/// A change of an origin's verdict that cannot be derived from an [`Output::Published`], such as a
 /// change in the combined verdict of several checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OriginTransition {
@@ -108,7 +52,7 @@ pub struct OriginTransition {
 
 /// A command for the probe threads.
 #[derive(Clone, Debug)]
-pub enum ProbeEffect {
+pub enum ProbeCommand {
     /// Start probing a check on its regular schedule.
     Start {
         /// The check to probe.
@@ -148,8 +92,8 @@ pub enum ProbeEffect {
         spec: Arc<CheckSpec>,
         /// The tenant to which the probe is charged.
         tenant: Tenant,
-        /// The request ID, which the probe threads copy into the report.
-        request_id: u64,
+        /// The tag, which the probe threads copy into the report.
+        tag: ProbeTag,
     },
 }
 
@@ -172,4 +116,68 @@ pub enum TableProblem {
     },
     /// The table's writer reported an event that concerns the table file, such as its recreation.
     Table(Notice),
+}
+
+/// A change in this server's own view of the origins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalChange {
+    /// The check fails from this server for the given reason, although the POP considers it Up.
+    Down(CheckId, Cause),
+    /// The check is no longer Down on this server alone.
+    Ended(CheckId),
+    /// Whether this server reaches no origin has changed, for IPv4 or for IPv6.
+    Unreachable([bool; 2]),
+    /// This server's table has begun to flag a check as avoided.
+    Avoided(AvoidanceRecord),
+    /// The [test of a connection](crate::Host::test_connection) with this ID has ended, and whether the
+    /// origin has accepted the connection.
+    ConnectionTested(u64, bool),
+    /// The check's verdict is not current on this server, because its local probes are not measured for the
+    /// given cause.
+    Unmeasured(CheckId, Cause),
+    /// The check is no longer [unmeasured](Self::Unmeasured), and has not become Down on this server.
+    UnmeasuredEnded(CheckId),
+}
+
+/// The evidence for an early avoidance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AvoidanceCause {
+    /// A probe is still running after its usual time.
+    Overdue,
+    /// A probe has timed out, or its connection was refused or reset.
+    NoResponse,
+    /// The origin has given a probe a wrong answer.
+    WrongAnswer,
+    /// Another member probes the check, and has flagged it for the POP.
+    Owner,
+}
+
+impl AvoidanceCause {
+    /// Returns the cause for people, worded to follow "because".
+    #[must_use]
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::Overdue => "probes were overdue",
+            Self::NoResponse => "probes got no response",
+            Self::WrongAnswer => "probes got a wrong answer",
+            Self::Owner => "the owner's probes were bad",
+        }
+    }
+}
+
+/// A period in which this server's table has flagged a check as avoided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AvoidanceRecord {
+    /// The avoided check.
+    pub check: CheckId,
+    /// The evidence at the start.
+    pub cause: AvoidanceCause,
+    /// Whether proxies had reported failed requests.
+    pub is_reported: bool,
+    /// Whether only this server began to avoid the origin.
+    pub is_local: bool,
+    /// The start, in Unix milliseconds.
+    pub began_ms: u64,
+    /// The end, or `None` while the avoidance lasts.
+    pub ended_ms: Option<u64>,
 }

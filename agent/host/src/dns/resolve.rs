@@ -11,9 +11,6 @@ use watchfire_wire::Time;
 /// The host names to resolve, each with the tenant that its DNS queries count against.
 pub type NameTenants = BTreeMap<HostName, Arc<str>>;
 
-/// The addresses of each host name, as persisted by a previous run of this agent.
-pub(crate) type PersistedAddresses = BTreeMap<HostName, Arc<[SocketAddr]>>;
-
 /// The maximum number of addresses that are used for one host name. Backup addresses have a
 /// separate limit of the same size. The numerically lowest addresses are kept, and the rest are
 /// counted in [`Resolution::left_out`].
@@ -60,16 +57,6 @@ pub struct Resolution {
     /// Whether this member has stopped refreshing the name, in which case the addresses must not be
     /// probed.
     pub is_idle: bool,
-}
-
-impl Resolution {
-    /// Creates the resolution that applies before the first DNS answer, from persisted `addresses`.
-    pub(crate) fn from_persisted(addresses: Option<Arc<[SocketAddr]>>) -> Self {
-        Self {
-            addresses: addresses.unwrap_or_default(),
-            ..Self::default()
-        }
-    }
 }
 
 /// A name whose resolution has changed.

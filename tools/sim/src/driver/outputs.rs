@@ -1,13 +1,13 @@
-//! Executes the effects that agents emit: datagrams, bulk streams, probe commands, table updates
+//! Executes the outputs that agents emit: datagrams, bulk streams, probe commands, table updates
 //! and persisted state.
 
-use watchfire_core::io::Published;
-use watchfire_host::{Effect, ProbeEffect};
+use watchfire_core::io::{Action, Published};
+use watchfire_host::{Output, ProbeCommand};
 use watchfire_probe_core::engine::Inherited;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::{CheckId, First, Verdict};
+use watchfire_wire::{CheckId, First, ProbePurpose, Verdict};
 
-use crate::cpu::ProbeCommand;
+use crate::cpu::ThreadCommand;
 use crate::driver::{bulk, forgery, probing, process};
 use crate::endpoint::Endpoint;
 use crate::faults::Fault;
@@ -18,42 +18,23 @@ use crate::world::{World, script};
 /// The size of the IP and UDP headers of a datagram.
 const UDP_HEADER_BYTES: u64 = 28;
 
-/// Executes one effect of the agent on `host`.
-pub(crate) fn execute_effect(world: &mut World, host: usize, mut effect: Effect) {
-    if world.script.is_recording && !script::intercept_effect(world, host, &mut effect) {
+/// Executes one output of the agent on `host`.
+pub(crate) fn handle_output(world: &mut World, host: usize, mut output: Output) {
+    if world.script.is_recording && !script::intercept_output(world, host, &mut output) {
         return;
     }
-    match effect {
-        Effect::Datagram { to, bytes } => send_datagram(world, host, to, bytes),
-        Effect::BulkConnect { conn, to, hello } => {
-            if let Some(peer) = Endpoint::from_addr(to, world.hosts.len()) {
-                bulk::open_stream(world, host, conn, peer, hello);
-            }
-        }
-        Effect::BulkSend { conn, bytes } => bulk::send_frame(world, host, conn, bytes),
-        Effect::BulkClose { conn } => bulk::close_stream(world, host, conn),
-        Effect::Probe(what) => execute_probe_effect(world, host, what),
-        Effect::Published {
+    match output {
+        Output::Action(action) => perform_action(world, host, action),
+        Output::Probe(command) => execute_probe_command(world, host, command),
+        Output::Published {
             check,
             verdict: what,
         } => record_published_verdict(world, host, check, what),
-        // The simulator sends no queries, and each of its origins has a single check.
-        Effect::Queried { .. } | Effect::Transition(_) => {}
-        Effect::PersistEpoch(epoch) => world.hosts[host].disk_epoch = epoch,
-        Effect::PersistOverrides(kept) => world.hosts[host].disk_overrides = kept,
-        Effect::Left => {
-            world.fired.record(Fault::Leave);
-            process::kill_agent(world, host);
-        }
-        Effect::Conflict { addr, actor } => {
-            world.record_violation(Some(host), "names", || {
-                format!("gave up its name to {actor:?} at {addr}, and nobody else bears it")
-            });
-            process::kill_agent(world, host);
-        }
-        Effect::Local(change) => local::on_change(world, host, change),
-        Effect::Event(event) => events::on_node_event(world, host, &event),
-        Effect::TableProblem(trouble) => {
+        // Each simulated origin has a single check.
+        Output::Transition(_) => {}
+        Output::Local(change) => local::on_change(world, host, change),
+        Output::Event(event) => events::on_node_event(world, host, &event),
+        Output::TableProblem(trouble) => {
             world.record_violation(Some(host), "tables", || {
                 format!("a table on the heap is in trouble: {trouble:?}")
             });
@@ -61,9 +42,36 @@ pub(crate) fn execute_effect(world: &mut World, host: usize, mut effect: Effect)
     }
 }
 
-fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
-    match what {
-        ProbeEffect::Start {
+fn perform_action(world: &mut World, host: usize, action: Action) {
+    match action {
+        Action::Datagram { to, bytes } => send_datagram(world, host, to, bytes),
+        Action::BulkConnect { conn, to, hello } => {
+            if let Some(peer) = Endpoint::from_addr(to, world.hosts.len()) {
+                bulk::open_stream(world, host, conn, peer, hello);
+            }
+        }
+        Action::BulkSend { conn, bytes } => bulk::send_frame(world, host, conn, bytes),
+        Action::BulkClose { conn } => bulk::close_stream(world, host, conn),
+        // The simulator sends no queries.
+        Action::Queried { .. } => {}
+        Action::PersistEpoch(epoch) => world.hosts[host].disk_epoch = epoch,
+        Action::PersistOverrides(overrides) => world.hosts[host].disk_overrides = overrides,
+        Action::Left => {
+            world.fired.record(Fault::Leave);
+            process::kill_agent(world, host);
+        }
+        Action::Conflict { addr, actor } => {
+            world.record_violation(Some(host), "names", || {
+                format!("gave up its name to {actor:?} at {addr}, and nobody else bears it")
+            });
+            process::kill_agent(world, host);
+        }
+    }
+}
+
+fn execute_probe_command(world: &mut World, host: usize, command: ProbeCommand) {
+    match command {
+        ProbeCommand::Start {
             check,
             spec,
             generation,
@@ -74,35 +82,32 @@ fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
             probing::record_probe_address(world, host, world.catalog.check_index(check), &spec);
             start_probing(world, host, check, generation, inherited, first);
         }
-        ProbeEffect::Retarget { check, spec, .. } => {
+        ProbeCommand::Retarget { check, spec, .. } => {
             probing::record_probe_address(world, host, world.catalog.check_index(check), &spec);
         }
-        ProbeEffect::Stop(check) => {
+        ProbeCommand::Stop(check) => {
             let check = world.catalog.check_index(check);
             world.write_trace(host, || format!("stops probing check {check}"));
             world.oracles.reasons_to_write += 1;
             world.hosts[host].probed.remove(&check);
             world.hosts[host].failed.remove(&check);
-            probing::send_probe_command(world, host, ProbeCommand::Stop(check));
+            probing::send_probe_command(world, host, ThreadCommand::Stop(check));
         }
-        ProbeEffect::ReportNextOutcome(check) => {
+        ProbeCommand::ReportNextOutcome(check) => {
             let check = world.catalog.check_index(check);
-            probing::send_probe_command(world, host, ProbeCommand::ReportNextOutcome(check));
+            probing::send_probe_command(world, host, ThreadCommand::ReportNextOutcome(check));
         }
-        ProbeEffect::Expedite(check) => {
+        ProbeCommand::Expedite(check) => {
             let check = world.catalog.check_index(check);
             reports::check_early_probe(world, host, check);
-            probing::send_probe_command(world, host, ProbeCommand::Expedite(check));
+            probing::send_probe_command(world, host, ThreadCommand::Expedite(check));
         }
-        ProbeEffect::ProbeOnce {
-            check,
-            spec,
-            request_id,
-            ..
+        ProbeCommand::ProbeOnce {
+            check, spec, tag, ..
         } => {
             let check = world.catalog.check_index(check);
             local::check_probe(world, host, check);
-            if watchfire_core::ownership::is_path_probe(request_id) {
+            if matches!(tag.purpose, ProbePurpose::PathTest { .. }) {
                 reports::check_path_probe(world, host, check);
             }
             // The simulator stores one address per host and check, so a second opinion must not
@@ -110,7 +115,7 @@ fn execute_probe_effect(world: &mut World, host: usize, what: ProbeEffect) {
             if !world.hosts[host].probed.contains(&check) {
                 probing::record_probe_address(world, host, check, &spec);
             }
-            probing::send_probe_command(world, host, ProbeCommand::Ask { check, request_id });
+            probing::send_probe_command(world, host, ThreadCommand::Ask { check, tag });
         }
     }
 }
@@ -133,7 +138,7 @@ fn start_probing(
             format!("starts check {check}, which it probes already")
         });
     }
-    let command = ProbeCommand::Start {
+    let command = ThreadCommand::Start {
         check,
         generation,
         inherit,
