@@ -8,7 +8,7 @@ use std::sync::Arc;
 use watchfire_wire::message::replica::ProbeSummary;
 use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, ProbeTag, Verdict, Vote};
 
-use crate::decision::{Override, PersistedOverrides};
+use crate::decision::{Op, Override, PersistedOverrides, member_name_from_key};
 use crate::gate::Sealing;
 use crate::pop_clock::Wall;
 use crate::query::QueryResults;
@@ -447,4 +447,18 @@ pub enum Event {
     /// Frames arrived with a key ID that this node does not have. The node has probably missed a
     /// key rotation.
     UnknownKey(u32),
+}
+
+impl Event {
+    /// Returns whether this event reports an override that evicts the member called `name`.
+    #[must_use]
+    pub fn evicts(&self, name: &str) -> bool {
+        let Self::Decided { decision, names } = self else {
+            return false;
+        };
+        decision.op == Op::Evict
+            && names
+                .iter()
+                .any(|key| member_name_from_key(key) == Some(name))
+    }
 }

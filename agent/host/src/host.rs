@@ -1,43 +1,87 @@
 //! Connects the POP core to the origins, the probe threads and the verdict table. The host writes the
 //! table itself, and leaves all other work to its caller.
 
-mod addresses;
-mod avoidance;
 mod causes;
 mod convert;
-mod extra_probes;
-mod local;
-mod reports;
-mod results;
-mod routes;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use watchfire_core::io::{self, CheckMeta, Event, Input, Published};
+use smallvec::SmallVec;
+use watchfire_core::counters::{Counter, MetricFamily};
+use watchfire_core::io::{self, CheckMeta, Event, Inherit, Input, Published};
+use watchfire_core::limits::REPORT_MEMORY;
+use watchfire_core::mutations::Mutation;
 use watchfire_core::node::Node;
 use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest, Override};
+use watchfire_core::ownership::{Clearance, Failures, PathState, Stretch, Symptom, timeout_period};
 use watchfire_core::prefetch::BATCH;
 use watchfire_core::query::TooManyQueries;
-use watchfire_probe_core::check::DEFAULT_TIMEOUT;
+use watchfire_probe_core::check::{CheckDraft, DEFAULT_TIMEOUT, HealthRule};
 use watchfire_probe_core::demand::ThrottledDestinations;
-use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
+use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Signal};
+use watchfire_probe_core::limits::OVERDUE_MARGIN_MIN;
+use watchfire_probe_core::policy::{Denial, Policy};
+use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant, engine};
+use watchfire_table::limits::CONNECTION_TEST_TIMEOUT;
 use watchfire_table::{Storage, Writer};
-use watchfire_wire::{CheckId, NodeId, ProbePurpose, ProbeTag, Time, Verdict};
+use watchfire_wire::{
+    CheckId, Finding, First, NodeId, ProbePurpose, ProbeTag, Reason, Severity, Time, Unmeasured,
+    Verdict, Vote,
+};
 
+use self::convert::{inherited_from_carried, to_core_report};
 use crate::dns::demand::{NameDemand, NameDemands};
-use crate::origins::addresses::opinion_report;
+use crate::limits::{AVOIDANCE_CHECKS, CHECKS_PER_REPORT, LOCAL_CHECKS};
+use crate::origins::addresses::{AnnouncedCheck, opinion_report};
 use crate::origins::catalogue;
 use crate::origins::catalogue::Catalogue;
 use crate::origins::change::{OriginChange, Refusal};
-use crate::output::{Output, ProbeCommand};
+use crate::output::{AvoidanceCause, AvoidanceRecord, LocalChange, Output, ProbeCommand};
 use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
-use crate::view::admission::Purpose;
+use crate::view::admission::{Purpose, Request};
+use crate::view::local_check::{
+    Decision, LocalCheck, ProbeSettings, Step, capacity_for, is_missing_route,
+};
+use crate::view::suspect::{Action, Role, Scope, Source, Suspect};
+use crate::view::trigger_quota::TriggerQuota;
+use crate::view::{LocalCounters, OwnedCheck, PendingProbe, Timer, suspect};
+
+/// The time by which an early vote follows the start of the deciding probe, so that a prompt pass
+/// saves the vote.
+const EARLY_VOTE_DELAY: Duration = Duration::from_millis(50);
+
+/// The time beyond a probe's timeouts after which its result counts as lost.
+const RESULT_SLACK: Duration = Duration::from_secs(2);
+
+const HELP: &str = "Probes that passed, failed or were cancelled, by their `cause`: `schedule` (the owner's regular \
+    probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \
+    taking a check over, or one that ended after giving it up), `backup` (the owner sent no verdict in time), `shadow` (the owner is \
+    suspect, or has not taken the check back yet), `report` (a failure report brought the probe forward), `vote`, `path_sample`, `local` \
+    (a proxy on this server reported a failure), `failover` (another address of a host name), \
+    `query` (an operator's request) or `cancelled` (in flight when this agent stopped probing the check).";
+
+/// The counters' names. The part after `probes_for_` is the value of the label.
+const NAMES: [&str; 12] = [
+    "probes_for_first",
+    "probes_for_handover",
+    "probes_for_backup",
+    "probes_for_shadow",
+    "probes_for_report",
+    "probes_for_vote",
+    "probes_for_path_sample",
+    "probes_for_local",
+    "probes_for_failover",
+    "probes_for_query",
+    "probes_for_schedule",
+    "probes_for_cancelled",
+];
 
 /// The sans-IO state machine of one agent. It connects the POP core to the configured origins, the
 /// probe threads and the verdict table.
@@ -52,6 +96,14 @@ pub struct Host<H: Storage> {
     own_addresses: addresses::OwnAddresses,
     causes: causes::CauseCounts,
     out: VecDeque<Output>,
+}
+
+/// The checks that the policy denies because they probe a server of the POP itself. Each server denies
+/// other ones, so the configuration digest includes them, or equal files would have different digests.
+#[derive(Debug, Default)]
+struct OwnAddresses {
+    policy: Policy,
+    listed: BTreeSet<CheckId>,
 }
 
 impl<H: Storage> Host<H> {
@@ -594,5 +646,1075 @@ impl<H: Storage> Host<H> {
     /// Returns the best estimate of POP time at `now`, in milliseconds since 1970.
     fn wall_ms(&self, now: Time) -> u64 {
         self.node.overrides().clock().now_or_local_ms(now)
+    }
+
+    /// Returns the number of probes for each cause. The probe threads report few regular probes, so
+    /// those are the remainder of `measured`, the number of all probes that passed or failed.
+    pub fn count_probes_by_cause(&mut self, measured: u64, cancelled: u64) -> Vec<Counter> {
+        let mut counts = [self.node.unscheduled_probe_counts(), self.causes.one_off].concat();
+        let scheduled = measured.saturating_sub(counts.iter().sum());
+        self.causes.scheduled = self.causes.scheduled.max(scheduled);
+        counts.extend([self.causes.scheduled, cancelled]);
+        let counter = |(name, count): (&'static str, u64)| Counter {
+            family: Some(MetricFamily {
+                name: "probes_by_cause",
+                label: "cause",
+                value: name.trim_start_matches("probes_for_"),
+            }),
+            ..Counter::new(name, HELP, count)
+        };
+        NAMES.into_iter().zip(counts).map(counter).collect()
+    }
+}
+
+/// Routes the reports of the probe threads to the POP core, the local checks and early avoidance.
+impl<H: Storage> Host<H> {
+    /// Handles a report from a probe thread, and queues the resulting outputs.
+    pub fn handle_probe_report(&mut self, now: Time, report: Report) {
+        if let ReportKind::Signal(signal) = report.kind {
+            return self.observe_signal(now, report.check, signal);
+        }
+        self.causes.record_report(&report);
+        let combined = self.probes.handle_report(now, report, &mut self.out);
+        self.finish_probe(now, combined);
+    }
+
+    /// Routes `report`, if there is one, and runs the timers if the POP core has received it.
+    fn finish_probe(&mut self, now: Time, report: Option<Report>) {
+        if let Some(report) = report
+            && self.route_report(now, report)
+        {
+            self.run_timers(now);
+            self.prepare_early_vote(now, &report);
+        }
+    }
+
+    /// Passes a probe report to its recipient, after per-address results have been combined. Returns
+    /// whether that is the POP core.
+    fn route_report(&mut self, now: Time, report: Report) -> bool {
+        self.observe_measurement(now, &report);
+        match report.kind {
+            ReportKind::Opinion { tag, outcome, .. }
+                if matches!(tag.purpose, ProbePurpose::Local { .. }) =>
+            {
+                if self.finish_extra_probe(now, tag.id, outcome) {
+                    self.run_local_checks(now);
+                }
+                return false;
+            }
+            ReportKind::Certificate { not_after_s } if self.node.is_probing(report.check) => {
+                self.probes.certificates.insert(report.check, not_after_s);
+            }
+            _ => {}
+        }
+        let Some(input) = to_core_report(report) else {
+            return false;
+        };
+        self.feed_core(now, Input::Report(input));
+        true
+    }
+
+    /// Schedules the vote beside the next probe, if `report` is a slow failure and one more completes
+    /// `fall`.
+    fn prepare_early_vote(&mut self, now: Time, report: &Report) {
+        let ReportKind::Measured {
+            verdict: Verdict::Up,
+            contrary: failures @ 1..,
+            latency_us,
+            ..
+        } = report.kind
+        else {
+            return;
+        };
+        let took = Duration::from_micros(latency_us.into());
+        // After a quick failure, an early vote would save no time.
+        if took <= 2 * EARLY_VOTE_DELAY {
+            return;
+        }
+        let Some(spec) = self.catalogue().unpack_spec(report.check) else {
+            return;
+        };
+        let pace = ProbeSettings::of(&spec);
+        if failures < pace.fall - 1 {
+            self.probes.handle_command(
+                now,
+                ProbeCommand::ReportNextOutcome(report.check),
+                &mut self.out,
+            );
+            return;
+        }
+        // A destination's rate limit lengthens the fast interval too.
+        let limited =
+            Some(self.probe_interval(report.check, &spec)).filter(|gap| *gap > spec.interval);
+        let gap = limited.unwrap_or(pace.fast);
+        let gap = match spec.rule {
+            HealthRule::RiseFall { .. } => gap,
+            HealthRule::Window { .. } => timeout_period(gap, took).saturating_sub(took),
+        };
+        self.node
+            .schedule_early_vote(now, report.check, now + gap + EARLY_VOTE_DELAY);
+    }
+}
+
+/// Maps a proxy's failure reports to checks, and passes them to the POP core and to this server's view.
+impl<H: Storage> Host<H> {
+    /// Handles the local proxy's `finding` about the origin `name`, unless that is not configured.
+    /// Call [`flush`](Self::flush) after a batch of reports.
+    pub fn report_failure(&mut self, now: Time, name: &str, finding: Finding) {
+        let Some(checks) = self.catalogue().checks_of(name) else {
+            return;
+        };
+        let checks = checks.ids().iter().take(CHECKS_PER_REPORT).copied();
+        for check in checks.collect::<SmallVec<_, CHECKS_PER_REPORT>>() {
+            let shows_fault = self.node.report_finding(now, check, finding);
+            // Without counts, a background looks like an origin that blocks this server.
+            if finding.severity == Severity::Uncounted
+                || shows_fault && !self.node.is_background(now, check, finding)
+            {
+                self.report_to_local_check(now, check, finding);
+            }
+            if shows_fault && (self.node.is_probing(check) || !self.publisher.view.is_disabled) {
+                self.notify_suspect(now, check, suspect::Event::Report);
+            }
+        }
+    }
+
+    /// Records the `count` of all probes that this agent has sent. Call it about once a second.
+    pub fn record_probe_count(&mut self, now: Time, count: u64) {
+        self.node.record_probe_count(now, count);
+        self.flush(now);
+    }
+
+    /// Sets the `origins` for which the local proxy may have loaded another check. Their entries are
+    /// not current.
+    pub fn set_unconfirmed_origins(&mut self, origins: BTreeSet<Arc<str>>) {
+        self.publisher.set_unconfirmed(origins);
+    }
+
+    /// Sets the `names` of the servers whose checks stay with the local proxy, so that overrides apply
+    /// to them without an origin. The first call must precede the first change of the origins.
+    pub fn set_unprobed_servers(&mut self, now: Time, names: BTreeSet<Arc<str>>) {
+        self.publisher.set_unprobed(names, self.wall_ms(now));
+    }
+
+    /// Sets each tenant's quota for probes that failure reports trigger. A tenant that is not
+    /// listed is not limited.
+    pub fn set_trigger_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
+        self.publisher.view.admission.tenants.replace_quotas(quotas);
+    }
+}
+
+/// Connects the [local checks](crate::view::local_check) to the POP core, the probe threads and the table.
+impl<H: Storage> Host<H> {
+    /// Enables or disables local Down verdicts. They are enabled by default.
+    pub fn set_local_verdicts(&mut self, now: Time, is_enabled: bool) {
+        self.publisher.view.is_disabled = !is_enabled;
+        if !is_enabled {
+            for (check, _) in Vec::from_iter(self.publisher.view.list_findings()) {
+                self.cancel_local_check(now, check);
+            }
+        }
+    }
+
+    /// Returns the checks that are Down in this server's table although the POP considers them Up. If a
+    /// missing route is the reason, the table has `host_unreachable` in place of the probe's cause.
+    pub fn local_downs(&self) -> impl Iterator<Item = (CheckId, Published)> + '_ {
+        let checks = self.publisher.view.list_findings();
+        checks
+            .filter_map(|(check, findings)| Some((check, self.explain_down(check, findings.down?))))
+    }
+
+    /// Returns the local `down` of `check`, with the precise cause if that is a missing route.
+    fn explain_down(&self, check: CheckId, mut down: Published) -> Published {
+        let local = self.publisher.view.local_check(check);
+        if let Some(cause) = local.and_then(|local| local.route_of_down()) {
+            down.reason = cause.cause();
+        }
+        down
+    }
+
+    /// Returns whether this server reaches practically no origin, for IPv4 and for IPv6.
+    #[must_use]
+    pub const fn unreachable_families(&self) -> [bool; 2] {
+        self.publisher.writer.unreachable
+    }
+
+    /// Returns whether this server reaches nothing in any address family, while others do.
+    #[must_use]
+    pub fn is_cut_off(&self, _now: Time) -> bool {
+        self.node.is_blind()
+    }
+
+    /// Returns the counters of local checks and of the path's tests.
+    #[must_use]
+    pub const fn local_counters(&self) -> LocalCounters {
+        self.publisher.view.counters
+    }
+
+    /// Starts a local check for the proxy's report about `check`, unless no probe from here could decide.
+    fn report_to_local_check(&mut self, now: Time, check: CheckId, mut finding: Finding) {
+        if self
+            .node
+            .mutations()
+            .is_enabled(Mutation::ErrorsDelayLocalProbes)
+        {
+            finding.is_connect_failure = false;
+        }
+        if self.is_measuring(check) {
+            let report = OwnedCheck::Reported(now, finding);
+            self.publisher.view.owned.insert(check, report);
+            return;
+        }
+        if self
+            .node
+            .published_verdict(check)
+            .is_some_and(|shown| !shown.frozen)
+            && self.node.check_meta(check).is_some_and(|meta| meta.able)
+            && !self.is_behind_dead_path(check)
+            && let Some(mut local) = self.open_local_check(now, check, capacity_for(finding))
+        {
+            local.on_report(now, finding, || {
+                self.admit(now, check, Purpose::ErrorResponse)
+            });
+            self.store_local_check(now, check, Some(local));
+        }
+    }
+
+    /// Starts a local check because other members reach the origin of `check`, which fails here.
+    fn observe_dissent(&mut self, now: Time, check: CheckId) {
+        let Some(mut local) = self.open_local_check(now, check, LOCAL_CHECKS) else {
+            return;
+        };
+        let symptom = if self.node.is_known_to_hang(now, check) {
+            Symptom::Hang
+        } else {
+            Symptom::Silence
+        };
+        if self.publisher.view.admit_failure(&local) {
+            local.on_overruled(now, symptom);
+        }
+        self.store_local_check(now, check, Some(local));
+    }
+
+    /// Stops or resumes the local check of `check`, whose verdict has changed to `shared`.
+    fn observe_shared_verdict(&mut self, now: Time, check: CheckId, shared: Option<Published>) {
+        if let Some(local) = self.publisher.view.local_check(check) {
+            let continues = match shared.map(|shared| shared.verdict) {
+                Some(Verdict::Up) => true,
+                // No other member may have a route either.
+                Some(Verdict::Unknown) => local.route_of_down().is_some(),
+                _ => false,
+            };
+            self.store_local_check(now, check, local.on_shared_verdict(now, continues));
+        }
+    }
+
+    /// Stops the local check of `check`, and ends its local Down.
+    fn cancel_local_check(&mut self, now: Time, check: CheckId) {
+        if self.publisher.view.local_check(check).is_some() {
+            self.store_local_check(now, check, None);
+        }
+    }
+
+    /// Flags the address families whose path is dark in the table.
+    fn publish_path_states(&mut self) {
+        let unreachable = self.node.path_states().map(PathState::is_dark);
+        if self.unreachable_families() != unreachable {
+            self.publisher.writer.set_unreachable(unreachable);
+            (self.out).push_back(Output::Local(LocalChange::Unreachable(unreachable)));
+        }
+    }
+
+    /// Ends the extra probes whose results are lost, and then runs the timers of the local checks.
+    fn run_local_checks(&mut self, now: Time) {
+        for timer in self.publisher.view.list_expired(now) {
+            if let Timer::Probe(request_id) = timer {
+                self.finish_extra_probe(now, request_id, Outcome::NotMeasured(Unmeasured::Late));
+            }
+        }
+        for timer in self.publisher.view.list_expired(now) {
+            while let Timer::LocalCheck(check) = timer
+                && let Some(local) = self.publisher.view.local_check(check)
+                && local.wakes_at() <= now
+            {
+                self.advance_local_check(now, check, local);
+            }
+        }
+    }
+
+    /// Takes the next step of `local`, whose timer has expired.
+    fn advance_local_check(&mut self, now: Time, check: CheckId, mut local: LocalCheck) {
+        let step = local.on_timer(now, self.node.avoided_checks().contains(&check));
+        let clearance = match step {
+            Step::End => return self.store_local_check(now, check, None),
+            // The dead path has ended the currency of all entries.
+            _ if local.missing_route().is_some()
+                && local.down_reason().is_none()
+                && self.is_behind_dead_path(check) =>
+            {
+                return self.store_local_check(now, check, None);
+            }
+            Step::Wait => None,
+            Step::TestPath(decision) => {
+                clear_failure(&mut self.node, now, check, decision);
+                None
+            }
+            Step::First(finding)
+                if finding.severity != Severity::Uncounted
+                    && self.node.is_background(now, check, finding) =>
+            {
+                local.rest();
+                None
+            }
+            Step::First(_) | Step::Probe => Some(Clearance::Granted),
+            // A test of the path would add to the load, and the probe may get an answer, which needs none.
+            Step::Decide(_) if self.is_overloaded(now) => Some(Clearance::Granted),
+            Step::Decide(_)
+                if local.missing_route().is_some() && self.reaches_other_family(check) =>
+            {
+                Some(Clearance::Granted)
+            }
+            Step::Decide(decision) => match clear_failure(&mut self.node, now, check, decision) {
+                // Probes continue beside the test and under packet loss, and one pass ends the check.
+                Clearance::Pending if decision.failures.is_some_and(Failures::is_timeout) => {
+                    Some(Clearance::Granted)
+                }
+                clearance => Some(clearance),
+            },
+        };
+        match clearance {
+            Some(Clearance::Granted) if self.admit(now, check, Purpose::LocalCheck) => {
+                local.start_probe(now);
+                self.store_local_check(now, check, Some(local));
+                let is_first = matches!(step, Step::First(_));
+                self.start_extra_probe(now, check, Purpose::LocalCheck, is_first);
+                if !self.node.is_probing(check) {
+                    self.notify_suspect(now, check, suspect::Event::LocalProbeStarted);
+                }
+                return;
+            }
+            Some(Clearance::Granted) => local.deny_probe(now),
+            Some(clearance) => local.defer(now, clearance),
+            None => {}
+        }
+        self.store_local_check(now, check, Some(local));
+    }
+
+    /// Passes the `outcome` of its probe to the local check of `check`.
+    fn finish_local_probe(&mut self, now: Time, check: CheckId, outcome: Outcome) {
+        let Some(mut local) = self.publisher.view.local_check(check) else {
+            return;
+        };
+        let is_own_delay = match outcome {
+            // No delay of this agent can cause a wrong answer.
+            Outcome::Fail(reason) => {
+                !reason.is_answer() && self.is_overloaded(now) && local.is_deciding()
+            }
+            Outcome::NotMeasured(cause) => {
+                cause == Unmeasured::Late && local.down_reason().is_none()
+            }
+            Outcome::Pass => false,
+        };
+        if is_own_delay {
+            local.repeat_probe(now, outcome);
+            return self.store_local_check(now, check, Some(local));
+        }
+        // A missing route is certain, so its Down only requires that this server reaches some origins.
+        let is_cleared =
+            matches!(outcome, Outcome::NotMeasured(_)) && self.reaches_other_family(check);
+        let has_room = || self.publisher.view.admit_failure(&local);
+        let clearance = |decision| match is_cleared {
+            true => Clearance::Granted,
+            false => clear_failure(&mut self.node, now, check, decision),
+        };
+        let mut after = local.on_result(now, outcome, has_room, clearance);
+        if let (Some(local), Some(shared)) = (&mut after, self.node.published_verdict(check)) {
+            let up_for_ms = self.wall_ms(now).saturating_sub(shared.since_ms);
+            local.decide_after_recovery(now, Duration::from_millis(up_for_ms));
+        }
+        self.store_local_check(now, check, after);
+        if let Some(failures) = after.and_then(|local| local.failures()) {
+            self.node.on_local_failure(now, check, failures);
+            self.process_core_outputs(now);
+        }
+    }
+
+    /// Returns the local check of `check`, if the POP considers it Up and no scheduled probe of this agent
+    /// measures it. A new one requires that there are fewer than `capacity`.
+    fn open_local_check(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        capacity: usize,
+    ) -> Option<LocalCheck> {
+        let is_measuring = self.is_measuring(check);
+        let view = &mut self.publisher.view;
+        if view.is_disabled
+            || is_measuring
+            || self.node.published_verdict(check)?.verdict != Verdict::Up
+        {
+            return None;
+        }
+        if let Some(local) = view.local_check(check) {
+            return Some(local);
+        }
+        if !view.admit_local_check(capacity) {
+            return None;
+        }
+        let pace = ProbeSettings::of(&*self.catalogue().unpack_spec(check)?);
+        Some(LocalCheck::new(now, pace, self.node.mutations()))
+    }
+
+    /// Stores or removes the local check of `check`, and updates the table from its state.
+    fn store_local_check(&mut self, now: Time, check: CheckId, local: Option<LocalCheck>) {
+        let before = self.publisher.view.replace_local_check(check, local);
+        let reason = local.and_then(|local| local.down_reason());
+        if reason != before.and_then(|before| before.down_reason()) {
+            self.set_local_down(now, check, reason);
+        }
+        let [unmeasured_before, unmeasured] =
+            [before, local].map(|local| local?.unmeasured_cause());
+        self.publisher
+            .update_findings(check, self.wall_ms(now), |findings| {
+                findings.is_throttled = local.is_some_and(|local| local.is_throttled());
+                findings.unmeasured = unmeasured;
+            });
+        let change = match (unmeasured_before, unmeasured) {
+            (None, Some(cause)) => LocalChange::Unmeasured(check, cause.cause()),
+            (Some(_), None) if reason.is_none() => LocalChange::UnmeasuredEnded(check),
+            _ => return,
+        };
+        self.out.push_back(Output::Local(change));
+    }
+
+    fn set_local_down(&mut self, now: Time, check: CheckId, reason: Option<Reason>) {
+        let wall_ms = self.wall_ms(now);
+        let down = reason.map(|reason| Published {
+            verdict: Verdict::Down,
+            reason: reason.cause(),
+            since_ms: wall_ms,
+            latency_us: 0,
+            owner: self.node.actor().node,
+            frozen: false,
+        });
+        self.publisher
+            .update_findings(check, wall_ms, |findings| findings.down = down);
+        let change = match down {
+            Some(down) => LocalChange::Down(check, self.explain_down(check, down).reason),
+            None => LocalChange::Ended(check),
+        };
+        self.out.push_back(Output::Local(change));
+    }
+
+    fn is_overloaded(&self, now: Time) -> bool {
+        self.node.is_behind_schedule(now) || self.probes.stretch() != Stretch::NONE
+    }
+
+    fn family_of(&self, check: CheckId) -> usize {
+        let meta = self.node.check_meta(check);
+        usize::from(meta.is_some_and(|meta| meta.network >> 63 == 1))
+    }
+}
+
+/// Handles the probes that this server cannot measure, above all because it has no route to their origin.
+impl<H: Storage> Host<H> {
+    /// Returns the checks whose verdicts are not current on this server because their local probes are
+    /// not measured, each with the cause.
+    pub fn unmeasured_checks(&self) -> impl Iterator<Item = (CheckId, Unmeasured)> + '_ {
+        let checks = self.publisher.view.list_findings();
+        checks.filter_map(|(check, findings)| Some((check, findings.unmeasured?)))
+    }
+
+    /// Records whether the scheduled probe or the probe of the path in `report` was measured.
+    fn observe_measurement(&mut self, now: Time, report: &Report) {
+        let check = report.check;
+        match report.kind {
+            // A local check would add to the load that causes these.
+            ReportKind::Unmeasured {
+                reason:
+                    Unmeasured::Late
+                    | Unmeasured::RingFull
+                    | Unmeasured::InFlightFull
+                    | Unmeasured::RateCapped,
+                ..
+            } => {}
+            ReportKind::Unmeasured { .. } if self.node.is_probing(check) => {
+                let owned = &mut self.publisher.view.owned;
+                if let Some(OwnedCheck::Reported(at, finding)) =
+                    owned.insert(check, OwnedCheck::Unmeasured)
+                    && now.saturating_duration_since(at) < REPORT_MEMORY
+                {
+                    self.report_to_local_check(now, check, finding);
+                }
+            }
+            ReportKind::Measured { .. } => {
+                self.publisher.view.owned.remove(&check);
+            }
+            ReportKind::Opinion { tag, outcome, .. }
+                if matches!(tag.purpose, ProbePurpose::PathTest { .. }) =>
+            {
+                let family = self.family_of(check);
+                self.publisher.view.lacks_route[family] =
+                    matches!(outcome, Outcome::NotMeasured(cause) if is_missing_route(cause));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether this agent probes `check` on its schedule, and measures it.
+    fn is_measuring(&self, check: CheckId) -> bool {
+        self.node.is_probing(check)
+            && self.publisher.view.owned.get(&check) != Some(&OwnedCheck::Unmeasured)
+    }
+
+    /// Handles an extra probe of `check` that had no route.
+    fn observe_missing_route(&mut self, now: Time, check: CheckId) {
+        self.node.explain_reports(now, check);
+        // The agent may have no scheduled probe that reveals a lost uplink. One test is enough.
+        let local = self.publisher.view.local_check(check);
+        if local.is_none_or(|local| local.missing_route().is_none()) {
+            self.node.clear_failure(check, now, false);
+        }
+    }
+
+    /// Returns whether the path of the address family that `check` does not use has passed its last test.
+    fn reaches_other_family(&self, check: CheckId) -> bool {
+        let state = self.node.path_states()[1 - self.family_of(check)];
+        matches!(state, PathState::Working { .. })
+    }
+
+    /// Returns whether no local probe of `check` could decide, because its address family reaches no
+    /// origin. The routes of a family are no such obstacle while the other family works.
+    fn is_behind_dead_path(&self, check: CheckId) -> bool {
+        let family = self.family_of(check);
+        self.unreachable_families()[family]
+            && !(self.publisher.view.lacks_route[family] && self.reaches_other_family(check))
+    }
+}
+
+/// Connects [early avoidance](crate::view::suspect) to the probe threads, the POP core and the table.
+impl<H: Storage> Host<H> {
+    /// Returns the checks that are avoided in this server's table, and whether only this server avoids
+    /// each.
+    pub fn avoided_checks(&self) -> impl Iterator<Item = (CheckId, bool)> + '_ {
+        let checks = self.publisher.view.list_findings();
+        let avoided = checks.filter(|(_, findings)| findings.is_avoided);
+        avoided.map(|(check, _)| (check, !self.node.avoided_checks().contains(&check)))
+    }
+
+    /// Returns the last avoidances in this server's table, oldest first.
+    pub fn recent_avoidances(&self) -> impl Iterator<Item = &AvoidanceRecord> {
+        self.publisher.view.history.0.iter()
+    }
+
+    /// Sets whether proxies can report failed requests to this agent. If they can, a wrong answer to a
+    /// probe causes an avoidance only together with such reports. The default is `false`.
+    pub const fn set_has_reports(&mut self, has_reports: bool) {
+        self.publisher.view.has_reports = has_reports;
+    }
+
+    /// Handles a `signal` about a scheduled probe.
+    fn observe_signal(&mut self, now: Time, check: CheckId, signal: Signal) {
+        if !self.node.is_probing(check) {
+            return;
+        }
+        let event = match signal.outcome {
+            Some(outcome) => suspect::Event::of_outcome(Source::Regular, outcome),
+            None => suspect::Event::Bad(Source::Regular, AvoidanceCause::Overdue),
+        };
+        self.track_suspect(now, check, event);
+        let view = &mut self.publisher.view;
+        view.update_suspect(check, |suspect| suspect.limit = signal.limit);
+        self.advance_suspect(now, check, event);
+    }
+
+    /// Passes `event` to the suspect of `check`, which it creates if `event` is a reason for suspicion.
+    fn notify_suspect(&mut self, now: Time, check: CheckId, event: suspect::Event) {
+        self.track_suspect(now, check, event);
+        self.advance_suspect(now, check, event);
+    }
+
+    /// Handles the prompt votes and the reports that have arrived, and then the suspects' timers.
+    fn run_suspects(&mut self, now: Time) {
+        while let Some(check) = self.node.poll_member_report() {
+            self.notify_suspect(now, check, suspect::Event::Report);
+        }
+        while let Some(vote) = self.node.poll_prompt_vote() {
+            let suspect = self.publisher.view.suspect(vote.check);
+            if suspect.is_some_and(|suspect| suspect.vote_request == vote.request_id) {
+                self.advance_suspect(now, vote.check, suspect::Event::Vote(Some(vote.answer)));
+            }
+        }
+        for timer in self.publisher.view.list_expired(now) {
+            while let Timer::Suspect(check) = timer
+                && let Some(suspect) = self.publisher.view.suspect(check)
+                && suspect.deadline() <= now
+            {
+                // On an overloaded agent, a missed deadline is no evidence about the origin.
+                let event = match suspect.scope() {
+                    None if self.is_overloaded(now) => suspect::Event::Cancel,
+                    _ => suspect::Event::Timer,
+                };
+                self.advance_suspect(now, check, event);
+            }
+        }
+        if self.publisher.view.take_review(now) {
+            self.review_suspects(now);
+        }
+    }
+
+    /// Ends backoffs, forgets idle suspects, and applies the state of the path to the POP's avoidances.
+    fn review_suspects(&mut self, now: Time) {
+        for check in self.publisher.view.list_suspects() {
+            let view = &self.publisher.view;
+            let is_observed = self.node.is_probing(check)
+                || view
+                    .local_check(check)
+                    .is_some_and(|local| !local.is_idle());
+            let event = match view.scope(check) {
+                Some(_) if !is_observed => suspect::Event::Cancel,
+                _ => suspect::Event::Review,
+            };
+            self.advance_suspect(now, check, event);
+            let view = &mut self.publisher.view;
+            if view
+                .suspect(check)
+                .is_some_and(|suspect| suspect.is_forgotten(now))
+            {
+                view.set_suspect(check, None);
+            }
+        }
+        let is_impaired = self.find_impaired_families(now);
+        if std::mem::replace(&mut self.publisher.view.was_impaired, is_impaired) != is_impaired {
+            for check in self.node.avoided_checks().clone() {
+                self.publish_avoidance(now, check);
+            }
+        }
+        if self.publisher.view.suspect_count() > 0
+            || !self.node.avoided_checks().is_empty()
+            || is_impaired.contains(&true)
+        {
+            self.publisher.view.schedule_review(now);
+        }
+    }
+
+    /// Writes to the table whether the origins of `check` are avoided.
+    fn publish_avoidance(&mut self, now: Time, check: CheckId) {
+        let scope = self.publisher.view.scope(check);
+        let is_flagged = self.node.avoided_checks().contains(&check) || scope.is_some();
+        let is_avoided = is_flagged && self.may_avoid(now, check);
+        let wall_ms = self.wall_ms(now);
+        let has_changed = self
+            .publisher
+            .update_findings(check, wall_ms, |findings| findings.is_avoided = is_avoided);
+        let view = &mut self.publisher.view;
+        view.schedule_review(now);
+        if has_changed && is_avoided {
+            self.node.confirm_reports(now, check);
+            let evidence = view.suspect(check).and_then(Suspect::evidence);
+            let (cause, is_reported) = evidence.unwrap_or((AvoidanceCause::Owner, false));
+            let record = AvoidanceRecord {
+                check,
+                cause,
+                is_reported,
+                is_local: scope == Some(Scope::Server),
+                began_ms: wall_ms,
+                ended_ms: None,
+            };
+            view.history.record_start(record);
+            self.out
+                .push_back(Output::Local(LocalChange::Avoided(record)));
+        } else if has_changed {
+            view.history.record_end(check, wall_ms);
+        }
+    }
+
+    /// Creates the suspect of `check` if `event` is a reason for one, and if the check can be avoided.
+    fn track_suspect(&mut self, now: Time, check: CheckId, event: suspect::Event) {
+        let capacity = match event {
+            suspect::Event::Bad(..) => AVOIDANCE_CHECKS,
+            // Clients can provoke reports, so half of the entries stay available for bad probes.
+            suspect::Event::Report | suspect::Event::LocalProbeStarted => AVOIDANCE_CHECKS / 2,
+            _ => return,
+        };
+        let view = &self.publisher.view;
+        if view.suspect(check).is_none()
+            && view.suspect_count() < capacity
+            && self.may_avoid(now, check)
+            && let Some(meta) = self.node.check_meta(check)
+            && let Some(shown) = self.node.published_verdict(check)
+        {
+            // Only the owner knows the usual latency, so this deadline is generous.
+            let limit = 2 * OVERDUE_MARGIN_MIN + 4 * Duration::from_micros(shown.latency_us.into());
+            let view = &mut self.publisher.view;
+            view.set_suspect(check, Some(Suspect::new(now, meta.interval, limit)));
+            view.schedule_review(now);
+        }
+    }
+
+    /// Passes `event` to the suspect of `check`, if there is one, and carries out the result.
+    fn advance_suspect(&mut self, now: Time, check: CheckId, mut event: suspect::Event) {
+        let view = &self.publisher.view;
+        let Some(scope_before) = view.suspect(check).map(Suspect::scope) else {
+            return;
+        };
+        let role = Role {
+            is_owner: self.node.is_probing(check),
+            has_reports: view.has_reports,
+            may_act_alone: !view.is_disabled,
+        };
+        if !self.may_avoid(now, check) {
+            event = suspect::Event::Cancel;
+        }
+        while let Some(Some(action)) = self
+            .publisher
+            .view
+            .update_suspect(check, |suspect| suspect.handle(now, event, role))
+            && self.start_action(now, check, action).is_none()
+        {
+            event = match action {
+                Action::RequestVote(_) => suspect::Event::Vote(None),
+                Action::Confirm | Action::Retry => suspect::Event::Unmeasured,
+            };
+        }
+        let scope = self.publisher.view.scope(check);
+        if scope.is_some() || scope_before.is_some() {
+            if self.node.set_avoided(now, check, scope == Some(Scope::Pop)) {
+                self.process_core_outputs(now);
+            }
+            self.publish_avoidance(now, check);
+        }
+    }
+
+    /// Starts `action` for `check`. Returns `None` if a quota rejects it, or if there is no voter.
+    fn start_action(&mut self, now: Time, check: CheckId, action: Action) -> Option<()> {
+        let purpose = match action {
+            Action::RequestVote(_) | Action::Confirm => Purpose::Confirmation,
+            Action::Retry => Purpose::Retry,
+        };
+        if !self.admit(now, check, purpose) {
+            return None;
+        }
+        let Action::RequestVote(rank) = action else {
+            self.start_extra_probe(now, check, purpose, true);
+            return Some(());
+        };
+        let view = &mut self.publisher.view;
+        let request_id = self
+            .node
+            .request_prompt_vote(check, view.suspect(check)?.limit, rank)?;
+        view.update_suspect(check, |suspect| suspect.vote_request = request_id)
+    }
+
+    /// Returns whether this agent or its path has a fault, for IPv4 and for IPv6.
+    fn find_impaired_families(&self, now: Time) -> [bool; 2] {
+        let is_agent_sound = self.prober_healthy && self.probes.stretch() == Stretch::NONE;
+        let paths = self.node.sound_paths(now);
+        paths.map(|is_sound| !(is_sound && is_agent_sound))
+    }
+
+    /// Returns whether `check` has early avoidance and is Up, and whether this agent and its path work.
+    fn may_avoid(&self, now: Time, check: CheckId) -> bool {
+        self.catalogue()
+            .check_settings(check)
+            .is_some_and(|spec| spec.has_avoidance())
+            && self
+                .node
+                .published_verdict(check)
+                .is_some_and(|shown| shown.verdict == Verdict::Up)
+            && !self.find_impaired_families(now)[self.family_of(check)]
+    }
+}
+
+/// Starts the probes and votes that this server's own view requests, and routes their results.
+impl<H: Storage> Host<H> {
+    /// Opens one half-open connection to the origin `name`, and returns the ID with which
+    /// [`LocalChange::ConnectionTested`] reports the result. Returns `None` if this agent may not probe
+    /// the origin, or if a limit applies.
+    pub fn test_connection(&mut self, now: Time, name: &str) -> Option<u64> {
+        let check = *self.catalogue().checks_of(name)?.ids().first()?;
+        let original = self.catalogue().unpack_spec(check)?;
+        if !original.has_address() || !self.node.check_meta(check)?.able {
+            return None;
+        }
+        let mut draft = CheckDraft::tcp(original.target);
+        draft.egress.clone_from(&original.egress);
+        draft.timeout = CONNECTION_TEST_TIMEOUT;
+        let spec = Arc::new(draft.build().ok()?);
+        if !self.admit(now, check, Purpose::ConnectionTest) {
+            return None;
+        }
+        let probe = PendingProbe {
+            check,
+            purpose: Purpose::ConnectionTest,
+            deadline: now + 2 * CONNECTION_TEST_TIMEOUT,
+        };
+        let tag = self.publisher.view.register_probe(probe, true);
+        self.out.push_back(Output::Probe(ProbeCommand::ProbeOnce {
+            check,
+            spec,
+            tenant: self.tenant_of(check),
+            tag,
+        }));
+        Some(tag.id)
+    }
+
+    /// Returns whether the quotas allow an extra probe or vote of `check` for `purpose`.
+    fn admit(&mut self, now: Time, check: CheckId, purpose: Purpose) -> bool {
+        let request = Request {
+            tenant: self.tenant_of(check),
+            members: self.node.live_member_count(),
+            destination_limits: self.probes.destination_limits(),
+        };
+        let view = &mut self.publisher.view;
+        let is_admitted = view.admission.admit(now, purpose, request);
+        match (purpose, is_admitted) {
+            (Purpose::ErrorResponse | Purpose::LocalCheck, false) => view.counters.limited += 1,
+            (Purpose::PathTest(_), true) => view.counters.sample_probes += 1,
+            _ => {}
+        }
+        is_admitted
+    }
+
+    /// Returns whether the probe `tag` of the path is admitted. If it is not, the core receives an abstention.
+    fn admit_path_probe(&mut self, now: Time, check: CheckId, tag: ProbeTag) -> bool {
+        let record = self.catalogue().check_record(check);
+        let target = record.map(|record| record.spec().target().ip());
+        let is_admitted = target.is_none_or(|ip| self.admit(now, check, Purpose::PathTest(ip)));
+        if !is_admitted {
+            let answer = Vote::Abstain;
+            let abstention = io::Report {
+                check,
+                generation: 0,
+                kind: io::ReportKind::Opinion { tag, answer },
+            };
+            self.node.handle(now, Input::Report(abstention));
+        }
+        is_admitted
+    }
+
+    /// Starts an admitted probe of `check`.
+    fn start_extra_probe(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        purpose: Purpose,
+        is_single_address: bool,
+    ) {
+        // A probe may wait for a concurrency slot, and may try further addresses.
+        let timeout = self.node.check_meta(check).map(|meta| meta.timeout);
+        let probe = PendingProbe {
+            check,
+            purpose,
+            deadline: now + 4 * timeout.unwrap_or_default() + RESULT_SLACK,
+        };
+        let tag = self.publisher.view.register_probe(probe, is_single_address);
+        self.demands.request_name(now, check);
+        if let Some(command) = self.one_off_probe_command(check, tag) {
+            self.probes.handle_command(now, command, &mut self.out);
+        }
+    }
+
+    /// Handles the `outcome` of the probe `request_id`. Returns `false` if that probe is not outstanding.
+    fn finish_extra_probe(&mut self, now: Time, request_id: u64, mut outcome: Outcome) -> bool {
+        let Some(PendingProbe { check, purpose, .. }) = self.publisher.view.take_probe(request_id)
+        else {
+            return false;
+        };
+        if purpose == Purpose::ConnectionTest {
+            let change = LocalChange::ConnectionTested(request_id, outcome == Outcome::Pass);
+            self.out.push_back(Output::Local(change));
+            return true;
+        }
+        match outcome {
+            // Other members accept the certificate, so the agent's trust store or clock is at fault.
+            Outcome::Fail(reason) if reason.depends_on_verifier() => outcome = Outcome::Pass,
+            Outcome::Fail(_) => self.node.explain_reports(now, check),
+            Outcome::NotMeasured(cause) if is_missing_route(cause) => {
+                self.observe_missing_route(now, check);
+            }
+            _ => {}
+        }
+        if purpose == Purpose::LocalCheck {
+            // On any server but the owner, the probes of a local check are the regular ones.
+            if !self.node.is_probing(check) {
+                self.notify_suspect(
+                    now,
+                    check,
+                    suspect::Event::of_outcome(Source::Regular, outcome),
+                );
+            }
+            self.finish_local_probe(now, check, outcome);
+        } else {
+            self.advance_suspect(
+                now,
+                check,
+                suspect::Event::of_outcome(Source::Extra, outcome),
+            );
+        }
+        true
+    }
+}
+
+/// Passes the checks that differ between members to the POP core, and times their first probes.
+impl<H: Storage> Host<H> {
+    /// Sets the address policy from which the refusals of later changes come.
+    pub fn set_policy(&mut self, policy: Policy) {
+        self.own_addresses.policy = policy;
+    }
+
+    /// Removes the checks that `change` affects from the [`OwnAddresses`].
+    fn unlist_own_addresses(&mut self, now: Time, change: &OriginChange) {
+        let refused = change.refused.iter().map(|(check, _)| check);
+        for check in refused
+            .chain(&change.checks_removed)
+            .chain(&change.accepted)
+        {
+            if self.own_addresses.listed.remove(check) {
+                self.node.set_listed(now, *check, false);
+            }
+        }
+    }
+
+    /// Adds the checks that the applied `change` refuses to the [`OwnAddresses`], if they belong there.
+    fn list_own_addresses(&mut self, now: Time, change: &OriginChange) {
+        for &(check, _) in &change.refused {
+            let record = self.catalogue().check_record(check);
+            let judgement =
+                record.map(|record| self.own_addresses.policy.verify(record.spec().target()));
+            if let Some(Err(Denial::Member(_))) = judgement {
+                self.own_addresses.listed.insert(check);
+                self.node.set_listed(now, check, true);
+            }
+        }
+    }
+
+    /// Marks `template` as one whose addresses the local proxy may announce, so that they can differ
+    /// between members. Its `unroutable` addresses are Down on this server. `None` removes the mark.
+    ///
+    /// The call takes effect with the next change that adds the template or lists its addresses.
+    pub fn set_announced(
+        &mut self,
+        now: Time,
+        template: CheckId,
+        unroutable: Option<Box<[IpAddr]>>,
+    ) {
+        self.node
+            .set_announced_template(now, template, unroutable.is_some());
+        self.publisher
+            .catalogue
+            .expansion_mut()
+            .set_announced(template, unroutable);
+    }
+
+    /// Applies `change` like [`configure_origins`](Self::configure_origins). Returns the checks
+    /// that were removed, including the per-address checks of origins with `addresses = "each"`.
+    pub fn apply_origin_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
+        let expanded = self.publisher.catalogue.expand_templates(change);
+        let change = expanded.as_ref().unwrap_or(change);
+        let updates = self.publisher.catalogue.expansion_mut().take_updates();
+        for (&check, &state) in &updates {
+            if state != AnnouncedCheck::No {
+                self.node.set_announced(now, check, true);
+            }
+            if self.publisher.view.findings(check).is_unroutable {
+                self.set_unroutable(now, check, false);
+            }
+        }
+        self.unlist_own_addresses(now, change);
+        self.apply_expanded_change(now, change);
+        self.list_own_addresses(now, change);
+        for (check, state) in updates {
+            match state {
+                AnnouncedCheck::No => self.node.set_announced(now, check, false),
+                AnnouncedCheck::Routable => {}
+                AnnouncedCheck::Unroutable => self.set_unroutable(now, check, true),
+            }
+        }
+        change.checks_removed.clone()
+    }
+
+    fn set_unroutable(&mut self, now: Time, check: CheckId, is_unroutable: bool) {
+        self.publisher
+            .update_findings(check, self.wall_ms(now), |findings| {
+                findings.is_unroutable = is_unroutable;
+            });
+        self.set_local_down(now, check, is_unroutable.then_some(Reason::HostUnreachable));
+    }
+
+    /// Estimates the probes per hour with which other members check the addresses that only their
+    /// proxies have announced. Their intervals are unknown, and assumed to equal those on this server.
+    #[must_use]
+    pub fn foreign_probes_per_hour(&self) -> u64 {
+        let (count, _) = self.node.count_announced_checks();
+        if count == 0 {
+            return 0;
+        }
+        let own = self
+            .catalogue()
+            .sum_probes_per_hour(|check| self.node.is_announced(check));
+        own * self.node.count_foreign_checks() as u64 / count as u64
+    }
+
+    /// Removes and returns the origins that have begun to lack address entries, because all origins
+    /// together have reached [`ENTRIES_PER_AGENT`](crate::per_address::ENTRIES_PER_AGENT).
+    pub fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
+        self.publisher
+            .catalogue
+            .expansion_mut()
+            .take_newly_truncated()
+    }
+
+    /// Returns the state from which the probing of `check` starts, and the time of its first probe,
+    /// given the core's values.
+    fn plan_start(
+        &self,
+        now: Time,
+        check: CheckId,
+        inherit: Option<Inherit>,
+        first: First,
+    ) -> (Option<Inherited>, First) {
+        let known = inherit.map(|Inherit { verdict, contrary }| Inherited {
+            verdict,
+            contrary,
+            passing: false,
+        });
+        match known.or_else(|| {
+            self.publisher
+                .oldest_carried_verdict(check)
+                .map(inherited_from_carried)
+        }) {
+            None if self.node.is_announced(check) => (Some(Inherited::NEW_ADDRESS), first),
+            None if self.has_name_moved(check) => (None, First::At(now)),
+            known => (known, first),
+        }
+    }
+
+    /// Returns whether `check` probes an address of a name whose verdict comes from former addresses.
+    fn has_name_moved(&self, check: CheckId) -> bool {
+        let catalogue = self.catalogue();
+        let mut origins = catalogue.origins_using_check(check);
+        origins.any(|name| {
+            catalogue.templates_of(name).is_some() && self.publisher.carried_entry(name).is_some()
+        })
+    }
+}
+
+/// Returns whether the path of `node` allows a local Down of `check`.
+fn clear_failure(node: &mut Node, now: Time, check: CheckId, decision: Decision) -> Clearance {
+    if node
+        .mutations()
+        .is_enabled(Mutation::LocalDownWithoutWitness)
+    {
+        Clearance::Granted
+    } else if node
+        .published_verdict(check)
+        .is_some_and(|shown| shown.frozen)
+    {
+        Clearance::Denied
+    } else {
+        decision.failures.map_or(Clearance::Granted, |failures| {
+            node.clear_local_down(now, check, failures, decision.at)
+        })
     }
 }

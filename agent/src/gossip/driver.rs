@@ -1,14 +1,18 @@
 //! Holds the sockets, channels and other state that the gossip thread owns around the core.
 
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 
 use mio::Registry;
 use mio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
+use watchfire_core::gate::Sealing;
 use watchfire_core::overrides::PersistedOverrides;
 use watchfire_host::{CpuBudget, Host, NameDemand};
-use watchfire_probe::Prober;
+use watchfire_probe::{CheckSpec, Prober};
 use watchfire_table::FileStorage;
+use watchfire_wire::timing::TokenBucket;
 use watchfire_wire::{CheckId, Time};
 
 use super::bulk::BulkStreams;
@@ -16,6 +20,7 @@ use super::datagrams::Datagrams;
 use super::observer::Observer;
 use crate::clock;
 use crate::history::batch::RecorderBatch;
+use crate::member_exchange::Hello;
 
 /// The reason why the gossip thread exited.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,15 +51,15 @@ pub(super) struct GossipDriver {
     pub(super) cpu: CpuBudget,
     pub(super) prober: Prober,
     pub(super) host: Host<FileStorage>,
-    pub(super) sources: super::local::SourceAddresses,
-    pub(super) avoidance_log: super::local::AvoidanceLog,
+    pub(super) sources: SourceAddresses,
+    pub(super) avoidance_log: LogLimiter,
     pub(super) rejected_senders: super::conditions::RejectedSenders,
-    pub(super) unmeasured_log: super::unmeasured::UnmeasuredLog,
+    pub(super) unmeasured_log: LogLimiter,
     pub(super) epoch: watch::Sender<u64>,
     pub(super) departures: watch::Sender<()>,
     pub(super) kept: watch::Sender<Arc<PersistedOverrides>>,
     pub(super) name_demand: mpsc::Sender<Vec<(CheckId, NameDemand)>>,
-    pub(super) history_requests: mpsc::Sender<super::history_requests::Inbound>,
+    pub(super) history_requests: mpsc::Sender<Inbound>,
     /// Whether `gossip.join` refers to any agent other than this one.
     pub(super) expects_peers: bool,
     pub(super) observer: Observer,
@@ -92,4 +97,84 @@ impl GossipDriver {
         self.streams
             .accept(&self.listener, registry, clock::now(), &is_member);
     }
+}
+
+/// Limits the rate of one kind of log line.
+pub(super) struct LogLimiter {
+    rate: TokenBucket,
+    /// The number of lines that were dropped since the last admitted one.
+    suppressed: u64,
+}
+
+impl LogLimiter {
+    pub(super) fn new(per_s: u32, burst: u32) -> Self {
+        Self {
+            rate: TokenBucket::new(per_s, burst),
+            suppressed: 0,
+        }
+    }
+
+    /// If a line may be logged now, returns the number of lines that were dropped before it.
+    pub(super) fn admit(&mut self) -> Option<u64> {
+        if !self.rate.try_acquire(clock::now()) {
+            self.suppressed += 1;
+            return None;
+        }
+        Some(std::mem::take(&mut self.suppressed))
+    }
+}
+
+/// The source addresses from which this server probes.
+pub(super) struct SourceAddresses {
+    /// The value of `probe.source_addresses`.
+    configured: Vec<IpAddr>,
+    /// The source address of each check that is Down on this server alone.
+    pub(super) of_downs: HashMap<CheckId, String>,
+}
+
+impl SourceAddresses {
+    pub(super) fn new(configured: Vec<IpAddr>) -> Self {
+        let of_downs = HashMap::new();
+        Self {
+            configured,
+            of_downs,
+        }
+    }
+
+    /// Returns the addresses that the probes of `spec` use, separated by commas.
+    pub(super) fn find(&self, spec: &CheckSpec) -> String {
+        let is_usable = |it: &&IpAddr| it.is_ipv4() == spec.target.is_ipv4();
+        let configured = self.configured.iter().filter(is_usable);
+        let configured: Vec<_> = configured.map(IpAddr::to_string).collect();
+        match spec.egress.as_ref().and_then(|it| it.source) {
+            Some(source) => source.to_string(),
+            None if configured.is_empty() => {
+                routed_source(spec).map_or_else(|_| "unknown".to_owned(), |it| it.to_string())
+            }
+            None => configured.join(","),
+        }
+    }
+}
+
+/// Returns the source address that the kernel selects for `spec`. No packet is sent.
+fn routed_source(spec: &CheckSpec) -> std::io::Result<IpAddr> {
+    let any: IpAddr = match spec.target.is_ipv4() {
+        true => Ipv4Addr::UNSPECIFIED.into(),
+        false => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    if let Some(egress) = &spec.egress {
+        let socket = socket2::SockRef::from(&socket);
+        egress.mark.map_or(Ok(()), |it| socket.set_mark(it))?;
+        (egress.interface.as_ref()).map_or(Ok(()), |it| socket.bind_device(Some(it.as_bytes())))?;
+    }
+    socket.connect(spec.target)?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// A connection whose first frame the gossip thread has authenticated.
+pub(crate) struct Inbound {
+    pub(crate) socket: std::net::TcpStream,
+    pub(crate) hello: Hello,
+    pub(crate) keys: Sealing,
 }

@@ -8,9 +8,10 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use watchfire_api::MemberVote;
 use watchfire_core::io::{Action, Event, Input, Published};
-use watchfire_host::{LocalChange, OriginChange, Output, ProbeCommand};
+use watchfire_host::{Host, LocalChange, OriginChange, Output, ProbeCommand};
 use watchfire_probe::{Prober, Start};
-use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
+use watchfire_table::FileStorage;
+use watchfire_wire::{CheckId, NodeId, Time, Verdict, Vote};
 
 use super::command::Command;
 use super::driver::{ExitReason, GossipDriver, LoopResult};
@@ -22,6 +23,7 @@ use super::queries::OpenQueries;
 use super::span_tracker::{Evidence, SpanTracker, collect_evidence};
 use super::why::explain_verdict;
 use super::{local, log, overrides, reports, status, summary};
+use crate::dns::TemplateMarks;
 use crate::history::RecorderMessage;
 use crate::{clock, history};
 
@@ -188,7 +190,7 @@ impl Executor {
                     .set_destination_limits(now, Arc::clone(&throttled_destinations));
                 driver.prober.set_destination_demand(throttled_destinations);
             }
-            Command::Announced(marks) => super::mark_templates(&mut driver.host, now, marks),
+            Command::Announced(marks) => mark_templates(&mut driver.host, now, marks),
             Command::FailingAddresses(reply) => {
                 _ = reply.send(driver.host.catalogue().failing_entry_addresses())
             }
@@ -360,5 +362,11 @@ fn execute_probe_command(prober: &mut Prober, command: ProbeCommand) {
             tenant,
             tag,
         } => prober.probe_once(tenant, spec, tag),
+    }
+}
+
+pub(super) fn mark_templates(host: &mut Host<FileStorage>, now: Time, marks: TemplateMarks) {
+    for (template, mark) in marks {
+        host.set_announced(now, template, mark);
     }
 }

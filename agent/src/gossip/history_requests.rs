@@ -9,6 +9,7 @@ use watchfire_core::node::Node;
 use watchfire_core::swim::State;
 
 use super::driver::GossipDriver;
+pub(crate) use super::driver::Inbound;
 use crate::member_exchange::Hello;
 
 /// The other members, and the keys for requests to them.
@@ -21,13 +22,6 @@ pub(crate) struct Peer {
     pub(crate) name: String,
     pub(crate) addr: SocketAddr,
     pub(crate) state: State,
-}
-
-/// A connection whose first frame the gossip thread has authenticated.
-pub(crate) struct Inbound {
-    pub(crate) socket: std::net::TcpStream,
-    pub(crate) hello: Hello,
-    pub(crate) keys: Sealing,
 }
 
 /// Hands over the stream `conn` if `frame` is an authentic hello from a member to this agent, and

@@ -14,24 +14,7 @@ use watchfire_wire::timing::TokenBucket;
 use super::driver::GossipDriver;
 use super::unmeasured;
 use crate::clock;
-use crate::limits::AVOIDANCE_LINES_PER_S;
 use crate::phrases::{is_missing_route, suggest_probe_remedy};
-
-/// Limits the log lines about avoidances.
-pub(super) struct AvoidanceLog {
-    rate: TokenBucket,
-    /// The number of avoidances since the last line, which the next one reports.
-    suppressed: u64,
-}
-
-impl Default for AvoidanceLog {
-    fn default() -> Self {
-        Self {
-            rate: TokenBucket::new(AVOIDANCE_LINES_PER_S, 10 * AVOIDANCE_LINES_PER_S),
-            suppressed: 0,
-        }
-    }
-}
 
 fn describe_cause(record: &AvoidanceRecord) -> String {
     let requests = if record.is_reported {
@@ -55,54 +38,6 @@ pub(super) fn list_avoidances(driver: &GossipDriver, checks: &[CheckId]) -> Vec<
         cause: describe_cause(record),
     };
     records.map(describe).collect()
-}
-
-/// The source addresses from which this server probes.
-pub(super) struct SourceAddresses {
-    /// The value of `probe.source_addresses`.
-    configured: Vec<IpAddr>,
-    /// The source address of each check that is Down on this server alone.
-    of_downs: HashMap<CheckId, String>,
-}
-
-impl SourceAddresses {
-    pub(super) fn new(configured: Vec<IpAddr>) -> Self {
-        let of_downs = HashMap::new();
-        Self {
-            configured,
-            of_downs,
-        }
-    }
-
-    /// Returns the addresses that the probes of `spec` use, separated by commas.
-    fn find(&self, spec: &CheckSpec) -> String {
-        let is_usable = |it: &&IpAddr| it.is_ipv4() == spec.target.is_ipv4();
-        let configured = self.configured.iter().filter(is_usable);
-        let configured: Vec<_> = configured.map(IpAddr::to_string).collect();
-        match spec.egress.as_ref().and_then(|it| it.source) {
-            Some(source) => source.to_string(),
-            None if configured.is_empty() => {
-                routed_source(spec).map_or_else(|_| "unknown".to_owned(), |it| it.to_string())
-            }
-            None => configured.join(","),
-        }
-    }
-}
-
-/// Returns the source address that the kernel selects for `spec`. No packet is sent.
-fn routed_source(spec: &CheckSpec) -> std::io::Result<IpAddr> {
-    let any: IpAddr = match spec.target.is_ipv4() {
-        true => Ipv4Addr::UNSPECIFIED.into(),
-        false => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0))?;
-    if let Some(egress) = &spec.egress {
-        let socket = socket2::SockRef::from(&socket);
-        egress.mark.map_or(Ok(()), |it| socket.set_mark(it))?;
-        (egress.interface.as_ref()).map_or(Ok(()), |it| socket.bind_device(Some(it.as_bytes())))?;
-    }
-    socket.connect(spec.target)?;
-    Ok(socket.local_addr()?.ip())
 }
 
 pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
@@ -142,15 +77,13 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
         LocalChange::Unmeasured(check, cause) => unmeasured::log_change(driver, check, Some(cause)),
         LocalChange::UnmeasuredEnded(check) => unmeasured::log_change(driver, check, None),
         LocalChange::Avoided(record) => {
-            let log = &mut driver.avoidance_log;
-            if !log.rate.try_acquire(clock::now()) {
-                log.suppressed += 1;
+            let Some(unlogged) = driver.avoidance_log.admit() else {
                 return;
-            }
+            };
             tracing::info!(
                 origin = origin_of(record.check),
                 scope = if record.is_local { "server" } else { "pop" },
-                unlogged = std::mem::take(&mut log.suppressed),
+                unlogged,
                 "origin is avoided, because {}",
                 describe_cause(&record)
             );

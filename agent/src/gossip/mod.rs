@@ -48,14 +48,16 @@ use self::bulk::BulkStreams;
 use self::command::CommandSender;
 use self::datagrams::Datagrams;
 pub(crate) use self::driver::ExitReason;
-use self::driver::GossipDriver;
+use self::driver::{GossipDriver, LogLimiter, SourceAddresses};
 use self::event_loop::WAKER;
 use self::observer::Observer;
 pub(crate) use self::observer::Timings;
 use crate::dns::TemplateMarks;
 use crate::history::Recorder;
 use crate::history::batch::RecorderBatch;
-use crate::limits::{DEMAND_BATCHES, MEMBER_REQUESTS_QUEUED};
+use crate::limits::{
+    AVOIDANCE_LINES_PER_S, DEMAND_BATCHES, MEMBER_REQUESTS_QUEUED, UNMEASURED_LINES_PER_S,
+};
 
 /// An error in starting the gossip thread. No thread is left running after this error.
 #[derive(Debug, thiserror::Error)]
@@ -96,12 +98,6 @@ pub(crate) struct Gossip {
     thread: JoinHandle<()>,
 }
 
-fn mark_templates(host: &mut Host<impl watchfire_table::Storage>, now: Time, marks: TemplateMarks) {
-    for (template, mark) in marks {
-        host.set_announced(now, template, mark);
-    }
-}
-
 impl Gossip {
     /// Binds the sockets, starts the probe threads, creates the table and starts the gossip thread.
     ///
@@ -137,12 +133,12 @@ impl Gossip {
         let loaded = load(&mut |marks, change| {
             let now = crate::clock::now();
             host.record_load_time(now, now.saturating_duration_since(began));
-            mark_templates(&mut host, now, marks);
+            executor::mark_templates(&mut host, now, marks);
             host.configure_origins(now, change);
         });
         host.set_local_verdicts(crate::clock::now(), config.local_verdicts);
         host.set_has_reports(config.reports.is_some());
-        let sources = local::SourceAddresses::new(config.probe.source_addrs.clone());
+        let sources = SourceAddresses::new(config.probe.source_addrs.clone());
         let name = config.name.clone();
         let statistics = prober.statistics().clone();
         let timings = Timings::new();
@@ -168,9 +164,15 @@ impl Gossip {
                     prober,
                     host,
                     sources,
-                    avoidance_log: local::AvoidanceLog::default(),
+                    avoidance_log: LogLimiter::new(
+                        AVOIDANCE_LINES_PER_S,
+                        10 * AVOIDANCE_LINES_PER_S,
+                    ),
                     rejected_senders: conditions::RejectedSenders::default(),
-                    unmeasured_log: unmeasured::UnmeasuredLog::default(),
+                    unmeasured_log: LogLimiter::new(
+                        UNMEASURED_LINES_PER_S,
+                        20 * UNMEASURED_LINES_PER_S,
+                    ),
                     epoch: epoch_sender,
                     kept: kept_sender,
                     departures: departure_sender,

@@ -4,7 +4,7 @@ use watchfire_api::{Reported, Triggered};
 use watchfire_core::node::Node;
 use watchfire_host::Host;
 use watchfire_table::FileStorage;
-use watchfire_wire::{CheckId, Time, Verdict};
+use watchfire_wire::{CheckId, Finding, Time, Verdict};
 
 use super::members::member_name;
 use crate::clock;
@@ -74,7 +74,7 @@ fn to_wall_ms(at: Time) -> u64 {
 }
 
 /// Passes a batch of the local proxy's failure `reports` to `host`.
-pub(super) fn submit(host: &mut Host<impl Storage>, now: Time, reports: &[(Arc<str>, Finding)]) {
+pub(super) fn submit(host: &mut Host<FileStorage>, now: Time, reports: &[(Box<str>, Finding)]) {
     for (name, finding) in reports {
         host.report_failure(now, name, *finding);
     }

@@ -8,24 +8,7 @@ use watchfire_wire::{Cause, CheckId};
 
 use super::driver::GossipDriver;
 use crate::clock;
-use crate::limits::UNMEASURED_LINES_PER_S;
 use crate::phrases::suggest_probe_remedy;
-
-/// Limits the log lines about unmeasured local checks.
-pub(super) struct UnmeasuredLog {
-    rate: TokenBucket,
-    /// The number of changes since the last line, which the next one reports.
-    suppressed: u64,
-}
-
-impl Default for UnmeasuredLog {
-    fn default() -> Self {
-        Self {
-            rate: TokenBucket::new(UNMEASURED_LINES_PER_S, 20 * UNMEASURED_LINES_PER_S),
-            suppressed: 0,
-        }
-    }
-}
 
 /// Returns the IP address and the port that `check` probes.
 pub(super) fn format_target(driver: &GossipDriver, check: CheckId) -> String {
@@ -35,12 +18,9 @@ pub(super) fn format_target(driver: &GossipDriver, check: CheckId) -> String {
 
 /// Logs that the local probes of `check` are not measured for `cause`, or that this state has ended.
 pub(super) fn log_change(driver: &mut GossipDriver, check: CheckId, cause: Option<Cause>) {
-    let log = &mut driver.unmeasured_log;
-    if !log.rate.try_acquire(clock::now()) {
-        log.suppressed += 1;
+    let Some(unlogged) = driver.unmeasured_log.admit() else {
         return;
-    }
-    let unlogged = std::mem::take(&mut log.suppressed);
+    };
     let mut origins = driver.host.catalogue().origins_using_check(check);
     let origin = origins.next().map(|name| &**name);
     let address = format_target(driver, check);

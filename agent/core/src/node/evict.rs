@@ -17,7 +17,6 @@ use watchfire_wire::message::Body;
 use watchfire_wire::message::overrides::{ArchivedOverridesBody, Override as WireOverride};
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::blocked::BlockedMember;
 use super::transport::Datagram;
 use crate::budget::Class;
 use crate::mutations::{Mutation, Mutations};
@@ -217,4 +216,31 @@ pub(super) fn extract_own_evictions(name: &str, body: &ArchivedOverridesBody) ->
         wire_decision.names = vec![key.clone()];
     }
     decisions
+}
+
+/// A member that an operator has evicted, or that is blocked temporarily while the POP forgets it.
+#[derive(Clone, Debug)]
+pub struct BlockedMember {
+    pub(super) key: Arc<str>,
+    pub(super) decision: Arc<Override>,
+    /// The time at which a block caused by `forget` ends. `None` for an eviction.
+    pub(super) until: Option<Time>,
+    /// The member's gossip address at the time of its removal.
+    pub(super) addr: Option<SocketAddr>,
+    pub(super) next_notice: Time,
+}
+
+impl BlockedMember {
+    /// Returns the name of the removed member.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        member_name_from_key(&self.key).unwrap_or_default()
+    }
+
+    /// Returns `true` if the member is evicted until the override expires or is cancelled, and
+    /// `false` if it is only blocked briefly by `forget`.
+    #[must_use]
+    pub(crate) const fn is_eviction(&self) -> bool {
+        self.until.is_none()
+    }
 }

@@ -20,9 +20,6 @@ use crate::limits::{JOIN_CALM_TIMES, JOIN_PATIENCE_TIMES, JOIN_SETUP_MAX, JOIN_S
 /// time is attributed to loading the initial checks.
 const FIRST_TIMER: Duration = Duration::from_secs(1);
 
-/// The time for loading the initial checks from which other starting nodes may be notably slower.
-const SLOW_LOAD: Duration = Duration::from_millis(500);
-
 /// The state of a node that is joining the POP and does not probe yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Startup {
@@ -51,18 +48,6 @@ pub(super) struct StartupFacts {
     /// Whether a seed has replied recently. If so, missing replies indicate packet loss or an
     /// exhausted send budget.
     pub(super) answer_expected: bool,
-}
-
-impl Node {
-    /// Records that loading the initial checks has taken `took` so far. Call it before each step of
-    /// the load, because the node receives nothing meanwhile and must not conclude that it is alone.
-    pub fn record_load_time(&mut self, now: Time, took: Duration) {
-        if let Phase::Joining(joining) = &mut self.phase
-            && took >= SLOW_LOAD
-        {
-            joining.record_scheduling_delay(now, took);
-        }
-    }
 }
 
 impl Startup {

@@ -35,7 +35,8 @@ pub use crate::decision::{
 };
 use crate::io::{Action, Event, Output};
 use crate::limits::{
-    COUNTER_AHEAD_MS, EARLY_DECISIONS, HOPS, NAMES_PER_DECISION, OVERRIDE_BUCKETS, OVERRIDE_LONGEST,
+    COUNTER_AHEAD_MS, EARLY_DECISIONS, HOPS, NAMES_PER_DECISION, OVERRIDE_BUCKETS,
+    OVERRIDE_DATAGRAMS, OVERRIDE_LONGEST,
 };
 use crate::mutations::Mutations;
 pub use crate::pop_clock::{MIN_CLOCKS, PopClock, Wall};
@@ -576,6 +577,41 @@ impl Overrides {
     fn queue_message(&mut self, class: Class, to: SocketAddr, body: Body) {
         self.out.push(OutgoingMessage { class, to, body });
     }
+
+    pub(crate) const fn set_slowdown(&mut self, slowdown: u32) {
+        self.repair.slowdown = slowdown;
+    }
+
+    fn send_bucket_hashes(&mut self, to: Peer, answer: bool) {
+        let sums = self.map.bucket_hashes().to_vec();
+        self.queue_message(Class::Pull, to.addr, Body::Compare { sums, answer });
+    }
+
+    /// Handles the bucket hashes `theirs` of the peer `from`, and sends it the overrides in the
+    /// buckets that differ. Unless the message was itself an `answer`, also sends this node's
+    /// bucket hashes.
+    fn on_bucket_hashes_received(
+        &mut self,
+        now: Time,
+        from: Peer,
+        theirs: &[u64; OVERRIDE_BUCKETS],
+        answer: bool,
+    ) {
+        let differs = |bucket: usize| theirs[bucket] != self.map.bucket_hashes()[bucket];
+        if !(0..OVERRIDE_BUCKETS).any(differs) {
+            return;
+        }
+        if !answer {
+            if !self.repair.try_acquire_reply_permit(now) {
+                return;
+            }
+            self.send_bucket_hashes(from, true);
+        }
+        let bytes = self.datagram_bytes;
+        for body in pack_differing_buckets(&self.map, theirs, bytes, &mut self.rng) {
+            self.queue_message(Class::Pull, from.addr, body);
+        }
+    }
 }
 
 /// Returns `text` without control characters, truncated to `max_bytes` bytes.
@@ -588,4 +624,39 @@ fn truncate_to_printable(text: &str, max_bytes: usize) -> String {
         printed.push(char);
     }
     printed
+}
+
+/// Packs the overrides of all buckets whose hashes differ from `theirs` into at most
+/// [`OVERRIDE_DATAGRAMS`] messages. The starting point is random, so that repeated calls eventually
+/// cover what does not fit.
+fn pack_differing_buckets(
+    map: &Map,
+    theirs: &[u64; OVERRIDE_BUCKETS],
+    datagram_bytes: usize,
+    rng: &mut Rng,
+) -> Vec<Body> {
+    let first = rng.random_below(OVERRIDE_BUCKETS);
+    let rank = |bucket: usize| (bucket + OVERRIDE_BUCKETS - first) % OVERRIDE_BUCKETS;
+    let all = map
+        .iter()
+        .map(|(name, decision, _)| (Map::bucket_index(name), name, decision));
+    let mut names: Vec<_> = all
+        .filter(|(bucket, _, _)| theirs[*bucket] != map.bucket_hashes()[*bucket])
+        .collect();
+    names.sort_unstable_by_key(|(bucket, _, _)| rank(*bucket));
+    // Each name takes at least 8 bytes, so more names than this cannot fit.
+    names.truncate(OVERRIDE_DATAGRAMS * datagram_bytes / 8);
+    let mut by_decision: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
+    for (_, name, decision) in names {
+        let names = by_decision.entry(decision).or_default();
+        names.push(Arc::clone(name));
+    }
+    let all = by_decision
+        .iter()
+        .map(|(decision, names)| (*decision, names.as_slice()));
+    let mut bodies = push::pack_into_messages(all, HOPS, datagram_bytes);
+    let first = rng.random_below(bodies.len().max(1));
+    bodies.rotate_left(first);
+    bodies.truncate(OVERRIDE_DATAGRAMS);
+    bodies
 }

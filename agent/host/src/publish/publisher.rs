@@ -5,10 +5,8 @@
 //! checks change, the origin keeps its old verdict, flagged as carried, until the new checks have
 //! one. An origin with a new address keeps nothing.
 
-mod local;
 #[cfg(test)]
 mod tests;
-mod unprobed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,8 +29,8 @@ use crate::origins::check_record::CheckRecord;
 use crate::origins::combine::{CombinedVerdict, OriginChecks};
 use crate::origins::group;
 use crate::output::OriginTransition;
-use crate::view::LocalView;
-use crate::view::entry::published_to_entry;
+use crate::view::entry::{Shown, derive_entry, published_to_entry};
+use crate::view::{Findings, LocalView};
 
 /// Keeps the shared-memory verdict table in sync with the configured origins, the verdicts of their
 /// checks and the active overrides.
@@ -583,4 +581,128 @@ fn detect_transition<H: Storage>(
         from,
         verdict: entry_to_published(entry, owner?),
     })
+}
+
+/// Applies this server's [view](crate::view) to every entry that the publisher writes.
+impl<H: Storage> Publisher<H> {
+    /// Writes the origin `name`, for which the POP has the entry `shared`.
+    fn write_entry(&mut self, name: &Arc<str>, shared: Entry) {
+        let shown = self.derive_entry(name, shared);
+        self.writer.write_shown(name, shared, &shown);
+    }
+
+    /// Applies `change` to the findings about the check `id`, and updates the entries of its origins.
+    /// Returns whether the findings have changed.
+    pub(crate) fn update_findings(
+        &mut self,
+        id: CheckId,
+        wall_ms: u64,
+        change: impl FnOnce(&mut Findings),
+    ) -> bool {
+        let before = self.view.findings(id);
+        let mut after = before;
+        change(&mut after);
+        if after == before {
+            return false;
+        }
+        self.view.set_findings(id, after);
+        for name in self.list_single_check_origins(id) {
+            match self.writer.measured_entry(&name) {
+                Some(shared) if after.down != before.down => self.write_entry(&name, shared),
+                _ => self.write_marks(&name),
+            }
+        }
+        self.write_combinations_of(id, wall_ms);
+        true
+    }
+
+    /// Replaces the set of origins for which the proxy may have loaded another check.
+    pub(crate) fn set_unconfirmed(&mut self, origins: BTreeSet<Arc<str>>) {
+        let before = std::mem::replace(&mut self.view.unconfirmed, origins);
+        let changed = before.symmetric_difference(&self.view.unconfirmed);
+        let entries =
+            changed.flat_map(|name| self.catalogue.address_entries_of(name).chain([name]));
+        for name in Vec::from_iter(entries.cloned()) {
+            self.write_marks(&name);
+        }
+    }
+
+    /// Returns whether the origin `name` has an avoided check, without which it would not be Up.
+    #[must_use]
+    pub fn is_avoided(&self, name: &str) -> bool {
+        // The shared entry has no influence on avoidance.
+        self.derive_entry(name, Entry::default()).is_avoided
+    }
+
+    /// Returns the name, the local entry and the POP's entry of each origin that is Down on this
+    /// server alone.
+    pub fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
+        let entries = self.writer.local.iter();
+        entries.map(|(name, (local, shared))| (name, *local, *shared))
+    }
+
+    fn write_marks(&mut self, name: &str) {
+        if let Some(shared) = self.writer.measured_entry(name) {
+            let shown = self.derive_entry(name, shared);
+            self.writer.write_marks(name, &shown);
+        }
+    }
+
+    fn derive_entry(&self, name: &str, shared: Entry) -> Shown {
+        let mut shown = derive_entry(name, shared, &self.catalogue, &self.view, self.me);
+        // While nothing is in doubt, every entry stays current.
+        if !self.view.has_doubts() && self.writer.table.are_all_current() {
+            shown.is_current = None;
+        }
+        shown
+    }
+}
+
+/// Applies overrides to the servers whose checks stay with their proxy.
+///
+/// Such a server has no origin. It has a table entry only while it has an override, because a permanent
+/// entry would hide an origin that is named after the server's address.
+impl<H: Storage> Publisher<H> {
+    /// Replaces the `names` of the servers whose checks stay with their proxy.
+    pub(crate) fn set_unprobed(&mut self, names: BTreeSet<Arc<str>>, wall_ms: u64) {
+        let before = std::mem::replace(&mut self.unprobed, names);
+        for name in before.difference(&self.unprobed) {
+            if !self.catalogue.contains_origin(name) {
+                self.writer.remove_origin(name);
+            }
+        }
+        for name in Vec::from_iter(self.unprobed.difference(&before).cloned()) {
+            self.rewrite_unprobed(&name, wall_ms);
+        }
+    }
+
+    /// Returns whether an override of `name` has an effect on this server.
+    #[must_use]
+    pub fn accepts_override(&self, name: &str) -> bool {
+        self.catalogue.contains_origin(name) || self.unprobed.contains(name)
+    }
+
+    /// Returns the names for which [`accepts_override`](Self::accepts_override) holds.
+    pub fn list_overridable(&self) -> impl Iterator<Item = &Arc<str>> {
+        let unprobed = self.unprobed.iter();
+        let without_origin = unprobed.filter(|name| !self.catalogue.contains_origin(name));
+        self.catalogue.origin_names().chain(without_origin)
+    }
+
+    /// Writes or removes the entry of `name`, if that is such a server.
+    fn rewrite_unprobed(&mut self, name: &Arc<str>, wall_ms: u64) {
+        // Until the overrides are loaded, only the entry from the agent's previous run shows one.
+        if !self.unprobed.contains(name)
+            || self.catalogue.contains_origin(name)
+            || !self.writer.overrides.is_loaded
+        {
+            return;
+        }
+        if self.writer.overrides.override_for(name).is_some() {
+            let unknown = unknown_entry(self.me, Unmeasured::Nobody, wall_ms);
+            self.writer.write_measured_entry(name, unknown);
+        } else {
+            self.writer.remove_origin(name);
+        }
+    }
 }

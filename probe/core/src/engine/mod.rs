@@ -9,7 +9,6 @@
 //! [`advance`](Engine::advance), and finally performs the actions. This order prevents a timely
 //! response that is read late from counting as a timeout.
 
-mod admission;
 mod boundary;
 mod credit;
 mod datagram;
@@ -18,7 +17,6 @@ mod entry;
 mod fair_share;
 mod fault_detector;
 mod flight;
-mod keep_alive;
 mod nonces;
 mod probe;
 mod queue;

@@ -11,9 +11,8 @@ use crate::incident::{Incident, Settings};
 use crate::options::{CpuOptions, Options};
 use crate::reports::{ReportOptions, ReportScenario};
 use crate::run::run_seed;
-use crate::trace::History;
-pub use crate::trace::hashes::Hashes;
-use crate::trace::hashes::Recorder;
+pub use crate::trace::Hashes;
+use crate::trace::{History, Recorder};
 use crate::traffic::Traffic;
 use crate::uplink::Uplink;
 

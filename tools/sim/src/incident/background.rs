@@ -4,7 +4,7 @@ use watchfire_testkit::SeededRng;
 
 use super::Incident;
 use super::event::Fault;
-use super::site::{Origin, Site, draw_log_uniform};
+use super::site::{Defect, Origin, Site, draw_log_uniform};
 use crate::clock::SECOND_US;
 use crate::world::reach::Reach;
 
@@ -13,14 +13,6 @@ const BROKEN_SHARE_MAX: f64 = 0.3;
 /// The share of the origins that answer some requests with errors.
 const NOISY_SHARE: f64 = 0.1;
 const TENANTS_MAX: u64 = 30;
-
-/// A fault that is independent of the incident.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Defect {
-    Dead(Reach),
-    /// The origin works and fails in turn, each time for this number of microseconds.
-    Flapping(Reach, u64),
-}
 
 impl Incident {
     /// Adds the background of this seed, and lets some of the failing origins hang after the handshake.

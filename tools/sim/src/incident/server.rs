@@ -8,9 +8,8 @@ use watchfire_table::arbiter::Found;
 use watchfire_table::{AddressMatch, HeapReader, Outcomes, Server, Tries};
 use watchfire_testkit::SeededRng;
 
-use super::background::Defect;
 use super::haproxy::CheckedServer;
-use super::site::Site;
+use super::site::{Defect, Site};
 use super::timeline::Timeline;
 use crate::driver::inputs;
 use crate::world::World;

@@ -9,9 +9,8 @@ use watchfire_probe_core::{CheckDraft, CheckSpec, HostName};
 use watchfire_table::link::ConvertedCheck;
 use watchfire_testkit::SeededRng;
 
-use super::background::Defect;
 use crate::clock::SECOND_US;
-use crate::world::reach::Service;
+use crate::world::reach::{Reach, Service};
 
 /// The numbers of passes and failures that change a server's state, as in HAProxy and Watchfire.
 pub(super) const RISE: u64 = 2;
@@ -279,4 +278,12 @@ impl fmt::Display for Site {
             None => f.write_str("."),
         }
     }
+}
+
+/// A fault that is independent of the incident.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Defect {
+    Dead(Reach),
+    /// The origin works and fails in turn, each time for this number of microseconds.
+    Flapping(Reach, u64),
 }

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::Incident;
-use super::background::Defect;
 use super::event::{Cut, Fault, Halt};
+use super::site::Defect;
 use crate::action::Action;
 use crate::clock::SECOND_US;
 use crate::faults;

@@ -18,31 +18,6 @@ const PASSING_GAPS_S: [u64; 7] = [1, 2, 4, 8, 16, 32, 60];
 /// The number of consecutive failures that make a simulated check Down.
 pub(super) const FALL: usize = 3;
 
-/// The origins that block single servers, and the history of the local probes.
-#[derive(Debug, Default)]
-pub(crate) struct LocalMemory {
-    /// The hosts and checks between which no connection succeeds.
-    pub(crate) blocked: BTreeSet<(usize, u32)>,
-    /// For each host and check, the time of the last local probe and the number of those probes.
-    probes: BTreeMap<(usize, u32), (u64, usize)>,
-    /// The number of local probes that each host had sent when it was last inspected.
-    counted: BTreeMap<usize, u64>,
-    /// For each host and check, the start times of the probes that the network has lost.
-    lost_us: BTreeMap<(usize, u32), Vec<u64>>,
-}
-
-impl LocalMemory {
-    pub(crate) fn record_lost_probe(&mut self, host: usize, check: u32, now_us: u64) {
-        self.lost_us.entry((host, check)).or_default().push(now_us);
-    }
-
-    /// Returns the number of probes of `check` from `host` that the network has lost.
-    pub(super) fn count_lost_probes(&self, host: usize, check: u32, since_us: u64) -> usize {
-        let lost_us = self.lost_us.get(&(host, check)).into_iter().flatten();
-        lost_us.filter(|&&at_us| at_us >= since_us).count()
-    }
-}
-
 /// Checks that a local Down has a cause in the world.
 pub(crate) fn on_change(world: &mut World, host: usize, change: LocalChange) {
     world.write_trace(host, || format!("{change:?}"));

@@ -11,18 +11,11 @@ use watchfire_probe_core::engine::{Report, ReportKind};
 use watchfire_wire::Verdict;
 use watchfire_wire::message::PacketType;
 
+use super::state::Process;
 use crate::clock::SECOND_US;
 use crate::limits::{DATAGRAM_BURST, DATAGRAMS_PER_S};
 use crate::load::TokenBucket;
 use crate::world::World;
-
-/// The required backoff between successive probes of one check that failure reports trigger on one
-/// member, in seconds. The last value applies to all further probes.
-const TRIGGER_GAPS_S: [u64; 4] = [1, 2, 4, 8];
-
-/// The time without a report-triggered probe after which a check's backoff ([`TRIGGER_GAPS_S`])
-/// resets. A Down verdict also resets it.
-const TRIGGER_PAUSE_US: u64 = 60 * SECOND_US;
 
 /// The maximum number of probes per second that failure reports may trigger on one member. It is
 /// also the burst size.
@@ -40,67 +33,28 @@ const PATH_PROBES_PER_S: f64 = PATH_PROBES / 3.0 + 2.0;
 /// The time beyond two timeouts for which a result without a response justifies probes of the path.
 const PATH_CAUSE_US: u64 = 10_000_000;
 
-/// The state needed to check the limits on the probes and gossip that proxies' failure reports
-/// cause.
-#[derive(Debug, Default)]
-pub(crate) struct ReportMemory {
-    /// The state of each process, by host and boot count.
-    processes: BTreeMap<(usize, u32), Process>,
-    /// For each check, the time of the first failure report since its origin's health last changed.
-    first_report_us: BTreeMap<u32, u64>,
-    /// For each host, the time of its last result that could be due to its path.
-    suspicion_us: BTreeMap<usize, u64>,
-}
+/// The required backoff between successive probes of one check that failure reports trigger on one
+/// member, in seconds. The last value applies to all further probes.
+const TRIGGER_GAPS_S: [u64; 4] = [1, 2, 4, 8];
 
-/// The rate limit state against which one agent process is checked. All times are readings of that
-/// process's monotonic clock.
-#[derive(Debug)]
-struct Process {
-    /// For each check, the time of the last report-triggered probe, and the number of such probes
-    /// that preceded it since the backoff was reset.
-    triggered: BTreeMap<u32, (u64, usize)>,
-    triggers: TokenBucket,
-    path_probes: [TokenBucket; 2],
-    report_datagrams: TokenBucket,
-    datagrams: TokenBucket,
-}
+/// The time without a report-triggered probe after which a check's backoff ([`TRIGGER_GAPS_S`])
+/// resets. A Down verdict also resets it.
+const TRIGGER_PAUSE_US: u64 = 60 * SECOND_US;
 
-impl Process {
-    fn get_or_insert(world: &mut World, host: usize) -> &mut Self {
-        // The core's buckets hold whole tokens, and also keep the fraction of the next one.
-        let bucket = |per_s, burst| TokenBucket::new(per_s, burst + 1.0);
-        let processes = &mut world.oracles.reports.processes;
-        let entry = processes.entry((host, world.hosts[host].boots));
-        entry.or_insert_with(|| Self {
-            triggered: BTreeMap::new(),
-            triggers: bucket(TRIGGERS, TRIGGERS),
-            // One test can end just before the next one starts.
-            path_probes: [0, 1].map(|_| bucket(PATH_PROBES_PER_S, 2.0 * PATH_PROBES)),
-            report_datagrams: bucket(REPORT_DATAGRAMS, REPORT_DATAGRAMS),
-            datagrams: TokenBucket::new(DATAGRAMS_PER_S, DATAGRAM_BURST),
-        })
-    }
-
-    /// Records a probe of `check` that a failure report triggered. Returns a violation message if
-    /// the probe exceeds the rate limit or ignores the backoff.
-    fn record_triggered_probe(&mut self, now_us: u64, check: u32) -> Option<String> {
-        let last = self.triggered.get(&check).copied();
-        let last = last.filter(|(at_us, _)| now_us - at_us < TRIGGER_PAUSE_US);
-        let earlier = last.map_or(0, |(_, earlier)| earlier + 1);
-        self.triggered.insert(check, (now_us, earlier));
-        if self.triggers.consume(now_us, 1.0).is_some() {
-            return Some(format!("more than {TRIGGERS} triggered probes per second"));
-        }
-        let (last_us, earlier) = last?;
-        let min_s = TRIGGER_GAPS_S[earlier.min(TRIGGER_GAPS_S.len() - 1)];
-        let gap_us = now_us - last_us;
-        (gap_us < min_s * SECOND_US).then(|| {
-            format!(
-                "two triggered probes of check {check} are {} ms apart; the minimum is {min_s} s",
-                gap_us / 1_000
-            )
-        })
-    }
+/// Returns the state of the running process on `host`.
+fn process_of(world: &mut World, host: usize) -> &mut Process {
+    // The core's buckets hold whole tokens, and also keep the fraction of the next one.
+    let bucket = |per_s, burst| TokenBucket::new(per_s, burst + 1.0);
+    let processes = &mut world.oracles.reports.processes;
+    let entry = processes.entry((host, world.hosts[host].boots));
+    entry.or_insert_with(|| Process {
+        triggered: BTreeMap::new(),
+        triggers: bucket(TRIGGERS, TRIGGERS),
+        // One test can end just before the next one starts.
+        path_probes: [0, 1].map(|_| bucket(PATH_PROBES_PER_S, 2.0 * PATH_PROBES)),
+        report_datagrams: bucket(REPORT_DATAGRAMS, REPORT_DATAGRAMS),
+        datagrams: TokenBucket::new(DATAGRAMS_PER_S, DATAGRAM_BURST),
+    })
 }
 
 /// Checks the rate limits on early probes when `host` probes `check` ahead of schedule.
@@ -112,7 +66,7 @@ pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
     let triggers = agent.node().reports().recent_triggered_probes(now, id);
     let exceeded = if triggers.is_some_and(|it| it.last_at == now) {
         world.measures.triggered_probes += 1;
-        Process::get_or_insert(world, host).record_triggered_probe(now.0, check)
+        record_triggered_probe(process_of(world, host), now.0, check)
     } else {
         Some(format!("an early probe of check {check} without a report"))
     };
@@ -174,7 +128,7 @@ pub(crate) fn check_path_probe(world: &mut World, host: usize, check: u32) {
         world.monotonic_time(host).0,
         usize::from(world.catalog.engine_specs[check as usize].target.is_ipv6()),
     );
-    if Process::get_or_insert(world, host).path_probes[family]
+    if process_of(world, host).path_probes[family]
         .consume(now_us, 1.0)
         .is_some()
     {
@@ -192,7 +146,7 @@ pub(crate) fn check_sent_datagram(world: &mut World, host: usize, bytes: &[u8]) 
     let now_us = world.monotonic_time(host).0;
     let is_report = PacketType::of_frame(bytes) == Some(PacketType::Traffic);
     world.measures.report_datagrams += u64::from(is_report);
-    let process = Process::get_or_insert(world, host);
+    let process = process_of(world, host);
     let all = process.datagrams.consume(now_us, 1.0).map(|_| "datagrams");
     let reports = (process.report_datagrams).consume(now_us, f64::from(u8::from(is_report)));
     if let Some(what) = all.or(reports.map(|_| "datagrams with reports")) {
@@ -258,10 +212,7 @@ pub(crate) fn record_down_verdict(world: &mut World, host: usize, check: u32) {
     let Some(&first_us) = world.oracles.reports.first_report_us.get(&check) else {
         return;
     };
-    if let Some((_, earlier)) = Process::get_or_insert(world, host)
-        .triggered
-        .get_mut(&check)
-    {
+    if let Some((_, earlier)) = process_of(world, host).triggered.get_mut(&check) {
         *earlier = 0;
     }
     let shows_down = |host: usize| {
@@ -272,4 +223,25 @@ pub(crate) fn record_down_verdict(world: &mut World, host: usize, check: u32) {
         let took_ms = (world.now_us - first_us) as f64 / 1e3;
         world.measures.report_to_down_ms.push(took_ms);
     }
+}
+
+/// Records a probe of `check` that a failure report triggered. Returns a violation message if
+/// the probe exceeds the rate limit or ignores the backoff.
+fn record_triggered_probe(process: &mut Process, now_us: u64, check: u32) -> Option<String> {
+    let last = process.triggered.get(&check).copied();
+    let last = last.filter(|(at_us, _)| now_us - at_us < TRIGGER_PAUSE_US);
+    let earlier = last.map_or(0, |(_, earlier)| earlier + 1);
+    process.triggered.insert(check, (now_us, earlier));
+    if process.triggers.consume(now_us, 1.0).is_some() {
+        return Some(format!("more than {TRIGGERS} triggered probes per second"));
+    }
+    let (last_us, earlier) = last?;
+    let min_s = TRIGGER_GAPS_S[earlier.min(TRIGGER_GAPS_S.len() - 1)];
+    let gap_us = now_us - last_us;
+    (gap_us < min_s * SECOND_US).then(|| {
+        format!(
+            "two triggered probes of check {check} are {} ms apart; the minimum is {min_s} s",
+            gap_us / 1_000
+        )
+    })
 }

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::gate::GateOracle;
-use super::reports::ReportMemory;
 use watchfire_core::overrides::{DecisionId, Override};
 use watchfire_wire::Actor;
 
+use super::gate::GateOracle;
+use crate::clock::SECOND_US;
 use crate::limits;
+use crate::load::TokenBucket;
 use crate::measure::{CrashWatch, SpreadWatch};
 use crate::options::Options;
 
@@ -206,4 +207,54 @@ pub(crate) struct SubmittedOverrides {
     pub(crate) last: BTreeMap<&'static str, (Arc<Override>, u64)>,
     /// For each host, the ID of the last override that it accepted.
     pub(crate) by_host: BTreeMap<usize, DecisionId>,
+}
+
+/// The origins that block single servers, and the history of the local probes.
+#[derive(Debug, Default)]
+pub(crate) struct LocalMemory {
+    /// The hosts and checks between which no connection succeeds.
+    pub(crate) blocked: BTreeSet<(usize, u32)>,
+    /// For each host and check, the time of the last local probe and the number of those probes.
+    pub(super) probes: BTreeMap<(usize, u32), (u64, usize)>,
+    /// The number of local probes that each host had sent when it was last inspected.
+    pub(super) counted: BTreeMap<usize, u64>,
+    /// For each host and check, the start times of the probes that the network has lost.
+    lost_us: BTreeMap<(usize, u32), Vec<u64>>,
+}
+
+impl LocalMemory {
+    pub(crate) fn record_lost_probe(&mut self, host: usize, check: u32, now_us: u64) {
+        self.lost_us.entry((host, check)).or_default().push(now_us);
+    }
+
+    /// Returns the number of probes of `check` from `host` that the network has lost.
+    pub(super) fn count_lost_probes(&self, host: usize, check: u32, since_us: u64) -> usize {
+        let lost_us = self.lost_us.get(&(host, check)).into_iter().flatten();
+        lost_us.filter(|&&at_us| at_us >= since_us).count()
+    }
+}
+
+/// The state needed to check the limits on the probes and gossip that proxies' failure reports
+/// cause.
+#[derive(Debug, Default)]
+pub(crate) struct ReportMemory {
+    /// The state of each process, by host and boot count.
+    pub(super) processes: BTreeMap<(usize, u32), Process>,
+    /// For each check, the time of the first failure report since its origin's health last changed.
+    pub(super) first_report_us: BTreeMap<u32, u64>,
+    /// For each host, the time of its last result that could be due to its path.
+    pub(super) suspicion_us: BTreeMap<usize, u64>,
+}
+
+/// The rate limit state against which one agent process is checked. All times are readings of that
+/// process's monotonic clock.
+#[derive(Debug)]
+pub(super) struct Process {
+    /// For each check, the time of the last report-triggered probe, and the number of such probes
+    /// that preceded it since the backoff was reset.
+    pub(super) triggered: BTreeMap<u32, (u64, usize)>,
+    pub(super) triggers: TokenBucket,
+    pub(super) path_probes: [TokenBucket; 2],
+    pub(super) report_datagrams: TokenBucket,
+    pub(super) datagrams: TokenBucket,
 }

@@ -29,6 +29,9 @@ use crate::compact::{self, CheckIndex, Interner};
 use crate::io::{Carried, CheckMeta, Published};
 use crate::prefetch::prefetch;
 
+/// The minimum number of probes that can show that this node's network works.
+const REACHING_PROBES: u64 = 3;
+
 /// The configured checks, by ID and by index. Indices are dense and are reused. The entry at a free
 /// index is left over from a removed check.
 #[derive(Clone, Debug, Default)]
@@ -48,6 +51,20 @@ pub struct Checks {
     pub(crate) witnesses: Witnesses,
     /// The load of the threads that probe these checks.
     pub(crate) load: ProbeLoad,
+}
+
+impl Index<CheckIx> for Checks {
+    type Output = Check;
+
+    fn index(&self, ix: CheckIx) -> &Check {
+        &self.all[ix as usize]
+    }
+}
+
+impl IndexMut<CheckIx> for Checks {
+    fn index_mut(&mut self, ix: CheckIx) -> &mut Check {
+        &mut self.all[ix as usize]
+    }
 }
 
 impl Checks {
@@ -298,19 +315,30 @@ impl Checks {
         let paced = config.pace.saturating_mul(many);
         interval.min(config.first_within.max(paced))
     }
-}
 
-impl Index<CheckIx> for Checks {
-    type Output = Check;
-
-    fn index(&self, ix: CheckIx) -> &Check {
-        &self.all[ix as usize]
-    }
-}
-
-impl IndexMut<CheckIx> for Checks {
-    fn index_mut(&mut self, ix: CheckIx) -> &mut Check {
-        &mut self.all[ix as usize]
+    /// Returns whether at least a few probes have run after `since`, and most got a response. Passes
+    /// are not reported, so each check is assumed to have been probed once per interval.
+    pub(crate) fn can_reach_origins(&self, now: Time, since: Time) -> bool {
+        let is_measured = |check: &&Check| check.measured().is_some();
+        let (mut probed, mut failed) = (0, 0);
+        for check in self.sample_probed_checks().filter(is_measured) {
+            if !check.is_down() && !check.is_silent_pass() {
+                // Only probes that started at least one timeout ago are known to have ended.
+                let ended_us = now
+                    .saturating_duration_since(since)
+                    .saturating_sub(check.meta.timeout)
+                    .as_micros();
+                let interval_us = self.stretched_interval(check).as_micros().max(1);
+                probed += (ended_us * 1_000 / interval_us).min(1_000) as u64;
+                failed += 1_000
+                    * u64::from(
+                        check
+                            .streak()
+                            .is_some_and(|streak| streak.started_at >= since),
+                    );
+            }
+        }
+        probed >= 1_000 * REACHING_PROBES && 2 * failed <= probed
     }
 }
 

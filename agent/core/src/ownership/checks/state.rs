@@ -10,6 +10,7 @@ use watchfire_wire::{Actor, CheckId, NodeId, Reason, Time, Verdict, timing};
 use super::{Measured, Probing, Streak};
 use crate::compact::Interner;
 use crate::io::{Carried, CheckMeta, Published};
+use crate::limits::PATH_UNRELIABLE_FOR;
 use crate::replica::AuthoredSlot;
 
 /// The local index of a configured check. Indices are small and dense.
@@ -172,6 +173,37 @@ pub(crate) struct Backoff {
     pub(crate) was_overruled: bool,
 }
 
+impl Backoff {
+    pub(crate) fn is_active(&self, now: Time) -> bool {
+        self.until.is_some_and(|until| until > now)
+    }
+
+    /// Extends an expired backoff to `now + wait` if overload caused it. Call it while this node is
+    /// still overloaded.
+    pub(crate) fn extend_if_late(&mut self, now: Time, wait: Duration) {
+        if self.was_late && self.until.is_some_and(|until| until <= now) {
+            self.until = Some(now + wait);
+        }
+    }
+
+    /// Ends the backoff because this node probes the check again. A backoff that is cut short, for
+    /// lack of another candidate, does not double the next one.
+    pub(crate) fn end(&mut self, now: Time) {
+        self.times = self.times.saturating_sub(self.is_active(now).into());
+        self.until = None;
+    }
+
+    /// Starts a backoff of `first`, doubled for each consecutive backoff and capped at `most`.
+    pub(crate) fn start(&mut self, now: Time, first: Duration, most: Duration, was_late: bool) {
+        self.was_late = was_late;
+        let wait = timing::Backoff::new(first, most).delay(self.times.min(8).into());
+        self.until = Some(now + wait);
+        self.times = self.times.saturating_add(1);
+    }
+}
+
+const _: () = assert!(size_of::<Check>() <= 104);
+
 impl Check {
     /// Returns whether this node probes the check at its regular interval and knows of no failure.
     pub(crate) fn is_passing(&self) -> bool {
@@ -303,38 +335,36 @@ impl Check {
         }
         Some(self.update_rare_state(|rare| *rare.abandoned_at.get_or_insert(now)) + after)
     }
+
+    /// Returns whether the origin has been Up, possibly before a restart or under an earlier check.
+    pub(crate) fn has_passed(&self) -> bool {
+        self.was_up
+            || self
+                .rare_state()
+                .carried
+                .is_some_and(|carried| carried.verdict == Verdict::Up)
+    }
+
+    /// Returns whether the origin has recently left requests unanswered while the path worked.
+    pub(crate) fn is_known_to_hang(&self, now: Time) -> bool {
+        self.rare_state()
+            .hung_at
+            .is_some_and(|at| now.saturating_duration_since(at) < PATH_UNRELIABLE_FOR)
+    }
+
+    pub(crate) fn is_probeable(&self) -> bool {
+        self.configured && self.meta.able && !self.meta.unresolved
+    }
+
+    /// Returns whether the origin is expected to respond.
+    pub(crate) fn can_testify(&self) -> bool {
+        let should_respond = self.published.is_none_or(|shown| match shown.verdict {
+            Verdict::Up => shown.reason != Reason::Silent.cause(),
+            verdict => verdict != Verdict::Down && shown.is_undecided(),
+        });
+        should_respond && self.is_probeable() && !self.meta.reference
+    }
 }
-
-impl Backoff {
-    pub(crate) fn is_active(&self, now: Time) -> bool {
-        self.until.is_some_and(|until| until > now)
-    }
-
-    /// Extends an expired backoff to `now + wait` if overload caused it. Call it while this node is
-    /// still overloaded.
-    pub(crate) fn extend_if_late(&mut self, now: Time, wait: Duration) {
-        if self.was_late && self.until.is_some_and(|until| until <= now) {
-            self.until = Some(now + wait);
-        }
-    }
-
-    /// Ends the backoff because this node probes the check again. A backoff that is cut short, for
-    /// lack of another candidate, does not double the next one.
-    pub(crate) fn end(&mut self, now: Time) {
-        self.times = self.times.saturating_sub(self.is_active(now).into());
-        self.until = None;
-    }
-
-    /// Starts a backoff of `first`, doubled for each consecutive backoff and capped at `most`.
-    pub(crate) fn start(&mut self, now: Time, first: Duration, most: Duration, was_late: bool) {
-        self.was_late = was_late;
-        let wait = timing::Backoff::new(first, most).delay(self.times.min(8).into());
-        self.until = Some(now + wait);
-        self.times = self.times.saturating_add(1);
-    }
-}
-
-const _: () = assert!(size_of::<Check>() <= 104);
 
 #[cfg(test)]
 mod tests {

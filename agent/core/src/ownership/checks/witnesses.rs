@@ -12,21 +12,6 @@ pub(crate) const fn family_of(network: u64) -> usize {
     (network >> 63) as usize
 }
 
-impl Check {
-    pub(crate) fn is_probeable(&self) -> bool {
-        self.configured && self.meta.able && !self.meta.unresolved
-    }
-
-    /// Returns whether the origin is expected to respond.
-    pub(crate) fn can_testify(&self) -> bool {
-        let should_respond = self.published.is_none_or(|shown| match shown.verdict {
-            Verdict::Up => shown.reason != Reason::Silent.cause(),
-            verdict => verdict != Verdict::Down && shown.is_undecided(),
-        });
-        should_respond && self.is_probeable() && !self.meta.reference
-    }
-}
-
 /// Checks, ordered by a hash of their network.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NetworkIndex {

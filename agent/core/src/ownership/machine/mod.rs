@@ -1,49 +1,44 @@
 //! The ownership state machine, which handles each event by reconciling the checks it affects.
 
 mod announced;
-mod avoidance;
 mod backlog;
-mod drain;
-mod early_vote;
-mod expedite;
-mod path;
-mod private;
-mod publish;
 mod reconcile;
-mod review;
 mod timers;
-mod unmeasured;
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 
-use watchfire_wire::message::replica::{Hold, Opinion, ProbeRequest};
+use watchfire_wire::message::replica::{FailureShare, Hold, Opinion, ProbeRequest};
 use watchfire_wire::{Actor, CheckId, NodeId, ProbePurpose, Time, Verdict, Vote};
 
 use self::announced::AnnouncedChecks;
 use self::backlog::Backlog;
-pub use self::path::Clearance;
-use self::private::PrivateProbes;
-use self::reconcile::Reconciler;
+pub use self::reconcile::Clearance;
+use self::reconcile::{PrivateProbes, Reconciler};
 use self::timers::Timers;
 use super::avoided::AvoidedChecks;
 use super::brake::Brake;
-use super::checks::{CheckIx, Checks, ProbeLoad, Stretch};
+use super::checks::{Backoff, Check, CheckIx, Checks, Presence, ProbeLoad, Streak, Stretch};
 use super::config::OwnershipConfig;
 use super::context::Ctx;
-use super::path::{Paths, Summaries, family_of};
+use super::failure::Failures;
+use super::path::{Obstacle, PathState, Paths, Summaries, family_of};
 use super::placement::assignments::{Assignments, Release};
 use super::placement::members::Candidacy;
 use super::placement::proximity::compute_proximity;
 use super::placement::ranks::Ranks;
-use super::placement::roster::Roster;
+use super::placement::roster::{AWAITED_PROBE_MAX, Roster};
 use super::placement::shedding::LoadShedder;
+use super::placement::slot_view::declining_members;
 use super::second_opinion::responder::{Intake, Responder};
 use super::second_opinion::rounds::RoundResult;
 use super::second_opinion::tally::Confirmation;
 use super::second_opinion::{SecondOpinions, VoterPool};
 use crate::holdings::Holdings;
-use crate::io::{CheckMeta, Output, Proximity, Report, ReportKind};
+use crate::io::{BrakeReleaseReason, CheckMeta, Event, Output, Proximity, Report, ReportKind};
 use crate::limits;
+use crate::limits::PATH_LOCAL_WAIT;
+use crate::mutations::Mutation;
 use crate::replica::{AuthoredSlot, Store};
 
 /// The state machine that decides which checks this node probes and which verdicts it writes.
@@ -567,6 +562,418 @@ impl Ownership {
             shedder: &mut self.shedder,
             avoided: &mut self.avoided,
         }
+    }
+
+    pub(crate) fn set_announced(&mut self, ctx: &mut Ctx<'_>, id: CheckId, is_announced: bool) {
+        let (has_changed, presence) = match is_announced {
+            true => (self.announced.ids.insert(id), Presence::Announced),
+            false => (self.announced.ids.remove(&id), Presence::Listed),
+        };
+        if has_changed && let Some(ix) = self.checks.index_of(id) {
+            self.checks[ix].presence = presence;
+            self.set_listed(ctx.now, id, !is_announced && self.checks[ix].meta.able);
+            self.backlog.extend(ctx.now, std::iter::once(ix));
+        }
+    }
+
+    /// Adds `id` to the advertised set, or removes it.
+    pub(crate) fn set_listed(&mut self, now: Time, id: CheckId, is_listed: bool) {
+        match is_listed {
+            true => self.roster.holdings.update_own_checks(now, &[id], &[]),
+            false => self.roster.holdings.update_own_checks(now, &[], &[id]),
+        }
+    }
+
+    pub(crate) fn is_announced(&self, id: CheckId) -> bool {
+        self.announced.ids.contains(&id)
+    }
+
+    pub(crate) fn count_announced(&self) -> (usize, usize) {
+        if self.announced.ids.is_empty() {
+            return (0, 0);
+        }
+        let counts = |check: &&Check| check.is_announced() && check.configured && check.meta.able;
+        (
+            self.checks.iter().filter(counts).count(),
+            self.checks.probed_checks().filter(counts).count(),
+        )
+    }
+
+    /// See [`Node::schedule_early_vote`](crate::node::Node::schedule_early_vote).
+    pub(crate) fn schedule_early_vote(&mut self, ctx: &Ctx<'_>, check: CheckId, at: Time) {
+        if let Some(ix) = self.checks.index_of(check)
+            && let Some(probing) = self.checks[ix].probing_mut()
+            && probing
+                .last
+                .measured()
+                .is_some_and(|last| last.contrary > 0)
+        {
+            probing.next.early_vote_at = Some(at);
+            self.timers.advance_deadline(ctx.now, ix, at);
+        }
+    }
+
+    /// Records the IPv4 and IPv6 failure counts that another member has sent.
+    pub(crate) fn on_failure_counts(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        from: NodeId,
+        share: [FailureShare; 2],
+    ) {
+        (self.summaries).on_counts(ctx.now, (from, share), &mut self.paths, &ctx.config.brake);
+    }
+
+    /// Removes and returns this node's failure counts, if they are due to be sent to peers.
+    pub(crate) const fn take_failure_counts(&mut self) -> Option<[FailureShare; 2]> {
+        self.summaries.outgoing.take()
+    }
+
+    pub(crate) const fn path_states(&self) -> [PathState; 2] {
+        self.paths.states
+    }
+
+    /// See [`Node::clear_local_down`](crate::node::Node::clear_local_down).
+    pub(crate) fn clear_local_down(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        failures: Failures,
+        due_at: Time,
+    ) -> Clearance {
+        let Some(ix) = self.checks.index_of(check) else {
+            return Clearance::Denied;
+        };
+        let check = &mut self.checks[ix];
+        match self
+            .paths
+            .find_obstacle(now, check, failures, due_at + PATH_LOCAL_WAIT)
+        {
+            Some(Obstacle::Outage) => Clearance::Denied,
+            Some(Obstacle::Loss | Obstacle::Untested) => Clearance::Pending,
+            // No vote backs a local Down, so an unknown path is not enough.
+            None if self.paths.is_silent(family_of(check.meta.network)) => Clearance::Denied,
+            None => Clearance::Granted,
+        }
+    }
+
+    pub(crate) fn on_local_failure(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        check: CheckId,
+        failures: Failures,
+    ) {
+        if let Some(ix) = self.checks.index_of(check) {
+            self.paths
+                .listen(ctx, &self.checks, &self.checks[ix], failures);
+        }
+    }
+
+    /// Requests a vote on `check` from its highest-ranked member whose brake is released.
+    pub(crate) fn request_single_vote(&mut self, ctx: &Ctx<'_>, check: CheckId) {
+        let Some(check) = self.checks.index_of(check).map(|ix| &self.checks[ix]) else {
+            return;
+        };
+        let (members, family) = (&self.roster.members, family_of(check.meta.network));
+        let is_braked = |node| {
+            members
+                .get(node)
+                .is_some_and(|member| member.is_frozen(family))
+        };
+        for voter in self.roster.select_voters(check, ctx.store, &is_braked, 1) {
+            let wait = ctx.config.opinion_deadline(check.meta.timeout, false);
+            self.opinions
+                .rounds
+                .queue_single_request(voter, |id| ProbeRequest::new(id, check.id, wait));
+        }
+    }
+
+    /// Runs the path tests, and acts on their results.
+    fn advance_paths(&mut self, ctx: &mut Ctx<'_>) {
+        let (before, mut votes) = (self.paths.states, Vec::new());
+        let has_changed = self.paths.advance(ctx, &self.checks, &mut votes);
+        for check in votes {
+            self.request_single_vote(ctx, check);
+        }
+        (self.summaries).advance(ctx.now, has_changed, &self.paths, &ctx.config.brake);
+        if self.paths.is_blind() != self.is_blind {
+            self.set_blind(ctx, !self.is_blind);
+        }
+        for (family, before) in before.into_iter().enumerate() {
+            let release = self.find_release(ctx, family, before);
+            if has_changed || release.is_some() {
+                self.resume_failures(ctx, family, release);
+            }
+        }
+    }
+
+    /// Returns why the failures of `family` are no longer held, if that has just happened.
+    fn find_release(
+        &self,
+        ctx: &Ctx<'_>,
+        family: usize,
+        before: PathState,
+    ) -> Option<BrakeReleaseReason> {
+        let (config, state, since) = (
+            &ctx.config.brake,
+            self.paths.states[family],
+            self.brake.since[family],
+        );
+        let limit = if self.paths.is_all_dark(family) {
+            config.hold_dark
+        } else {
+            config.hold
+        };
+        if ctx.config.mutations.is_enabled(Mutation::BrakeNeverLetsGo) {
+            None
+        } else if state.is_cut_off() {
+            since.map(|_| BrakeReleaseReason::Blind)
+        } else if state.is_holding() {
+            since
+                .filter(|&since| ctx.now.saturating_duration_since(since) >= limit)
+                .map(|_| BrakeReleaseReason::Bound)
+        } else if !before.is_holding() || !config.enabled {
+            None
+        } else if self.paths.reaches_only_references(family) {
+            Some(BrakeReleaseReason::References)
+        } else if self.paths.has_failure_ratio(family, config.share_to_let_go) {
+            Some(BrakeReleaseReason::Split)
+        } else {
+            Some(BrakeReleaseReason::Passing)
+        }
+    }
+
+    /// Releases the brake for `family` if there is a reason, and evaluates its failing checks again.
+    /// If the path has recovered, they restart on schedule, which avoids a burst of votes.
+    fn resume_failures(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        family: usize,
+        release: Option<BrakeReleaseReason>,
+    ) {
+        if let Some(why) = release
+            && self.brake.since[family].take().is_some()
+            && self.brake.since[1 - family].is_none()
+        {
+            ctx.emit_event(Event::Released(why));
+        }
+        let failing: Vec<CheckIx> = self
+            .failing_checks(|of| of == family)
+            .map(|check| check.ix)
+            .collect();
+        for &ix in &failing {
+            // After a reunion, the failures may have been this node's own, even if many remain.
+            let has_rejoined = |streak: Streak| {
+                self.roster
+                    .members
+                    .has_join_since(streak.started_at, ctx.config)
+            };
+            let is_outdated = match release {
+                Some(BrakeReleaseReason::Split) => {
+                    self.checks[ix].streak().is_some_and(has_rejoined)
+                }
+                other => other == Some(BrakeReleaseReason::Passing),
+            };
+            if is_outdated {
+                self.reconciler(ctx).restart_probing(ix);
+            } else if let Some(streak) = self.checks[ix]
+                .probing_mut()
+                .and_then(|probing| probing.streak.as_mut())
+            {
+                streak.is_accepted |= release == Some(BrakeReleaseReason::Bound);
+            }
+        }
+        self.reconcile_or_defer(ctx, failing);
+    }
+
+    /// Returns the checks that fail without a response and are not Down, in the selected families.
+    fn failing_checks(&self, is_selected: impl Fn(usize) -> bool) -> impl Iterator<Item = &Check> {
+        let failing = self.checks.silently_failing_checks();
+        failing.filter(move |check| is_selected(family_of(check.meta.network)))
+    }
+
+    fn set_blind(&mut self, ctx: &mut Ctx<'_>, is_blind: bool) {
+        self.is_blind = is_blind;
+        ctx.emit_event(Event::Blind(is_blind));
+        // Checks that were given up because of the blindness may be taken back.
+        let is_given_up =
+            |&ix: &CheckIx| !is_blind && self.checks[ix].rare_state().backoff.until.is_some();
+        let given_up: Vec<CheckIx> = self.checks.indices().filter(is_given_up).collect();
+        for &ix in &given_up {
+            self.checks[ix].update_rare_state(|rare| rare.backoff = Backoff::default());
+        }
+        self.reconcile_or_defer(ctx, given_up);
+    }
+
+    /// Sets the live members whose verdicts do not reach this node, and whether to probe their checks.
+    pub(crate) fn set_stalled_members(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        members: BTreeMap<NodeId, bool>,
+    ) {
+        self.private.stalled = members;
+        self.reconcile_or_defer(ctx, self.checks.indices());
+    }
+
+    pub(crate) const fn stalled_members(&self) -> &BTreeMap<NodeId, bool> {
+        &self.private.stalled
+    }
+
+    pub(crate) fn private_probe_count(&self) -> usize {
+        self.private.probes.len()
+    }
+
+    pub(crate) fn is_probed_privately(&self, check: CheckId) -> bool {
+        let probes = &self.private.probes;
+        !probes.is_empty()
+            && (self.checks.index_of(check)).is_some_and(|ix| probes.contains_key(&ix))
+    }
+
+    /// Returns whether updates are expected to be slow, because this node or the POP is overloaded.
+    pub(crate) fn is_pop_overloaded(&self, now: Time) -> bool {
+        self.roster.is_pop_overloaded(now)
+    }
+}
+
+/// Carries early avoidance between members: the prompt votes, and the flag in the owner's slot. The
+/// driver decides when an origin is avoided.
+impl Ownership {
+    /// See [`Node::request_prompt_vote`](crate::node::Node::request_prompt_vote).
+    pub(crate) fn request_prompt_vote(
+        &mut self,
+        store: &Store,
+        check: CheckId,
+        limit: Duration,
+        rank: usize,
+    ) -> Option<u64> {
+        let voters =
+            self.roster
+                .select_voters(self.find_check(check)?, store, &|_| false, rank + 1);
+        let voter = *voters.get(rank)?;
+        let request_id = self.opinions.rounds.queue_single_request(voter, |id| {
+            ProbeRequest::new(id, check, limit).into_prompt()
+        });
+        self.opinions.prompt.record_request(request_id, voter);
+        Some(request_id)
+    }
+
+    pub(crate) fn poll_prompt_vote(&mut self) -> Option<Opinion> {
+        self.opinions.prompt.received.pop()
+    }
+
+    /// Replies to the requests for prompt votes whose probes are overdue.
+    fn expire_prompt_votes(&mut self, ctx: &mut Ctx<'_>) {
+        while let Some(request_id) = self.opinions.prompt.served.pop_due(ctx.now) {
+            let is_own_delay = ctx.load.late || self.checks.load.stretch != Stretch::NONE;
+            self.cast_vote(
+                ctx,
+                request_id,
+                if is_own_delay {
+                    Vote::Abstain
+                } else {
+                    Vote::Fail
+                },
+            );
+        }
+    }
+
+    pub(crate) fn sound_paths(&self, now: Time) -> [bool; 2] {
+        [0, 1].map(|family| !self.paths.is_troubled(now, family))
+    }
+
+    /// Returns whether a slow probe of `check` from this node would be the origin's fault.
+    fn can_vote_promptly(&self, now: Time, check: CheckId) -> bool {
+        self.find_check(check).is_some_and(|check| {
+            !check.meta.unresolved && !self.paths.is_troubled(now, family_of(check.meta.network))
+        })
+    }
+
+    /// Records whether the POP should avoid the probed `check`. Returns whether that is a change.
+    pub(crate) fn set_avoided(&mut self, check: CheckId, is_avoided: bool) -> bool {
+        let probing = self
+            .checks
+            .index_of(check)
+            .and_then(|ix| self.checks[ix].probing_mut());
+        probing.is_some_and(|probing| {
+            core::mem::replace(&mut probing.is_avoided, is_avoided) != is_avoided
+        })
+    }
+
+    pub(crate) fn reconcile_check(&mut self, ctx: &mut Ctx<'_>, check: CheckId) {
+        self.reconcile_or_defer(ctx, self.checks.index_of(check));
+    }
+}
+
+/// Tracks the progress of this node's drain.
+impl Ownership {
+    /// See [`Node::count_checks_to_hand_over`](crate::node::Node::count_checks_to_hand_over).
+    pub(crate) fn count_checks_to_hand_over(
+        &self,
+        now: Time,
+        store: &Store,
+        config: &OwnershipConfig,
+    ) -> Option<usize> {
+        let drained = now.saturating_duration_since(self.draining_since?);
+        if !self.has_successor() {
+            return Some(self.probed_count());
+        }
+        let roster = &self.roster;
+        let awaits_handover = |check: &&Check| {
+            let measured = check.measured();
+            let is_slow = measured
+                .is_some_and(|last| u128::from(last.latency_us) > AWAITED_PROBE_MAX.as_micros());
+            // Only a takeover shows that another member has an announced check.
+            if check.is_announced() || is_slow {
+                return drained < roster.longest_handover(check, config);
+            }
+            let declined = declining_members(check, store, roster);
+            let is_candidate =
+                |node| !declined.contains(&node) && roster.may_hold(node, check, now, config);
+            roster
+                .ranks
+                .highest_ranked(check.ix, is_candidate)
+                .is_some()
+        };
+        Some(self.checks.probed_checks().filter(awaits_handover).count())
+    }
+}
+
+/// Brings a check's next probe forward because of a failure report.
+impl Ownership {
+    /// Returns whether this node probes `check` at its regular interval and knows of no failure.
+    /// For other checks, `fast_interval`, `down_interval` and the brake control the probe rate.
+    #[must_use]
+    pub(crate) fn is_passing(&self, check: CheckId) -> bool {
+        let is_held =
+            |check: &Check| self.brake().engaged_families()[family_of(check.meta.network)];
+        (self.find_check(check)).is_some_and(|check| check.is_passing() && !is_held(check))
+    }
+
+    /// Requests an immediate probe of `check` in response to a proxy's failure report.
+    pub(crate) fn expedite_probe(&mut self, ctx: &mut Ctx<'_>, check: CheckId) {
+        let Some(ix) = self.checks.index_of(check) else {
+            return;
+        };
+        let wait = self.checks[ix].meta.timeout + ctx.config.outcome_slack;
+        if let Some(probing) = self.checks[ix].probing_mut() {
+            probing.next.expedited_until = Some(ctx.now + wait);
+            ctx.out.push_back(Output::Expedite { check });
+        }
+    }
+
+    /// Returns whether this node awaits the result of a probe of `check` that a failure report
+    /// triggered.
+    #[must_use]
+    pub(crate) fn is_expedited(&self, now: Time, check: CheckId) -> bool {
+        let probing = self.find_check(check).and_then(Check::probing);
+        probing.is_some_and(|probing| probing.next.expedited_until >= Some(now))
+    }
+
+    pub(crate) const fn unscheduled_probe_counts(&self) -> [u64; 5] {
+        self.assignments.unscheduled_probes
+    }
+
+    pub(crate) fn find_check(&self, id: CheckId) -> Option<&Check> {
+        Some(&self.checks[self.checks.index_of(id)?])
     }
 }
 

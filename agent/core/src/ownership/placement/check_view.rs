@@ -7,9 +7,8 @@ use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{NodeId, Time, Verdict};
 
 use super::assignments::{Assignments, FirstProbe};
-use super::holders::{NEW_ADDRESS_STEP, RELEASED_ADDRESS_STEP};
 use super::hrw;
-use super::roster::Roster;
+use super::roster::{NEW_ADDRESS_STEP, RELEASED_ADDRESS_STEP, Roster};
 use super::rules::{Announced, Evidence, Facts};
 use super::slot_view::SlotView;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;

@@ -8,7 +8,6 @@
 pub(super) mod assignments;
 mod backup_budget;
 pub(super) mod check_view;
-pub(crate) mod holders;
 pub mod hrw;
 pub(super) mod members;
 pub(super) mod proximity;
