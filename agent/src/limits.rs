@@ -143,7 +143,7 @@ pub(crate) const REFUSED_BODY_BYTES: usize = 16 << 10;
 
 // A request body must fit the largest override.
 const _: () = assert!(
-    watchfire_core::limits::NAMES_PER_DECISION * (watchfire_table::limits::NAME_BYTES + 3)
+    watchfire_core::limits::NAMES_PER_OVERRIDE * (watchfire_table::limits::NAME_BYTES + 3)
         < ADMIN_BODY_BYTES
 );
 

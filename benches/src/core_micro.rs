@@ -336,7 +336,7 @@ const fn actor(node: u64) -> Actor {
 }
 
 fn check(at: u32) -> CheckId {
-    CheckId::of_canonical(&at.to_le_bytes())
+    CheckId::from_canonical_bytes(&at.to_le_bytes())
 }
 
 const fn value() -> Value {

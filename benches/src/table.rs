@@ -413,7 +413,7 @@ fn entry(n: u64) -> Entry {
 
 fn actor() -> Actor {
     Actor {
-        node: NodeId::of_name("bench"),
+        node: NodeId::from_name("bench"),
         epoch: 1,
         boot: 1,
     }

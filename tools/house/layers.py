@@ -34,7 +34,7 @@ MODULES = {
     "agent/host/src/": ["limits", "output", "cpu_budget origins", "view", "dns publish", "probing", "host"],
     "agent/core/src/": [
         "compact counters hasher limits mutations node_map prefetch rng rtt",
-        "budget decision pop_clock query replay reports",
+        "budget override_record pop_clock query replay reports",
         "gate holdings swim",
         "io",
         "replica",

@@ -68,7 +68,7 @@ impl Cause {
     pub const fn is_wrong_answer(self) -> bool {
         match self.reason() {
             None | Some(Reason::Passed | Reason::Degraded) => false,
-            Some(reason) => reason.is_answer(),
+            Some(reason) => reason.proves_reachability(),
         }
     }
 
@@ -84,7 +84,6 @@ impl Cause {
     }
 
     /// Returns a human-readable description, phrased to follow the word "because".
-    #[doc(alias = "description")]
     #[must_use]
     pub const fn words(self) -> &'static str {
         match (self.reason(), self.unmeasured()) {

@@ -17,9 +17,8 @@ pub struct NodeId(pub u64);
 
 impl NodeId {
     /// Returns the ID of the node whose configured name is `name`.
-    #[doc(alias = "from_name")]
     #[must_use]
-    pub fn of_name(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         Self(xxh3_64(name.as_bytes()))
     }
 }
@@ -47,7 +46,6 @@ impl From<&ArchivedNodeId> for NodeId {
 ///
 /// IDs are ordered by node, then epoch, then boot ID. Two instances on one node never compare
 /// equal, even if a lost state directory made them use the same epoch.
-#[doc(alias = "InstanceId")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "gossip", derive(Archive, Serialize, Deserialize))]
 #[cfg_attr(feature = "gossip", rkyv(derive(Clone, Copy, PartialEq, Eq)))]
@@ -83,9 +81,8 @@ pub struct CheckId(pub [u8; 16]);
 impl CheckId {
     /// Returns the ID of the check whose canonical encoding is `bytes`.
     #[cfg(feature = "gossip")]
-    #[doc(alias = "from_canonical_bytes")]
     #[must_use]
-    pub fn of_canonical(bytes: &[u8]) -> Self {
+    pub fn from_canonical_bytes(bytes: &[u8]) -> Self {
         let digest = blake3::hash(bytes);
         let mut id = [0; 16];
         id.copy_from_slice(&digest.as_bytes()[..16]);

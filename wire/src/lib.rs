@@ -21,7 +21,7 @@
 //! let keys = KeyRing::parse(&format!("1 {}", "0a".repeat(32)))?;
 //! let (id, key) = keys.primary();
 //! let packet = Packet {
-//!     from: Actor { node: NodeId::of_name("server-1"), epoch: 1, boot: 7 },
+//!     from: Actor { node: NodeId::from_name("server-1"), epoch: 1, boot: 7 },
 //!     body: Body::Swim(Swim::Nack { seq: 5 }),
 //!     rumors: Vec::new(),
 //! };
@@ -65,5 +65,5 @@ pub use cause::Cause;
 pub use finding::{Finding, Severity};
 pub use ids::{Actor, CheckId, NodeId};
 pub use probe::{ProbePurpose, ProbeTag};
-pub use time::{First, Time};
+pub use time::{FirstProbe, Time};
 pub use verdict::{Reason, Unmeasured, Verdict, Vote};

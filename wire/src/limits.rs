@@ -39,10 +39,10 @@ pub const ORIGIN_NAME_BYTES: usize = 255;
 
 /// Maximum length of an override's author (the user and the member name), in bytes. A longer value
 /// is truncated.
-pub const WHO_BYTES: usize = 100;
+pub const AUTHOR_BYTES: usize = 100;
 
 /// Maximum length of the reason that an operator gives for an override, in bytes. An override with
 /// a longer reason is rejected.
-pub const WHY_BYTES: usize = 200;
+pub const REASON_BYTES: usize = 200;
 
 const _: () = assert!(DATAGRAM_BYTES <= DATAGRAM_READ_BYTES);

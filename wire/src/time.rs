@@ -51,9 +51,8 @@ impl Time {
 
 /// The timing of the first probe when a member starts probing a check. A check's *phase* is the
 /// fixed offset within its interval at which it is regularly probed.
-#[doc(alias = "FirstProbe")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum First {
+pub enum FirstProbe {
     /// Probe at the check's phase, or earlier by `ahead`, so that the previous owner learns of the
     /// handover in time to skip its own next probe.
     Phase {
@@ -67,7 +66,7 @@ pub enum First {
     At(Time),
 }
 
-impl First {
+impl FirstProbe {
     /// Schedules the first probe exactly at the check's phase.
     pub const PHASE: Self = Self::Phase {
         ahead: Duration::ZERO,

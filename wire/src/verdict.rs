@@ -86,12 +86,12 @@ pub enum Vote {
 /// Declares an enum of reasons, each with a numeric code, a machine-readable key and a
 /// human-readable description.
 macro_rules! reasons {
-    ($(#[$meta:meta])* $name:ident { $($(#[$vmeta:meta])* $variant:ident = $code:literal, $key:literal, $words:literal;)* }) => {
+    ($(#[$meta:meta])* $name:ident { $($(#[$vmeta:meta])* $variant:ident = $code:literal, $key:literal, $description:literal;)* }) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         pub enum $name {
-            $($(#[$vmeta])* #[doc = $words] $variant = $code,)*
+            $($(#[$vmeta])* #[doc = $description] $variant = $code,)*
         }
 
         impl $name {
@@ -122,11 +122,10 @@ macro_rules! reasons {
             }
 
             /// Returns a human-readable description, phrased to follow the word "because".
-            #[doc(alias = "description")]
             #[must_use]
             pub const fn words(self) -> &'static str {
                 match self {
-                    $(Self::$variant => $words,)*
+                    $(Self::$variant => $description,)*
                 }
             }
         }
@@ -246,9 +245,8 @@ impl Reason {
 
     /// Returns whether this outcome involves a response that only the origin can have sent. Such a
     /// response proves that the network path to the origin works, even if the probe failed.
-    #[doc(alias = "proves_reachability")]
     #[must_use]
-    pub const fn is_answer(self) -> bool {
+    pub const fn proves_reachability(self) -> bool {
         match self {
             Self::ConnectRefused
             | Self::ConnectTimeout

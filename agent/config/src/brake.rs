@@ -64,8 +64,8 @@ pub(super) fn parse_brake_config(
             "share_percent",
         )?;
         brake.share = share * 10;
-        brake.share_to_let_go = share * 10 * 5 / 6;
-        brake.share_of_few = brake.share_of_few.max(brake.share);
+        brake.release_share = share * 10 * 5 / 6;
+        brake.small_sample_share = brake.small_sample_share.max(brake.share);
     }
     if let Some(hold) = &raw.hold {
         brake.hold = hold.get_ref().0;
@@ -106,7 +106,7 @@ mod tests {
     fn omitted_keys_use_defaults_and_errors_have_their_line() {
         assert_eq!(parse_section_text("").unwrap(), BrakeConfig::default());
         let other = parse_section_text("share_percent = 60\nhold = \"2h\"\n").unwrap();
-        assert_eq!((other.share, other.share_to_let_go), (600, 500));
+        assert_eq!((other.share, other.release_share), (600, 500));
         assert_eq!(other.hold_dark, Duration::from_secs(7_200));
         assert!(!parse_section_text("enabled = false\n").unwrap().enabled);
         for (text, word) in [

@@ -29,7 +29,7 @@ pub enum Class {
     Repair,
     /// Pushed membership rumors, batches of deltas and notifications. If they are withheld, the
     /// updates still spread by piggybacking and digest comparison.
-    News,
+    Update,
     /// Repeated pings, indirect pings and roll calls.
     Retry,
     /// Replication requests (pulls) and their replies.
@@ -51,7 +51,7 @@ impl Class {
     pub(crate) const ALL: [Self; 9] = [
         Self::Echo,
         Self::Repair,
-        Self::News,
+        Self::Update,
         Self::Retry,
         Self::Pull,
         Self::Opinion,
@@ -67,7 +67,7 @@ impl Class {
             Self::Echo => "echo",
             Self::Repair => "repair",
             Self::Opinion => "opinion",
-            Self::News => "news",
+            Self::Update => "news",
             Self::Retry => "retry",
             Self::Pull => "pull",
             Self::View => "view",
@@ -83,7 +83,7 @@ impl Class {
             Self::Echo => "datagrams_withheld_echo",
             Self::Repair => "datagrams_withheld_repair",
             Self::Opinion => "datagrams_withheld_opinion",
-            Self::News => "datagrams_withheld_news",
+            Self::Update => "datagrams_withheld_news",
             Self::Retry => "datagrams_withheld_retry",
             Self::Pull => "datagrams_withheld_pull",
             Self::View => "datagrams_withheld_view",
@@ -99,7 +99,7 @@ impl Class {
         match self {
             Self::Echo => burst / 20 * 14,
             Self::Repair => burst / 20 * 12,
-            Self::News => burst / 20 * 8,
+            Self::Update => burst / 20 * 8,
             Self::Retry => burst / 20 * 3,
             Self::Pull => burst / 40 * 5,
             Self::Opinion => burst / 40 * 4,

@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn the_index_finds_exactly_the_inserted_rows() {
-        let id_of = |row: u32| CheckId::of_canonical(&row.to_le_bytes());
+        let id_of = |row: u32| CheckId::from_canonical_bytes(&row.to_le_bytes());
         let mut index = CheckIndex::default();
         (0..1_000).for_each(|row| index.insert(row, id_of));
         (0..500).for_each(|row| index.remove(id_of(row), row));

@@ -73,7 +73,7 @@ pub enum FrameRefused {
     Short,
     /// The data is not a Watchfire frame.
     #[error("the data is not a Watchfire frame")]
-    NotOurs,
+    BadMagic,
     /// The frame uses a protocol version that this build does not support.
     #[error("protocol version {0} is not supported; upgrade the older of the two agents")]
     Protocol(u8),
@@ -117,7 +117,7 @@ crate::counters::counters! {
         /// Received frames that were rejected because they are too short.
         pub short: u64 as "frames_refused_short",
         /// Received frames that were rejected because they are not Watchfire frames.
-        pub not_ours: u64 as "frames_refused_not_ours",
+        pub bad_magic: u64 as "frames_refused_not_ours",
         /// Received frames that were rejected because this agent does not support their protocol
         /// version.
         pub protocol: u64 as "frames_refused_protocol",
@@ -238,7 +238,7 @@ impl Gate {
         let counter = match &opened {
             Ok(_) => &mut self.counters.opened,
             Err(FrameRefused::Short) => &mut self.counters.short,
-            Err(FrameRefused::NotOurs) => &mut self.counters.not_ours,
+            Err(FrameRefused::BadMagic) => &mut self.counters.bad_magic,
             Err(FrameRefused::Protocol(_)) => &mut self.counters.protocol,
             Err(FrameRefused::UnknownKey { .. }) => &mut self.counters.unknown_key,
             Err(FrameRefused::Unsealed) => &mut self.counters.unsealed,
@@ -336,7 +336,7 @@ impl From<FrameError> for FrameRefused {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::Short => Self::Short,
-            FrameError::BadMagic => Self::NotOurs,
+            FrameError::BadMagic => Self::BadMagic,
             FrameError::Forged => Self::Forged,
         }
     }

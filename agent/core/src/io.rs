@@ -6,10 +6,10 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use watchfire_wire::message::replica::ProbeSummary;
-use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, ProbeTag, Verdict, Vote};
+use watchfire_wire::{Actor, Cause, CheckId, FirstProbe, NodeId, ProbeTag, Verdict, Vote};
 
-use crate::decision::{Op, Override, PersistedOverrides, member_name_from_key};
 use crate::gate::Sealing;
+use crate::override_record::{Op, Override, PersistedOverrides, member_name_from_key};
 use crate::pop_clock::Wall;
 use crate::query::QueryResults;
 
@@ -261,7 +261,7 @@ pub enum Output {
         /// The state that the previous owner left, from which probing continues.
         inherit: Option<Inherit>,
         /// The timing of the first probe.
-        first: First,
+        first: FirstProbe,
     },
     /// Resolve this check's name. Probing starts once [`CheckMeta::unresolved`] is cleared.
     Resolve {
@@ -297,7 +297,7 @@ pub enum Output {
         /// The check whose verdict changed.
         check: CheckId,
         /// The new verdict, or `None` if the POP no longer has one.
-        what: Option<Published>,
+        verdict: Option<Published>,
     },
     /// The verdict of a check has ceased to be current, or is current again. A new check's verdict
     /// is current. The output precedes a `Publish` that is not current, and follows one that is.
@@ -315,7 +315,7 @@ pub enum Output {
         /// The name of the origin, which need not be configured on this agent.
         name: Arc<str>,
         /// The active override, or `None` if probe results apply again.
-        what: Option<Arc<Override>>,
+        record: Option<Arc<Override>>,
     },
     /// All active overrides have been emitted. Until this output, the table keeps the overrides
     /// that the previous agent instance wrote.
@@ -431,16 +431,16 @@ pub enum Event {
     /// The brake has released, so this node writes new Down verdicts again.
     Released(BrakeReleaseReason),
     /// An operator submitted an override on this agent or on another member.
-    Decided {
+    OverrideSubmitted {
         /// The submitted override.
-        decision: Arc<Override>,
+        record: Arc<Override>,
         /// The names of the affected origins. An empty name refers to the whole POP.
         names: Vec<Arc<str>>,
     },
     /// An override has expired.
-    DecisionEnded {
+    OverrideExpired {
         /// The expired override.
-        decision: Arc<Override>,
+        record: Arc<Override>,
         /// The names of the affected origins. An empty name refers to the whole POP.
         names: Vec<Arc<str>>,
     },
@@ -453,10 +453,10 @@ impl Event {
     /// Returns whether this event reports an override that evicts the member called `name`.
     #[must_use]
     pub fn evicts(&self, name: &str) -> bool {
-        let Self::Decided { decision, names } = self else {
+        let Self::OverrideSubmitted { record, names } = self else {
             return false;
         };
-        decision.op == Op::Evict
+        record.op == Op::Evict
             && names
                 .iter()
                 .any(|key| member_name_from_key(key) == Some(name))

@@ -78,7 +78,6 @@
 pub mod budget;
 pub mod compact;
 pub mod counters;
-mod decision;
 #[cfg(test)]
 mod fixtures;
 pub mod gate;
@@ -89,6 +88,7 @@ pub mod limits;
 pub mod mutations;
 pub mod node;
 mod node_map;
+mod override_record;
 pub mod overrides;
 pub mod ownership;
 mod pop_clock;

@@ -8,18 +8,18 @@ mod datagrams;
 mod path;
 mod transfers;
 
+use core::time::Duration;
+
+use watchfire_wire::limits::{BUFFER_ALIGN, MEMBERS};
+use watchfire_wire::message;
+use watchfire_wire::message::replica::{ArchivedDelta, ArchivedReplica, ArchivedSlot};
+
 pub use self::datagrams::slots_per_part;
 pub(crate) use self::datagrams::{
     claims_per_pull, heads_per_notify, prefixes_per_part, questions_per_datagram,
 };
 pub use self::path::*;
 pub use self::transfers::{TRANSFER_OVERLOAD_FACTOR, TRANSFER_TIMEOUT};
-
-use core::time::Duration;
-
-use watchfire_wire::limits::{BUFFER_ALIGN, MEMBERS};
-use watchfire_wire::message;
-use watchfire_wire::message::replica::{ArchivedDelta, ArchivedReplica, ArchivedSlot};
 
 /// Maximum number of replication logs that an agent stores, including those of former agent
 /// instances. At the limit, new logs are rejected and counted until old ones are garbage-collected.
@@ -31,12 +31,12 @@ pub const SLOTS: usize = 4_000_000;
 
 /// Minimum quota of verdict records per member for checks that are not configured on this agent
 /// (about 15 MB). The quota allows a new configuration to reach servers one at a time.
-pub(crate) const FOREIGN_LEAST: usize = 100_000;
+pub(crate) const FOREIGN_SLOTS_MIN: usize = 100_000;
 
 /// Quota of verdict records per member for checks that are not configured on this agent, as a
 /// multiple of the most checks that this agent has had. An update over the quota is rejected and
 /// counted, and replication from its author is suspended.
-pub(crate) const FOREIGN_TIMES: usize = 4;
+pub(crate) const FOREIGN_SLOTS_FACTOR: usize = 4;
 
 /// Maximum number of departed members whose minimum accepted epoch is remembered by replication. At
 /// the limit, the entry with the lowest epoch is dropped.
@@ -83,15 +83,15 @@ pub(crate) const MASS_HEADS: usize = 32;
 pub(crate) const ROUND_PER_DOUBLING: Duration = Duration::from_millis(26);
 
 /// Minimum duration of a batched replication round.
-pub(crate) const ROUND_LEAST: Duration = Duration::from_millis(80);
+pub(crate) const ROUND_MIN: Duration = Duration::from_millis(80);
 
 /// Maximum time that a batched replication round waits for the reply to the previous round, to
 /// avoid fetching the same data twice.
-pub(crate) const ROUND_PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time added to [`ROUND_PATIENCE`] for each verdict record that has already arrived in the pending
+/// Time added to [`ROUND_TIMEOUT`] for each verdict record that has already arrived in the pending
 /// reply.
-pub(crate) const ROUND_PATIENCE_PER_SLOT: Duration = Duration::from_millis(1);
+pub(crate) const ROUND_TIMEOUT_PER_SLOT: Duration = Duration::from_millis(1);
 
 /// Maximum number of consecutive unanswered batched replication rounds. After that, the agent also
 /// requests individual logs over UDP.
@@ -185,15 +185,15 @@ pub(crate) const OPINIONS: usize = 16_384;
 
 /// Maximum number of requesters whose last second-opinion request is remembered for replay
 /// protection. At the limit, requesters that are no longer members are forgotten.
-pub(crate) const ASKERS: usize = 2 * MEMBERS;
+pub(crate) const REQUESTERS: usize = 2 * MEMBERS;
 
 /// Maximum number of members that vote in one second opinion.
-pub(crate) const PEERS_ASKED: usize = 4;
+pub(crate) const VOTERS: usize = 4;
 
 /// Maximum number of members contacted for one second opinion, including those that return no vote.
 /// At the limit, the owner decides with the votes that it has.
-pub(crate) const PEERS_CALLED: usize = 8;
-const _: () = assert!(PEERS_ASKED <= PEERS_CALLED);
+pub(crate) const VOTERS_CONTACTED: usize = 8;
+const _: () = assert!(VOTERS <= VOTERS_CONTACTED);
 
 /// Number of hash buckets that two agents compare to find where their sets of configured checks
 /// differ.
@@ -214,7 +214,7 @@ pub(crate) const SET_CHANGES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Maximum number of distinct check sets that an agent requests from other members at once. A
 /// member with a further set is assumed to have every check.
-pub(crate) const SETS_ASKED: usize = 256;
+pub(crate) const SETS_REQUESTED: usize = 256;
 
 /// Maximum total number of check id prefixes that an agent stores to describe how other members'
 /// check sets differ from its own. At the limit, the set that differs most is dropped, and its
@@ -256,7 +256,7 @@ pub(crate) const SHADOW_TENTHS: u64 = 1;
 pub(crate) const SHADOW_SAVED_US: u64 = 1_000_000;
 
 /// Number of second-opinion requests that an agent may send, and may serve, for each of its
-/// scheduled probes. It raises `OPINIONS_PER_S`, `QUESTIONS_PER_S` and their burst sizes.
+/// scheduled probes. It raises `OPINIONS_PER_S`, `VOTE_REQUESTS_PER_S` and their burst sizes.
 pub const OPINIONS_PER_PROBE: u32 = 4;
 
 /// Maximum number of second-opinion requests that an agent with few checks serves per second.
@@ -268,10 +268,10 @@ pub(crate) const OPINIONS_BURST: u32 = 500;
 
 /// Maximum number of second-opinion requests that an agent with few checks sends per second.
 /// Further requests wait, and count as returning no vote if they time out.
-pub const QUESTIONS_PER_S: u32 = 100;
+pub const VOTE_REQUESTS_PER_S: u32 = 100;
 
-/// Burst size of the [`QUESTIONS_PER_S`] rate limit, in requests.
-pub(crate) const QUESTIONS_BURST: u32 = 1_000;
+/// Burst size of the [`VOTE_REQUESTS_PER_S`] rate limit, in requests.
+pub(crate) const VOTE_REQUESTS_BURST: u32 = 1_000;
 
 /// Number of top-ranked members that are cached for each check. If none of them can own the check,
 /// the agent computes the full ranking.
@@ -382,7 +382,7 @@ pub(crate) const QUERIES_BURST: u32 = 16;
 
 /// Minimum interval between batches of second-opinion requests and votes. The interval grows as the
 /// send budget is depleted.
-pub(crate) const QUESTION_GAP: Duration = Duration::from_millis(5);
+pub(crate) const VOTE_REQUEST_GAP: Duration = Duration::from_millis(5);
 
 /// Scheduling delay of the gossip loop at which an agent considers itself late (overloaded).
 pub const LATE: Duration = Duration::from_millis(50);
@@ -411,7 +411,7 @@ pub(crate) const QUEUEING_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum duration of an override that expires. A longer duration is rejected; an override without
 /// a duration never expires.
-pub const OVERRIDE_LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
+pub const OVERRIDE_DURATION_MAX: Duration = Duration::from_secs(10 * 366 * 86_400);
 
 /// Maximum number of names whose latest override is stored, including overrides that have ended. At
 /// the limit, the oldest ended overrides are dropped. If all are active, new overrides are
@@ -419,14 +419,14 @@ pub const OVERRIDE_LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
 pub const OVERRIDES: usize = 65_536;
 
 /// Maximum number of origins in one override request. A request with more origins is rejected.
-pub const NAMES_PER_DECISION: usize = 1_000;
+pub const NAMES_PER_OVERRIDE: usize = 1_000;
 
 /// Number of hash buckets that two agents compare to find where their overrides differ.
 pub(crate) const OVERRIDE_BUCKETS: usize = 64;
 
 /// Maximum number of overrides, submitted before the agent knows the POP's time, whose timestamps
 /// are corrected later. Further overrides keep their original timestamps.
-pub(crate) const EARLY_DECISIONS: usize = 16;
+pub(crate) const EARLY_OVERRIDES: usize = 16;
 
 /// Maximum number of overrides that an agent gossips at once. Further overrides reach other members
 /// through digest comparison instead.
@@ -478,7 +478,7 @@ pub(crate) const REPLAY_SENDERS: usize = 4_096;
 
 /// Factor by which a starting agent extends its wait for the POP's state if peers are responding or
 /// the agent is overloaded. After the wait, the agent starts probing with the state that it has.
-pub(crate) const JOIN_PATIENCE_TIMES: u32 = 5;
+pub(crate) const JOIN_TIMEOUT_FACTOR: u32 = 5;
 
 /// Additional time that a starting agent waits for the POP's state, as a multiple of the time that
 /// it took to load its own checks. This allows for slower agents that started at the same time.
@@ -488,7 +488,7 @@ pub(crate) const JOIN_SETUP_TIMES: u32 = 3;
 pub(crate) const JOIN_SETUP_MAX: Duration = Duration::from_secs(40);
 
 /// Factor by which an overloaded agent extends its wait for further members to appear at start-up.
-pub(crate) const JOIN_CALM_TIMES: u32 = 3;
+pub(crate) const JOIN_SETTLE_FACTOR: u32 = 3;
 
 /// Minimum interval between log messages about unknown gossip keys, so that forged frames cannot
 /// flood the log.

@@ -146,9 +146,9 @@ impl PopQueries {
         } else {
             None
         };
-        if let Some(why) = refused {
+        if let Some(reason) = refused {
             self.answers
-                .push((from, query, check, ProbeSummary::from_cause(why.cause())));
+                .push((from, query, check, ProbeSummary::from_cause(reason.cause())));
             return None;
         }
         let wait = question.wait().min(QUERY_GRACE_PERIOD * 10);
@@ -310,13 +310,13 @@ mod tests {
     fn requests_are_retried_and_silent_members_have_no_result() {
         let mut queries = PopQueries::with_ids_after(0);
         let (query, own) = start_test_query(&mut queries);
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         let mut now = time_from_ms(0);
-        while asked.len() < 4 {
+        while requested.len() < 4 {
             now = now.max(queries.next_timeout());
-            asked.extend(queries.take_due_request(now).map(|(node, _)| node.0));
+            requested.extend(queries.take_due_request(now).map(|(node, _)| node.0));
         }
-        assert_eq!(asked, [2, 3, 2, 3], "requests are retried");
+        assert_eq!(requested, [2, 3, 2, 3], "requests are retried");
         assert!(now >= time_from_ms(500), "retries are paced: {now:?}");
         queries.on_probe_finished(own, ProbeSummary::from_cause(Cause::from_code(0)));
         queries.on_reply_received(

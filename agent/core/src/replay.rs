@@ -55,7 +55,7 @@ pub(crate) fn split_nonce(nonce: &[u8; NONCE_BYTES]) -> (SenderId, u64) {
 pub(crate) struct ReplayFilter {
     /// The newer of two generations of senders. A sender moves here from `old` when it sends a
     /// frame. When this map is full, it replaces `old`.
-    young: HashMap<SenderId, SenderWindows>,
+    recent: HashMap<SenderId, SenderWindows>,
     old: HashMap<SenderId, SenderWindows>,
 }
 
@@ -81,7 +81,7 @@ impl ReplayFilter {
     /// Returns `true` if the frame `number` of `sender` has not been seen in the window for `from`
     /// and is not too old. This method changes nothing, because the frame may be forged.
     pub(crate) fn is_unseen(&self, sender: &SenderId, number: u64, from: SocketAddr) -> bool {
-        let windows = self.young.get(sender).or_else(|| self.old.get(sender));
+        let windows = self.recent.get(sender).or_else(|| self.old.get(sender));
         windows.is_none_or(|windows| windows.window_for_addr(from).is_unseen(number))
     }
 
@@ -106,14 +106,14 @@ impl ReplayFilter {
     }
 
     fn get_or_insert_sender(&mut self, sender: &SenderId) -> &mut SenderWindows {
-        if !self.young.contains_key(sender) {
+        if !self.recent.contains_key(sender) {
             let windows = self.old.remove(sender).unwrap_or_default();
-            if self.young.len() >= REPLAY_SENDERS {
-                self.old = core::mem::take(&mut self.young);
+            if self.recent.len() >= REPLAY_SENDERS {
+                self.old = core::mem::take(&mut self.recent);
             }
-            self.young.insert(*sender, windows);
+            self.recent.insert(*sender, windows);
         }
-        self.young.entry(*sender).or_default()
+        self.recent.entry(*sender).or_default()
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
                 seen.mark_seen(&SENDER, 6 + n as u64, peer_addr(1));
             }
         }
-        assert!(seen.young.len() + seen.old.len() <= 2 * REPLAY_SENDERS);
+        assert!(seen.recent.len() + seen.old.len() <= 2 * REPLAY_SENDERS);
         assert!(!seen.is_unseen(&SENDER, 5, peer_addr(1)));
     }
 
@@ -258,8 +258,8 @@ mod tests {
             for number in numbers {
                 let new = accept_if_unseen(&mut seen, number, peer_addr(1));
                 let known = taken.contains(&number);
-                let young = number + WINDOW_WIDTH > greatest;
-                prop_assert_eq!(new, !known && young, "{}", number);
+                let recent = number + WINDOW_WIDTH > greatest;
+                prop_assert_eq!(new, !known && recent, "{}", number);
                 if new {
                     taken.insert(number);
                     greatest = greatest.max(number);

@@ -17,7 +17,7 @@ use watchfire_core::io::{self, CheckMeta, Event, Inherit, Input, Published};
 use watchfire_core::limits::REPORT_MEMORY;
 use watchfire_core::mutations::Mutation;
 use watchfire_core::node::Node;
-use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest, Override};
+use watchfire_core::overrides::{AcceptedOverride, Override, OverrideError, OverrideRequest};
 use watchfire_core::ownership::{Clearance, Failures, PathState, Stretch, Symptom, timeout_period};
 use watchfire_core::prefetch::BATCH;
 use watchfire_core::query::TooManyQueries;
@@ -26,12 +26,12 @@ use watchfire_probe_core::demand::ThrottledDestinations;
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Signal};
 use watchfire_probe_core::limits::OVERDUE_MARGIN_MIN;
 use watchfire_probe_core::policy::{Denial, Policy};
-use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant, engine};
+use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::limits::CONNECTION_TEST_TIMEOUT;
 use watchfire_table::{Storage, Writer};
 use watchfire_wire::{
-    CheckId, Finding, First, NodeId, ProbePurpose, ProbeTag, Reason, Severity, Time, Unmeasured,
-    Verdict, Vote,
+    CheckId, Finding, FirstProbe, NodeId, ProbePurpose, ProbeTag, Reason, Severity, Time,
+    Unmeasured, Verdict, Vote,
 };
 
 use self::convert::{inherited_from_carried, to_core_report};
@@ -93,7 +93,7 @@ pub struct Host<H: Storage> {
     prober_healthy: bool,
     probes: Probes,
     demands: NameDemands,
-    own_addresses: addresses::OwnAddresses,
+    own_addresses: OwnAddresses,
     causes: causes::CauseCounts,
     out: VecDeque<Output>,
 }
@@ -117,7 +117,7 @@ impl<H: Storage> Host<H> {
             prober_healthy: true,
             probes: Probes::default(),
             demands: NameDemands::default(),
-            own_addresses: addresses::OwnAddresses::default(),
+            own_addresses: OwnAddresses::default(),
             causes: causes::CauseCounts::default(),
             out: VecDeque::new(),
         };
@@ -174,8 +174,32 @@ impl<H: Storage> Host<H> {
     /// A check that the address policy denies is never passed to the core. A check that this server
     /// is merely unable to probe is passed on, so that the table can show other members' verdicts
     /// for it.
-    pub fn configure_origins(&mut self, now: Time, change: &OriginChange) {
-        self.apply_origin_change(now, change);
+    ///
+    /// Returns the checks that were removed, including the per-address checks of origins with
+    /// `addresses = "each"`.
+    pub fn configure_origins(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
+        let expanded = self.publisher.catalogue.expand_templates(change);
+        let change = expanded.as_ref().unwrap_or(change);
+        let updates = self.publisher.catalogue.expansion_mut().take_updates();
+        for (&check, &state) in &updates {
+            if state != AnnouncedCheck::No {
+                self.node.set_announced(now, check, true);
+            }
+            if self.publisher.view.findings(check).is_unroutable {
+                self.set_unroutable(now, check, false);
+            }
+        }
+        self.unlist_own_addresses(now, change);
+        self.apply_expanded_change(now, change);
+        self.list_own_addresses(now, change);
+        for (check, state) in updates {
+            match state {
+                AnnouncedCheck::No => self.node.set_announced(now, check, false),
+                AnnouncedCheck::Routable => {}
+                AnnouncedCheck::Unroutable => self.set_unroutable(now, check, true),
+            }
+        }
+        change.checks_removed.clone()
     }
 
     /// See [`Node::record_load_time`].
@@ -325,8 +349,8 @@ impl<H: Storage> Host<H> {
 
     /// Sets the minimum probe intervals that enforce the POP-wide rate limits per destination, and
     /// notifies the core of each check whose interval changes.
-    pub fn set_destination_limits(&mut self, now: Time, crowds: Arc<ThrottledDestinations>) {
-        if !self.probes.set_destination_limits(crowds) {
+    pub fn set_destination_limits(&mut self, now: Time, throttled: Arc<ThrottledDestinations>) {
+        if !self.probes.set_destination_limits(throttled) {
             return;
         }
         let changed = self.catalogue().all_checks().filter_map(|(id, spec)| {
@@ -380,8 +404,8 @@ impl<H: Storage> Host<H> {
     pub fn submit_override(
         &mut self,
         now: Time,
-        request: DecisionRequest,
-    ) -> Result<Decided, DecisionError> {
+        request: OverrideRequest,
+    ) -> Result<AcceptedOverride, OverrideError> {
         let decided = self.node.apply_override(now, request);
         self.process_core_outputs(now);
         decided
@@ -520,15 +544,18 @@ impl<H: Storage> Host<H> {
                 return None;
             }
             io::Output::Expedite { check } => Output::Probe(ProbeCommand::Expedite(check)),
-            io::Output::Publish { check, what } => {
+            io::Output::Publish {
+                check,
+                verdict: published,
+            } => {
                 // The table must not show Up between a local Down and a shared one.
-                let is_up = what.is_some_and(|it| it.verdict == Verdict::Up);
+                let is_up = published.is_some_and(|it| it.verdict == Verdict::Up);
                 if is_up {
-                    self.observe_shared_verdict(now, check, what);
+                    self.observe_shared_verdict(now, check, published);
                 }
-                let output = self.publish_verdict(check, what, wall_ms);
+                let output = self.publish_verdict(check, published, wall_ms);
                 if !is_up {
-                    self.observe_shared_verdict(now, check, what);
+                    self.observe_shared_verdict(now, check, published);
                 }
                 output
             }
@@ -538,8 +565,8 @@ impl<H: Storage> Host<H> {
                 });
                 return None;
             }
-            io::Output::Override { name, what } => {
-                self.publisher.apply_override(&name, what, wall_ms);
+            io::Output::Override { name, record } => {
+                self.publisher.apply_override(&name, record, wall_ms);
                 return None;
             }
             io::Output::OverridesSettled => {
@@ -561,15 +588,20 @@ impl<H: Storage> Host<H> {
 
     /// Writes the POP's verdict on `check` to the table, and returns the `Published` output. If the
     /// POP has no verdict, the previous one may stay; see `Publisher::retained_verdict`.
-    fn publish_verdict(&mut self, check: CheckId, what: Option<Published>, wall_ms: u64) -> Output {
-        let decided = what.filter(|what| !what.is_undecided());
-        let what = decided
+    fn publish_verdict(
+        &mut self,
+        check: CheckId,
+        published: Option<Published>,
+        wall_ms: u64,
+    ) -> Output {
+        let decided = published.filter(|published| !published.is_undecided());
+        let published = decided
             .or_else(|| self.publisher.retained_verdict(check))
-            .or(what);
-        self.publisher.publish_verdict(check, what, wall_ms);
+            .or(published);
+        self.publisher.publish_verdict(check, published, wall_ms);
         Output::Published {
             check,
-            verdict: what,
+            verdict: published,
         }
     }
 
@@ -918,7 +950,7 @@ impl<H: Storage> Host<H> {
 
     /// Flags the address families whose path is dark in the table.
     fn publish_path_states(&mut self) {
-        let unreachable = self.node.path_states().map(PathState::is_dark);
+        let unreachable = self.node.path_states().map(PathState::is_unreachable);
         if self.unreachable_families() != unreachable {
             self.publisher.writer.set_unreachable(unreachable);
             (self.out).push_back(Output::Local(LocalChange::Unreachable(unreachable)));
@@ -1008,7 +1040,7 @@ impl<H: Storage> Host<H> {
         let is_own_delay = match outcome {
             // No delay of this agent can cause a wrong answer.
             Outcome::Fail(reason) => {
-                !reason.is_answer() && self.is_overloaded(now) && local.is_deciding()
+                !reason.proves_reachability() && self.is_overloaded(now) && local.is_deciding()
             }
             Outcome::NotMeasured(cause) => {
                 cause == Unmeasured::Late && local.down_reason().is_none()
@@ -1409,7 +1441,7 @@ impl<H: Storage> Host<H> {
     /// Returns whether this agent or its path has a fault, for IPv4 and for IPv6.
     fn find_impaired_families(&self, now: Time) -> [bool; 2] {
         let is_agent_sound = self.prober_healthy && self.probes.stretch() == Stretch::NONE;
-        let paths = self.node.sound_paths(now);
+        let paths = self.node.healthy_paths(now);
         paths.map(|is_sound| !(is_sound && is_agent_sound))
     }
 
@@ -1607,33 +1639,6 @@ impl<H: Storage> Host<H> {
             .set_announced(template, unroutable);
     }
 
-    /// Applies `change` like [`configure_origins`](Self::configure_origins). Returns the checks
-    /// that were removed, including the per-address checks of origins with `addresses = "each"`.
-    pub fn apply_origin_change(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
-        let expanded = self.publisher.catalogue.expand_templates(change);
-        let change = expanded.as_ref().unwrap_or(change);
-        let updates = self.publisher.catalogue.expansion_mut().take_updates();
-        for (&check, &state) in &updates {
-            if state != AnnouncedCheck::No {
-                self.node.set_announced(now, check, true);
-            }
-            if self.publisher.view.findings(check).is_unroutable {
-                self.set_unroutable(now, check, false);
-            }
-        }
-        self.unlist_own_addresses(now, change);
-        self.apply_expanded_change(now, change);
-        self.list_own_addresses(now, change);
-        for (check, state) in updates {
-            match state {
-                AnnouncedCheck::No => self.node.set_announced(now, check, false),
-                AnnouncedCheck::Routable => {}
-                AnnouncedCheck::Unroutable => self.set_unroutable(now, check, true),
-            }
-        }
-        change.checks_removed.clone()
-    }
-
     fn set_unroutable(&mut self, now: Time, check: CheckId, is_unroutable: bool) {
         self.publisher
             .update_findings(check, self.wall_ms(now), |findings| {
@@ -1672,8 +1677,8 @@ impl<H: Storage> Host<H> {
         now: Time,
         check: CheckId,
         inherit: Option<Inherit>,
-        first: First,
-    ) -> (Option<Inherited>, First) {
+        first: FirstProbe,
+    ) -> (Option<Inherited>, FirstProbe) {
         let known = inherit.map(|Inherit { verdict, contrary }| Inherited {
             verdict,
             contrary,
@@ -1685,7 +1690,7 @@ impl<H: Storage> Host<H> {
                 .map(inherited_from_carried)
         }) {
             None if self.node.is_announced(check) => (Some(Inherited::NEW_ADDRESS), first),
-            None if self.has_name_moved(check) => (None, First::At(now)),
+            None if self.has_name_moved(check) => (None, FirstProbe::At(now)),
             known => (known, first),
         }
     }

@@ -7,7 +7,7 @@ use watchfire_probe_core::Tenant;
 use watchfire_probe_core::check::CheckSpec;
 use watchfire_probe_core::engine::Inherited;
 use watchfire_table::{Notice, TableError};
-use watchfire_wire::{Cause, CheckId, First, ProbeTag, Verdict};
+use watchfire_wire::{Cause, CheckId, FirstProbe, ProbeTag, Verdict};
 
 /// An output of a [`Host`](crate::Host). The caller must handle the outputs in order.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub enum ProbeCommand {
         /// The health state to start from, such as the previous owner's verdict.
         inherited: Option<Inherited>,
         /// The timing of the first probe.
-        first: First,
+        first: FirstProbe,
     },
     /// Continue probing a check at a different address of its host name.
     Retarget {
@@ -155,7 +155,7 @@ pub enum AvoidanceCause {
 impl AvoidanceCause {
     /// Returns the cause for people, worded to follow "because".
     #[must_use]
-    pub const fn words(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Overdue => "probes were overdue",
             Self::NoResponse => "probes got no response",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use watchfire_api::{OverrideRequest, OverrideResponse, Status};
-use watchfire_core::overrides::{Decided, DecisionRequest, Op, POP, member_key};
+use watchfire_core::overrides::{self, AcceptedOverride, Op, POP, member_key};
 
 use crate::gossip::command::{Command, CommandSender};
 use crate::overview::{LISTED, is_alone};
@@ -59,12 +59,12 @@ impl OverridesHandle {
             }
             names => names.iter().map(|name| name.as_str().into()).collect(),
         };
-        let request = DecisionRequest {
+        let request = overrides::OverrideRequest {
             op,
             names,
-            for_ms: input.for_ms,
-            who: format!("{user}@{}", self.node),
-            why: input.why,
+            duration_ms: input.for_ms,
+            author: format!("{user}@{}", self.node),
+            reason: input.why,
         };
         let decided = self
             .gossip
@@ -84,7 +84,7 @@ impl OverridesHandle {
             op: op.as_str().to_owned(),
             names: input.names.len(),
             unknown_here,
-            until_ms: decided.decision.until_ms,
+            until_ms: decided.record.until_ms,
             clocks: decided.clocks,
             warning,
         })
@@ -121,7 +121,7 @@ fn describe_unreached(status: &Status, removed: &[String]) -> Option<String> {
 /// times out.
 async fn wait_until_persisted(
     mut state: watch::Receiver<PersistResult>,
-    decided: &Decided,
+    decided: &AcceptedOverride,
 ) -> Option<String> {
     let persisted = state.wait_for(|disk| disk.version >= decided.version);
     let error = match tokio::time::timeout(PERSIST_TIMEOUT, persisted).await {

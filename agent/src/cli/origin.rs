@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use glob::Pattern;
 use serde_json::json;
 use watchfire_api::{AdminCall, OverrideRequest, OverrideResponse, OverrideStatus, OverridesQuery};
-use watchfire_core::limits::NAMES_PER_DECISION;
+use watchfire_core::limits::NAMES_PER_OVERRIDE;
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
@@ -212,10 +212,10 @@ fn override_origins(
         prompt_for_confirmation(&what, &names)?;
     }
     let mut done: Vec<OverrideResponse> = Vec::new();
-    for part in names.chunks(NAMES_PER_DECISION) {
+    for part in names.chunks(NAMES_PER_OVERRIDE) {
         let part = send_override(&decision.attribution, op, part, lasts);
         let part =
-            part.map_err(|error| add_partial_success_note(error, done.len() * NAMES_PER_DECISION));
+            part.map_err(|error| add_partial_success_note(error, done.len() * NAMES_PER_OVERRIDE));
         done.push(part?);
     }
     if json {

@@ -283,7 +283,7 @@ fn build_handles(
 ) -> Result<Handles, TableError> {
     let (configuration, gossip) = (&parts.configuration, &parts.gossip);
     let inspector = Arc::new(Inspector {
-        node_id: NodeId::of_name(&config.name),
+        node_id: NodeId::from_name(&config.name),
         initial_config: config.clone(),
         check_host: super::preflight::collect_errors,
         statistics: gossip.statistics.clone(),

@@ -192,7 +192,7 @@ fn build_node(config: &AgentConfig, keys: Sealing) -> Result<(Node, Peers), Box<
         awaits_seeds: !config.gossip.join_names.is_empty(),
         capacity: config.capacity,
         keys,
-        join_patience: config.join_patience,
+        join_timeout: config.join_patience,
         datagram_bytes: config.gossip.datagram_bytes,
         ..NodeConfig::new(config.name.clone(), config.gossip.advertise)
     }

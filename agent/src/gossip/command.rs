@@ -10,7 +10,7 @@ use mio::Waker;
 use tokio::sync::oneshot;
 use watchfire_api::{AgentSummary, OverrideStatus};
 use watchfire_core::gate::Sealing;
-use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest};
+use watchfire_core::overrides::{AcceptedOverride, OverrideError, OverrideRequest};
 use watchfire_host::{OriginChange, TriggerQuota};
 use watchfire_probe::{Tenant, ThrottledDestinations, TrustedRoots};
 
@@ -81,8 +81,8 @@ pub(crate) enum Command {
     /// Applies an operator's override. The reply also lists the requested origin names that are not
     /// configured on this agent.
     Decide(
-        DecisionRequest,
-        oneshot::Sender<Result<(Decided, Vec<String>), DecisionError>>,
+        OverrideRequest,
+        oneshot::Sender<Result<(AcceptedOverride, Vec<String>), OverrideError>>,
     ),
     /// Requests the active overrides. If the flag is `true`, the reply includes ended ones too.
     Overrides(bool, oneshot::Sender<Vec<OverrideStatus>>),

@@ -58,12 +58,20 @@ impl Executor {
                 Output::Probe(command) => execute_probe_command(&mut driver.prober, command),
                 Output::Published {
                     check,
-                    verdict: what,
-                } => self.observe_verdict(driver, check, what),
-                Output::Transition(turned) => {
-                    let (check, from, what) = (turned.check, turned.from, turned.verdict);
-                    let origins = [turned.origin].into();
-                    record_transition(driver, clock::wall_ms(), check, origins, Some(from), what);
+                    verdict: published,
+                } => self.observe_verdict(driver, check, published),
+                Output::Transition(transition) => {
+                    let (check, from, published) =
+                        (transition.check, transition.from, transition.verdict);
+                    let origins = [transition.origin].into();
+                    record_transition(
+                        driver,
+                        clock::wall_ms(),
+                        check,
+                        origins,
+                        Some(from),
+                        published,
+                    );
                 }
                 Output::Event(event) => {
                     driver.observer.on_event(clock::now(), &event);
@@ -74,24 +82,24 @@ impl Executor {
                         driver.departures.send_replace(());
                     }
                     if event.evicts(&driver.name)
-                        && let Event::Decided { decision, .. } = &event
+                        && let Event::OverrideSubmitted { record, .. } = &event
                     {
-                        log::log_own_eviction(decision);
+                        log::log_own_eviction(record);
                     }
-                    if let Event::Decided { decision, names } = &event
-                        && let Some(decided) = overrides::to_history_record(decision, names)
+                    if let Event::OverrideSubmitted { record, names } = &event
+                        && let Some(decided) = overrides::to_history_record(record, names)
                     {
                         driver
                             .recorder
                             .submit(clock::now(), RecorderMessage::Decided(decided));
                     }
-                    if let Event::Opinions(check, said) = event {
-                        record_opinions(driver, check, said);
+                    if let Event::Opinions(check, votes) = event {
+                        record_opinions(driver, check, votes);
                     } else {
                         log::log_event(event, &driver.host, &driver.rejected_senders);
                     }
                 }
-                Output::TableProblem(trouble) => log::log_host_error(trouble),
+                Output::TableProblem(problem) => log::log_host_error(problem),
                 Output::Local(LocalChange::ConnectionTested(request_id, is_accepted)) => {
                     if let Some(reply) = self.connection_tests.remove(&request_id) {
                         let _ = reply.send(is_accepted);
@@ -144,23 +152,23 @@ impl Executor {
         Ok(())
     }
 
-    /// Sends the changes that the published verdict `what` of `check` represents to the recorder.
+    /// Sends the changes that the verdict `published` of `check` represents to the recorder.
     fn observe_verdict(
         &mut self,
         driver: &mut GossipDriver,
         check: CheckId,
-        what: Option<Published>,
+        published: Option<Published>,
     ) {
-        if what.is_some_and(|it| it.frozen) {
+        if published.is_some_and(|it| it.frozen) {
             self.spans.on_held(driver, check);
         }
         let now = clock::now();
         let wall_ms = clock::wall_ms();
         let catalogue = driver.host.catalogue();
-        match driver.observer.on_published(now, wall_ms, check, what) {
-            Some(TableChange::Transition { from, what }) => {
+        match driver.observer.on_published(now, wall_ms, check, published) {
+            Some(TableChange::Transition { from, published }) => {
                 let origins = catalogue.single_check_origins_of(check).into();
-                record_transition(driver, wall_ms, check, origins, from, what);
+                record_transition(driver, wall_ms, check, origins, from, published);
             }
             Some(TableChange::TookOver) => {
                 let origins = catalogue.origins_using_check(check).cloned().collect();
@@ -173,7 +181,7 @@ impl Executor {
     }
 
     fn apply_origin_change(&mut self, driver: &mut GossipDriver, change: &OriginChange) {
-        let removed = driver.host.apply_origin_change(clock::now(), change);
+        let removed = driver.host.configure_origins(clock::now(), change);
         driver.observer.forget_checks(&removed);
         self.spans.on_origins_changed();
         log::log_truncated_origins(&driver.host.take_truncated_origins());
@@ -280,15 +288,15 @@ fn record_transition(
     check: CheckId,
     origins: SmallVec<Arc<str>, 1>,
     from: Option<Verdict>,
-    what: Published,
+    published: Published,
 ) {
     if origins.is_empty() {
         return;
     }
     let node = driver.host.node();
-    let mine = what.owner == node.actor().node;
-    let is_own_down = mine && what.verdict == Verdict::Down;
-    let evidence = match what.verdict {
+    let mine = published.owner == node.actor().node;
+    let is_own_down = mine && published.verdict == Verdict::Down;
+    let evidence = match published.verdict {
         Verdict::Down => collect_evidence(driver, check, at_ms),
         _ => Evidence::default(),
     };
@@ -299,11 +307,11 @@ fn record_transition(
             check,
             origins,
             from,
-            to: what.verdict,
-            reason: what.reason,
-            since_ms: what.since_ms,
-            latency_us: what.latency_us,
-            owner: member_name(node, what.owner),
+            to: published.verdict,
+            reason: published.reason,
+            since_ms: published.since_ms,
+            latency_us: published.latency_us,
+            owner: member_name(node, published.owner),
             mine,
             reported_by: reports::reporter_of_failure(node, check).filter(|_| is_own_down),
             detail: evidence.detail.filter(|_| mine),
@@ -313,9 +321,9 @@ fn record_transition(
 }
 
 /// Sends the second opinions on a failure of `check` to the recorder thread.
-fn record_opinions(driver: &mut GossipDriver, check: CheckId, said: Vec<(NodeId, Option<Vote>)>) {
+fn record_opinions(driver: &mut GossipDriver, check: CheckId, votes: Vec<(NodeId, Option<Vote>)>) {
     let node = driver.host.node();
-    let said = said.into_iter().map(|(peer, answer)| MemberVote {
+    let votes = votes.into_iter().map(|(peer, answer)| MemberVote {
         node: member_name(node, peer),
         said: match answer {
             Some(Vote::Pass) => "pass",
@@ -326,7 +334,7 @@ fn record_opinions(driver: &mut GossipDriver, check: CheckId, said: Vec<(NodeId,
     });
     driver.recorder.submit(
         clock::now(),
-        RecorderMessage::Opinions(Box::new((check, said.collect()))),
+        RecorderMessage::Opinions(Box::new((check, votes.collect()))),
     );
 }
 

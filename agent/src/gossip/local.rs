@@ -1,15 +1,11 @@
 //! Describes and logs this server's own view of the origins, where it differs from the POP's.
 
-use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 
 use watchfire_api::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance};
 use watchfire_core::counters::Counter;
 use watchfire_host::{AvoidanceRecord, LocalChange};
-use watchfire_probe::CheckSpec;
 use watchfire_wire::CheckId;
-use watchfire_wire::timing::TokenBucket;
 
 use super::driver::GossipDriver;
 use super::unmeasured;
@@ -22,7 +18,7 @@ fn describe_cause(record: &AvoidanceRecord) -> String {
     } else {
         ""
     };
-    format!("{}{requests}", record.cause.words())
+    format!("{}{requests}", record.cause.description())
 }
 
 /// Returns the last avoidances of `checks` in this server's table, oldest first.

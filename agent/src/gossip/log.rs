@@ -40,10 +40,10 @@ pub(super) fn log_event(event: Event, host: &Host<FileStorage>, rejected: &Rejec
             "this agent raised its epoch (restart counter) so that other members can distinguish \
              it from an earlier instance"
         ),
-        Event::Implausible(actor, what) => tracing::warn!(
+        Event::Implausible(actor, violation) => tracing::warn!(
             member = member_name(node, actor.node),
             epoch = actor.epoch,
-            says = match what {
+            says = match violation {
                 Implausible::Term => "verdict sequence numbers (terms) that are implausibly high",
                 Implausible::Foreign => "too many checks that are not configured on this agent",
             },
@@ -82,8 +82,8 @@ pub(super) fn log_event(event: Event, host: &Host<FileStorage>, rejected: &Rejec
             because = describe_release(why),
             "brake released: failing origins can be marked Down again"
         ),
-        Event::Decided { decision, names } => log_override(&decision, &names, node),
-        Event::DecisionEnded { decision, names } => log_override_expiry(&decision, &names),
+        Event::OverrideSubmitted { record, names } => log_override(&record, &names, node),
+        Event::OverrideExpired { record, names } => log_override_expiry(&record, &names),
         Event::UnknownKey(id) => tracing::warn!(
             key = id,
             senders = rejected.format_recent("unknown_key"),
@@ -108,8 +108,8 @@ const fn describe_release(why: BrakeReleaseReason) -> &'static str {
 }
 
 /// Logs a problem that occurred while the agent maintained its shared-memory table.
-pub(super) fn log_host_error(trouble: TableProblem) {
-    match trouble {
+pub(super) fn log_host_error(problem: TableProblem) {
+    match problem {
         TableProblem::Write { origin, error } => {
             tracing::error!(
                 %origin,
@@ -126,23 +126,23 @@ pub(super) fn log_host_error(trouble: TableProblem) {
 }
 
 /// Logs that this agent was evicted from the POP. The caller repeats the message periodically.
-pub(super) fn log_own_eviction(decision: &Override) {
+pub(super) fn log_own_eviction(record: &Override) {
     tracing::error!(
-        who = &*decision.who,
-        why = &*decision.why,
-        until = format_expiry(decision.until_ms),
+        who = &*record.author,
+        why = &*record.reason,
+        until = format_expiry(record.until_ms),
         "THIS AGENT WAS EVICTED from the POP: other members ignore it, and its table shows only \
          its own probe results; to readmit this agent, run `watchfire member forget` on another \
          member"
     );
 }
 
-fn log_member_override(decision: &Override, members: &[&str], node: &Node) {
-    let by = member_name(node, decision.id.by.node);
-    let (who, why) = (&*decision.who, &*decision.why);
-    let until = format_expiry(decision.until_ms);
+fn log_member_override(record: &Override, members: &[&str], node: &Node) {
+    let by = member_name(node, record.id.by.node);
+    let (who, why) = (&*record.author, &*record.reason);
+    let until = format_expiry(record.until_ms);
     let names = members.join(", ");
-    if decision.op == Op::Evict {
+    if record.op == Op::Evict {
         tracing::warn!(
             members = names,
             who,
@@ -165,16 +165,16 @@ fn log_member_override(decision: &Override, members: &[&str], node: &Node) {
 }
 
 /// Logs a new override, freeze or eviction, together with the operator who made it.
-fn log_override(decision: &Override, names: &[Arc<str>], node: &Node) {
+fn log_override(record: &Override, names: &[Arc<str>], node: &Node) {
     let members = list_member_names(names);
     if !members.is_empty() {
-        return log_member_override(decision, &members, node);
+        return log_member_override(record, &members, node);
     }
-    let by = member_name(node, decision.id.by.node);
-    let until = format_expiry(decision.until_ms);
-    let (who, why) = (&*decision.who, &*decision.why);
+    let by = member_name(node, record.id.by.node);
+    let until = format_expiry(record.until_ms);
+    let (who, why) = (&*record.author, &*record.reason);
     if names.iter().any(|name| &**name == POP) {
-        if decision.op == Op::Freeze {
+        if record.op == Op::Freeze {
             tracing::warn!(
                 who,
                 why,
@@ -194,9 +194,9 @@ fn log_override(decision: &Override, names: &[Arc<str>], node: &Node) {
         return;
     }
     let origins = format_name_list(names);
-    let op = decision.op.as_str();
+    let op = record.op.as_str();
     // The removal of an override has no end time.
-    let until = (decision.op != Op::Auto).then_some(until);
+    let until = (record.op != Op::Auto).then_some(until);
     tracing::info!(
         origins,
         op,
@@ -209,8 +209,8 @@ fn log_override(decision: &Override, names: &[Arc<str>], node: &Node) {
 }
 
 /// Logs that an override, a freeze or an eviction has expired.
-fn log_override_expiry(decision: &Override, names: &[Arc<str>]) {
-    let (who, why, op) = (&*decision.who, &*decision.why, decision.op.as_str());
+fn log_override_expiry(record: &Override, names: &[Arc<str>]) {
+    let (who, why, op) = (&*record.author, &*record.reason, record.op.as_str());
     let members = list_member_names(names);
     if !members.is_empty() {
         let members = members.join(", ");

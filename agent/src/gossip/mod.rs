@@ -122,8 +122,8 @@ impl Gossip {
             // the report until the next tick.
             Prober::start(config.probe.clone(), Arc::new(move || drop(waker.wake())))?
         };
-        if let Some(why) = prober.fallback() {
-            tracing::warn!("{why}");
+        if let Some(reason) = prober.fallback() {
+            tracing::warn!("{reason}");
         }
         let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::command_channel(waker);
@@ -142,7 +142,7 @@ impl Gossip {
         let name = config.name.clone();
         let statistics = prober.statistics().clone();
         let timings = Timings::new();
-        let observer = Observer::new(NodeId::of_name(&config.name), timings.clone());
+        let observer = Observer::new(NodeId::from_name(&config.name), timings.clone());
         let expects_peers = config.gossip.joins_others();
         let (epoch_sender, epoch) = watch::channel(0);
         let (kept_sender, kept) = watch::channel(Arc::new(PersistedOverrides::default()));

@@ -80,7 +80,7 @@ pub(super) enum TableChange {
     Transition {
         /// The previous verdict, or `None` if this is the first verdict seen for the check.
         from: Option<Verdict>,
-        what: Published,
+        published: Published,
     },
     /// This agent took over the check from a suspect or dead member.
     TookOver,
@@ -101,16 +101,16 @@ impl Observer {
         self.timings.loop_iteration.observe(took.as_secs_f64());
     }
 
-    /// Records that `what` was written to the table for `check`. Returns the transition or takeover
+    /// Records that `published` was written to the table for `check`. Returns the transition or takeover
     /// that the update represents, if any.
     pub(super) fn on_published(
         &mut self,
         now: Time,
         wall_ms: u64,
         check: CheckId,
-        what: Option<Published>,
+        published: Option<Published>,
     ) -> Option<TableChange> {
-        let Some(what) = what else {
+        let Some(published) = published else {
             self.last.remove(&check_key(check));
             return None;
         };
@@ -118,8 +118,11 @@ impl Observer {
         let shown = self
             .last
             .get(&check_key(check))
-            .filter(|_| what.is_undecided());
-        let (verdict, owner) = (shown.map_or(what.verdict, |it| it.verdict), what.owner);
+            .filter(|_| published.is_undecided());
+        let (verdict, owner) = (
+            shown.map_or(published.verdict, |it| it.verdict),
+            published.owner,
+        );
         let last = LastPublished {
             verdict,
             owner: owner.0.to_ne_bytes(),
@@ -140,12 +143,12 @@ impl Observer {
         if from.unwrap_or(Verdict::Unknown) == verdict {
             return took_over.then_some(TableChange::TookOver);
         }
-        let age = Duration::from_millis(wall_ms.saturating_sub(what.since_ms));
+        let age = Duration::from_millis(wall_ms.saturating_sub(published.since_ms));
         if before.is_some() && age < PROPAGATION_AGE_MAX {
             let timing = &self.timings.transition_to_table;
             timing.observe(age.as_secs_f64());
         }
-        Some(TableChange::Transition { from, what })
+        Some(TableChange::Transition { from, published })
     }
 
     /// Forgets `checks`, which are no longer configured. A check that is added again counts as new.
@@ -171,8 +174,7 @@ impl Observer {
 
 #[cfg(test)]
 mod tests {
-    use watchfire_wire::Actor;
-    use watchfire_wire::Cause;
+    use watchfire_wire::{Actor, Cause};
 
     use super::*;
 
@@ -204,7 +206,8 @@ mod tests {
     fn only_transitions_are_reported_and_only_recent_ones_are_timed() {
         let timings = Timings::new();
         let mut observer = Observer::new(ME, timings.clone());
-        let mut see = |wall_ms, what| observer.on_published(Time::ZERO, wall_ms, CHECK, what);
+        let mut see =
+            |wall_ms, published| observer.on_published(Time::ZERO, wall_ms, CHECK, published);
         let first = see(1_000_000, published_verdict(Verdict::Up, OTHER, 500));
         std::assert_matches!(first, Some(TableChange::Transition { from: None, .. }));
         assert_eq!(

@@ -26,19 +26,19 @@ pub(super) fn describe_past_override(name: &str, decided: &DecisionRecord) -> Ov
 
 pub(super) fn describe_override(
     name: &str,
-    decision: &Override,
+    record: &Override,
     in_force: bool,
     host: &Host<FileStorage>,
 ) -> OverrideStatus {
     OverrideStatus {
         name: name.to_owned(),
-        op: decision.op.as_str().to_owned(),
+        op: record.op.as_str().to_owned(),
         in_force,
         known_here: name == POP || host.publisher().accepts_override(name),
-        who: decision.who.to_string(),
-        why: decision.why.to_string(),
-        at_ms: decision.at_ms,
-        until_ms: decision.until_ms,
+        who: record.author.to_string(),
+        why: record.reason.to_string(),
+        at_ms: record.at_ms,
+        until_ms: record.until_ms,
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn list_overrides(
     let all = host.node().overrides().map().iter();
     all.filter(|(name, _, _)| member_name_from_key(name).is_none())
         .filter(|(_, _, in_force)| include_expired || *in_force)
-        .map(|(name, decision, in_force)| describe_override(name, decision, in_force, host))
+        .map(|(name, record, in_force)| describe_override(name, record, in_force, host))
         .collect()
 }
 
@@ -80,16 +80,16 @@ pub(super) fn summarize_overrides(host: &Host<FileStorage>) -> OverridesStatus {
         clock_error_ms: overrides.clock().own_clock_offset_ms(),
         ..OverridesStatus::default()
     };
-    for (name, decision, in_force) in overrides.map().iter() {
+    for (name, record, in_force) in overrides.map().iter() {
         if !in_force || member_name_from_key(name).is_some() {
             continue;
         }
-        let oldest = short.oldest_ms.get_or_insert(decision.at_ms);
-        *oldest = decision.at_ms.min(*oldest);
+        let oldest = short.oldest_ms.get_or_insert(record.at_ms);
+        *oldest = record.at_ms.min(*oldest);
         if &**name == POP {
-            short.frozen = Some(describe_override(name, decision, true, host));
+            short.frozen = Some(describe_override(name, record, true, host));
         } else {
-            let count = short.in_force.entry(decision.op.as_str().to_owned());
+            let count = short.in_force.entry(record.op.as_str().to_owned());
             *count.or_default() += 1;
         }
     }
@@ -99,34 +99,34 @@ pub(super) fn summarize_overrides(host: &Host<FileStorage>) -> OverridesStatus {
 /// Returns the active evictions of members.
 pub(super) fn active_evictions(host: &Host<FileStorage>) -> Vec<OverrideStatus> {
     let all = host.node().overrides().map().iter();
-    all.filter(|(_, decision, in_force)| *in_force && decision.op == Op::Evict)
-        .filter_map(|(key, decision, _)| {
+    all.filter(|(_, record, in_force)| *in_force && record.op == Op::Evict)
+        .filter_map(|(key, record, _)| {
             let name = member_name_from_key(key)?;
-            Some(describe_override(name, decision, true, host))
+            Some(describe_override(name, record, true, host))
         })
         .collect()
 }
 
 /// Returns the eviction of this agent, if an operator has evicted it.
 pub(super) fn own_eviction(host: &Host<FileStorage>) -> Option<OverrideStatus> {
-    let decision = host.node().evictions().own_eviction()?;
+    let record = host.node().evictions().own_eviction()?;
     let own = &host.node().members().next()?.profile.name;
-    Some(describe_override(own, decision, true, host))
+    Some(describe_override(own, record, true, host))
 }
 
-/// Converts the override `decision` to a history record. Returns `None` if `names` contains only
+/// Converts the override `record` to a history record. Returns `None` if `names` contains only
 /// members, as for an eviction.
-pub(super) fn to_history_record(decision: &Override, names: &[Arc<str>]) -> Option<DecisionRecord> {
+pub(super) fn to_history_record(record: &Override, names: &[Arc<str>]) -> Option<DecisionRecord> {
     let names = names
         .iter()
         .filter(|name| member_name_from_key(name).is_none());
     let names: Vec<_> = names.map(ToString::to_string).collect();
     (!names.is_empty()).then(|| DecisionRecord {
         names,
-        op: decision.op.as_str().to_owned(),
-        who: decision.who.to_string(),
-        why: decision.why.to_string(),
-        at_ms: decision.at_ms,
-        until_ms: decision.until_ms,
+        op: record.op.as_str().to_owned(),
+        who: record.author.to_string(),
+        why: record.reason.to_string(),
+        at_ms: record.at_ms,
+        until_ms: record.until_ms,
     })
 }

@@ -160,8 +160,8 @@ impl PeriodicTasks {
                  raise probe.in_flight_max, or shorten the timeouts of their checks"
             );
         }
-        if let Some(decision) = node.evictions().own_eviction() {
-            log::log_own_eviction(decision);
+        if let Some(record) = node.evictions().own_eviction() {
+            log::log_own_eviction(record);
             return;
         }
         let alone = node
@@ -222,8 +222,8 @@ impl PeriodicTasks {
         if driver.host.set_prober_healthy(now, fault.is_none()) {
             match fault {
                 None => tracing::info!("this agent can probe again"),
-                Some(why) => tracing::warn!(
-                    because = %why,
+                Some(reason) => tracing::warn!(
+                    because = %reason,
                     "this agent cannot probe because of a local problem; other members take over \
                      its checks"
                 ),

@@ -43,8 +43,8 @@ impl OpenQueries {
         let remaining_checks = match driver.host.catalogue().checks_of(name) {
             Some(OriginChecks::One(check)) => VecDeque::from([(*check, None)]),
             Some(OriginChecks::Several(several)) => {
-                let called = several.check_names.iter().cloned().map(Some);
-                several.checks.iter().copied().zip(called).collect()
+                let labels = several.check_names.iter().cloned().map(Some);
+                several.checks.iter().copied().zip(labels).collect()
             }
             None => {
                 let unknown = format!("this agent's configuration has no origin named \"{name}\"");
@@ -71,7 +71,7 @@ impl OpenQueries {
         round.label = label;
         match driver.host.start_pop_query(clock::now(), check) {
             Ok(query) => drop(self.0.insert(query, round)),
-            Err(why) => drop(round.reply.send(Err(why.to_string()))),
+            Err(reason) => drop(round.reply.send(Err(reason.to_string()))),
         }
     }
 
@@ -79,14 +79,14 @@ impl OpenQueries {
     pub(super) fn on_query_finished(
         &mut self,
         query: u64,
-        said: &QueryResults,
+        results: &QueryResults,
         driver: &mut GossipDriver,
     ) {
         let Some(mut round) = self.0.remove(&query) else {
             return;
         };
         let node = driver.host.node();
-        let mut seen: Vec<_> = said
+        let mut seen: Vec<_> = results
             .iter()
             .map(|&(id, summary)| MemberProbeResult {
                 check: round.label.as_ref().map(ToString::to_string),
@@ -103,10 +103,7 @@ impl OpenQueries {
 fn describe_probe_result(member: String, summary: Option<ProbeSummary>) -> MemberProbeResult {
     let outcome = summary.map(|summary| summary.cause.outcome_key());
     let because = match summary {
-        None => {
-            "the member did not reply in time: its agent is stopped, unreachable or too old to \
-             support this request"
-        }
+        None => "the member did not reply in time: its agent is stopped or unreachable",
         Some(ProbeSummary { cause, .. }) if cause == Unmeasured::NotYet.cause() => {
             "the member did not run the probe: the check is not configured or is denied there, or \
              the member is unable to probe"

@@ -62,7 +62,7 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
     let status = Status {
         version: crate::version::VERSION.to_owned(),
         node: driver.name.clone(),
-        node_id: NodeId::of_name(&driver.name).to_string(),
+        node_id: NodeId::from_name(&driver.name).to_string(),
         epoch: node.actor().epoch,
         uptime_s: driver.uptime_s(),
         draining: driver.draining,
@@ -106,7 +106,7 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
             .prober
             .statistics()
             .fault()
-            .map(|why| why.key().to_owned()),
+            .map(|reason| reason.key().to_owned()),
         ..Status::default()
     };
     let local_entries = host.publisher().local_entries();

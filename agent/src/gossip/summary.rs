@@ -29,7 +29,7 @@ pub(super) fn build_summary(driver: &GossipDriver) -> AgentSummary {
             .prober
             .statistics()
             .fault()
-            .map(|why| why.key().to_owned()),
+            .map(|reason| reason.key().to_owned()),
         checks: driver.host.catalogue().check_count(),
         members: member_statuses(node),
         evictions: overrides::active_evictions(&driver.host),
@@ -47,12 +47,12 @@ fn newest_origin_overrides(driver: &GossipDriver) -> Vec<OverrideStatus> {
         .filter(|(name, _, in_force)| {
             *in_force && !name.is_empty() && member_name_from_key(name).is_none()
         })
-        .map(|(name, decision, _)| (decision.at_ms, name, decision))
+        .map(|(name, record, _)| (record.at_ms, name, record))
         .collect();
     given.sort_unstable_by(|a, b| (b.0, a.1).cmp(&(a.0, b.1)));
     given
         .iter()
         .take(SUMMARY_OVERRIDES)
-        .map(|(_, name, decision)| describe_override(name, decision, true, &driver.host))
+        .map(|(_, name, record)| describe_override(name, record, true, &driver.host))
         .collect()
 }

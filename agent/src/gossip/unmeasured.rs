@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use watchfire_api::{LocalStatus, UnmeasuredOrigin};
-use watchfire_wire::timing::TokenBucket;
 use watchfire_wire::{Cause, CheckId};
 
 use super::driver::GossipDriver;
-use crate::clock;
 use crate::phrases::suggest_probe_remedy;
 
 /// Returns the IP address and the port that `check` probes.

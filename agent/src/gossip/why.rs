@@ -35,13 +35,13 @@ pub(crate) struct Explanation {
 }
 
 /// Rewrites `why` to the state at `at_ms` (Unix milliseconds), using the last transition in
-/// `why.history` and the overrides in `decisions`. An address entry without its own override
+/// `why.history` and the overrides in `records`. An address entry without its own override
 /// inherits the override of the origin `entry_of`.
 pub(crate) fn rewind_explanation(
     why: &mut Why,
     entry_of: Option<&str>,
     at_ms: u64,
-    decisions: &DecisionHistory,
+    records: &DecisionHistory,
 ) {
     let active_override = |now: Option<OverrideStatus>, name: &str| {
         // An override that is still active has been active ever since it was made.
@@ -49,7 +49,7 @@ pub(crate) fn rewind_explanation(
         let once = || {
             Some(describe_past_override(
                 name,
-                decisions.active_at(name, at_ms)?,
+                records.active_at(name, at_ms)?,
             ))
         };
         still.or_else(once)

@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn packing_round_trips_for_every_reason() {
-        let check = CheckId::of_canonical(b"check");
+        let check = CheckId::from_canonical_bytes(b"check");
         let reasons = Reason::ALL.iter().map(|it| it.key());
         for reason in reasons.chain(Unmeasured::ALL.iter().map(|it| it.key())) {
             let record = Record {

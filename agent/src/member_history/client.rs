@@ -71,7 +71,7 @@ pub(crate) struct MemberClient {
 impl MemberClient {
     pub(crate) fn new(config: &AgentConfig, gossip: CommandSender) -> Self {
         Self {
-            node: NodeId::of_name(&config.name),
+            node: NodeId::from_name(&config.name),
             gossip,
             source: Mutex::new(SourceAddress::of(&config.gossip)),
             slots: Semaphore::new(MEMBER_REQUESTS_SENT),
@@ -151,7 +151,7 @@ impl MemberClient {
         peer: &Peer,
         keys: &'a Sealing,
     ) -> io::Result<Exchange<'a, TcpStream>> {
-        let (ids, mut retries) = ((self.node, NodeId::of_name(&peer.name)), 0);
+        let (ids, mut retries) = ((self.node, NodeId::from_name(&peer.name)), 0);
         loop {
             match Exchange::initiate(self.connect(peer.addr).await?, keys, ids).await {
                 Err(error) if is_closed(&error) && retries < MEMBER_RETRIES => retries += 1,

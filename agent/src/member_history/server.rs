@@ -10,7 +10,7 @@ use watchfire_api::ServerHistory;
 
 use super::{Request, Share};
 use crate::gossip::command::CommandSender;
-use crate::gossip::driver::Inbound;
+use crate::gossip::history_requests::Inbound;
 use crate::history::Recorder;
 use crate::limits::{
     MEMBER_HANDSHAKE_TIMEOUT, MEMBER_REQUEST_TIMEOUT, MEMBER_REQUESTS_SERVED, MEMBER_RESPONSE_BYTES,

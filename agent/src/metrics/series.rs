@@ -115,7 +115,7 @@ impl OriginSeries {
 impl<'a> ExportSelector<'a> {
     pub(super) fn new(me: NodeId, status: &'a Status) -> Self {
         let live_members = status.members.iter().filter(|it| it.state == "alive");
-        let mut live_members: Vec<_> = live_members.map(|it| NodeId::of_name(&it.name)).collect();
+        let mut live_members: Vec<_> = live_members.map(|it| NodeId::from_name(&it.name)).collect();
         live_members.sort_unstable();
         Self {
             me,

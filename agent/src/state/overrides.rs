@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use watchfire_core::overrides::{DecisionId, Op, Override, PersistedOverrides};
+use watchfire_core::overrides::{Op, Override, OverrideId, PersistedOverrides};
 use watchfire_wire::message::overrides as wire;
 use watchfire_wire::{Actor, NodeId};
 
@@ -148,14 +148,14 @@ fn to_file_content(kept: &PersistedOverrides) -> Content {
         op: decision.op.as_str().to_owned(),
         at_ms: decision.at_ms,
         until_ms: decision.until_ms,
-        who: decision.who.to_string(),
-        why: decision.why.to_string(),
+        who: decision.author.to_string(),
+        why: decision.reason.to_string(),
         names: names.iter().map(ToString::to_string).collect(),
     };
     Content {
         version: VERSION,
         counter: kept.counter,
-        decisions: kept.decisions.iter().map(row).collect(),
+        decisions: kept.records.iter().map(row).collect(),
     }
 }
 
@@ -183,21 +183,21 @@ fn parse_overrides(text: &str) -> Result<PersistedOverrides, String> {
                 .ok_or_else(|| format!("unknown override operation \"{}\"", row.op))?,
             at_ms: row.at_ms,
             until_ms: row.until_ms.unwrap_or(0),
-            who: row.who,
-            why: row.why,
+            author: row.who,
+            reason: row.why,
             names: Vec::new(),
         };
         let decision = Override::from_wire(&wire_decision)
             .ok_or_else(|| format!("override record {} is invalid", row.counter))?;
         debug_assert_eq!(
             decision.id,
-            DecisionId {
+            OverrideId {
                 counter: wire_decision.counter,
                 by: wire_decision.by
             }
         );
         let names = row.names.iter().map(|name| name.as_str().into()).collect();
-        kept.decisions.push((Arc::new(decision), names));
+        kept.records.push((Arc::new(decision), names));
     }
     Ok(kept)
 }
@@ -208,7 +208,7 @@ mod tests {
 
     fn sample_overrides() -> PersistedOverrides {
         let decision = Override {
-            id: DecisionId {
+            id: OverrideId {
                 counter: 7,
                 by: Actor {
                     node: NodeId(u64::MAX),
@@ -219,13 +219,13 @@ mod tests {
             op: Op::Drain,
             at_ms: 4,
             until_ms: Some(5),
-            who: "root@a".into(),
-            why: "a \"reason\"".into(),
+            author: "root@a".into(),
+            reason: "a \"reason\"".into(),
         };
         PersistedOverrides {
             version: 1,
             counter: 9,
-            decisions: vec![(Arc::new(decision), vec!["".into(), "shöp".into()])],
+            records: vec![(Arc::new(decision), vec!["".into(), "shöp".into()])],
         }
     }
 
@@ -238,7 +238,7 @@ mod tests {
         assert_eq!((stored.version, stored.error), (1, None));
         let loaded = file.load();
         assert_eq!(loaded.counter, 9);
-        assert_eq!(loaded.decisions, sample_overrides().decisions);
+        assert_eq!(loaded.records, sample_overrides().records);
     }
 
     #[test]

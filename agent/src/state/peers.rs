@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use watchfire_config::AgentConfig;
-use watchfire_core::overrides::{DecisionId, Op, PersistedOverrides, member_name_from_key};
+use watchfire_core::overrides::{Op, OverrideId, PersistedOverrides, member_name_from_key};
 use watchfire_core::swim::State;
 use watchfire_wire::NodeId;
 
@@ -51,7 +51,7 @@ pub(crate) struct Peers {
     /// The peers of the previous run, each with whether it has left, moved or been forgotten since.
     loaded: Vec<(Peer, bool)>,
     /// The `member forget` that was last applied to each node.
-    forgotten: BTreeMap<NodeId, DecisionId>,
+    forgotten: BTreeMap<NodeId, OverrideId>,
 }
 
 impl Peers {
@@ -159,15 +159,11 @@ impl Peers {
     }
 }
 
-fn list_forgotten(overrides: &PersistedOverrides) -> BTreeMap<NodeId, DecisionId> {
+fn list_forgotten(overrides: &PersistedOverrides) -> BTreeMap<NodeId, OverrideId> {
     let mut forgotten = BTreeMap::new();
-    for (decision, keys) in overrides
-        .decisions
-        .iter()
-        .filter(|it| it.0.op == Op::Forget)
-    {
+    for (decision, keys) in overrides.records.iter().filter(|it| it.0.op == Op::Forget) {
         let names = keys.iter().filter_map(|key| member_name_from_key(key));
-        forgotten.extend(names.map(|name| (NodeId::of_name(name), decision.id)));
+        forgotten.extend(names.map(|name| (NodeId::from_name(name), decision.id)));
     }
     forgotten
 }
@@ -238,7 +234,7 @@ mod tests {
     }
 
     fn member(name: &str, addr: &str, state: State) -> KnownMember {
-        let (node, addr) = (NodeId::of_name(name), addr.parse().unwrap());
+        let (node, addr) = (NodeId::from_name(name), addr.parse().unwrap());
         KnownMember { node, addr, state }
     }
 
@@ -257,15 +253,15 @@ mod tests {
             boot: 1,
         };
         let decision = Override {
-            id: DecisionId { counter, by },
+            id: OverrideId { counter, by },
             op: Op::Forget,
             at_ms: 1,
             until_ms: None,
-            who: "root@a".into(),
-            why: "".into(),
+            author: "root@a".into(),
+            reason: "".into(),
         };
         PersistedOverrides {
-            decisions: vec![(Arc::new(decision), vec![member_key(name)])],
+            records: vec![(Arc::new(decision), vec![member_key(name)])],
             ..PersistedOverrides::default()
         }
     }

@@ -46,7 +46,7 @@
 //!
 //! # let folder = tempfile::tempdir()?;
 //! # let path = folder.path().join("table");
-//! let agent = Actor { node: NodeId::of_name("server-1"), epoch: 1, boot: 7 };
+//! let agent = Actor { node: NodeId::from_name("server-1"), epoch: 1, boot: 7 };
 //! let options = WriterOptions::new(agent, "server-1");
 //! # // Allows this example to run without a tmpfs.
 //! # let options = WriterOptions { any_filesystem: true, ..options };

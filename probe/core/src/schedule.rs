@@ -10,7 +10,7 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{CheckId, First, Time};
+use watchfire_wire::{CheckId, FirstProbe, Time};
 
 use crate::check::CheckSpec;
 use crate::health::Health;
@@ -131,13 +131,13 @@ impl Schedule {
         &self,
         check: CheckId,
         interval: Duration,
-        first: First,
+        first: FirstProbe,
         now: Time,
     ) -> Time {
         match first {
-            First::At(first) => first.max(now),
-            First::Phase { ahead } => self.first(check, interval, now + ahead) - ahead,
-            First::AfterPhase(delay) => self.first(check, interval, now) + delay,
+            FirstProbe::At(first) => first.max(now),
+            FirstProbe::Phase { ahead } => self.first(check, interval, now + ahead) - ahead,
+            FirstProbe::AfterPhase(delay) => self.first(check, interval, now) + delay,
         }
     }
 
@@ -243,7 +243,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn check_id(n: u64) -> CheckId {
-        CheckId::of_canonical(&n.to_le_bytes())
+        CheckId::from_canonical_bytes(&n.to_le_bytes())
     }
 
     #[test]

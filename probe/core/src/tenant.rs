@@ -16,6 +16,6 @@ impl Tenant {
     /// Returns the id of the tenant called `name`.
     #[must_use]
     pub fn from_name(name: &str) -> Self {
-        Self(CheckId::of_canonical(name.as_bytes()).prefix())
+        Self(CheckId::from_canonical_bytes(name.as_bytes()).prefix())
     }
 }

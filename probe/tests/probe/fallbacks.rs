@@ -6,12 +6,12 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use crate::common::namespace::{DISABLE_FEATURES, MISSING_IN_6_1, in_namespaces, run};
-use crate::common::{Bench, backends, check_of, options};
 use watchfire_probe::{Backend, CheckDraft, Options, Outcome, Start, detect_fallbacks};
 use watchfire_probe_core::keys::KeyValue;
+use watchfire_wire::{FirstProbe, Reason};
 
-use watchfire_wire::{First, Reason};
+use crate::common::namespace::{DISABLE_FEATURES, MISSING_IN_6_1, in_namespaces, run};
+use crate::common::{Bench, backends, check_of, options};
 
 const WAIT: Duration = Duration::from_secs(5);
 
@@ -183,7 +183,7 @@ fn a_pending_probe_does_not_delay_a_close(backend: Backend, origin: &Origin) {
         ..CheckDraft::http(silent.local_addr().unwrap(), "/")
     };
     let start = Start {
-        first: First::At(watchfire_probe::now()),
+        first: FirstProbe::At(watchfire_probe::now()),
         ..Start::default()
     };
     bench.start(hanging, start);

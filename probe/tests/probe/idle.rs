@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::common::{Bench, backends, options, reusing};
 use watchfire_probe::{CheckDraft, ReportKind, Start};
 use watchfire_probe_core::HealthRule;
-use watchfire_wire::{First, Reason, Verdict};
+use watchfire_wire::{FirstProbe, Reason, Verdict};
+
+use crate::common::{Bench, backends, options, reusing};
 
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 const BAD: &[u8] = b"HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n";
@@ -144,7 +145,7 @@ fn what_the_origin_has_ended_is_not_kept() {
             interval: Duration::from_secs(5),
             ..kept(addr)
         };
-        let first = First::At(watchfire_probe::now() + Duration::from_millis(20));
+        let first = FirstProbe::At(watchfire_probe::now() + Duration::from_millis(20));
         bench.start(
             spec,
             Start {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use watchfire_probe::{CheckDraft, ReportKind, Start, TrustedRoots};
 use watchfire_probe_core::Kind;
 use watchfire_probe_core::keys::KeyValue;
-use watchfire_wire::{First, Time};
+use watchfire_wire::{FirstProbe, Time};
 
 use crate::common::nginx::Nginx;
 use crate::common::openssl::{authority, file, https};
@@ -48,7 +48,7 @@ fn check(nginx: &Nginx, place: usize, keys: Vec<(&'static str, KeyValue)>) -> Ch
 
 fn at_once() -> Start {
     Start {
-        first: First::At(Time::ZERO),
+        first: FirstProbe::At(Time::ZERO),
         ..Start::default()
     }
 }

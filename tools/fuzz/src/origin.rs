@@ -66,8 +66,8 @@ pub(crate) fn respond(spec: &Arc<CheckSpec>, tls: &Arc<TlsContext>, input: &[u8]
         }
     }
     assert_eq!(engine.slots_in_use(), 0, "a slot is left");
-    let words = core::iter::from_fn(|| engine.poll_report())
+    let reports = core::iter::from_fn(|| engine.poll_report())
         .filter(|report| matches!(report.kind, ReportKind::Opinion { .. }))
         .count();
-    assert_eq!(words, 1, "a probe ends in one word");
+    assert_eq!(reports, 1, "a probe ends in one word");
 }

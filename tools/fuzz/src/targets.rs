@@ -189,10 +189,10 @@ fn probes() -> Vec<FuzzTarget> {
             take: Box::new(take),
         }
     };
-    let looks = "expect_headers = { \"X-Ready\" = \"~y\" }\nexpect_body_regex = \"a+b\"";
+    let expectations = "expect_headers = { \"X-Ready\" = \"~y\" }\nexpect_body_regex = \"a+b\"";
     vec![
         probe("http", "http", "", HTTP),
-        probe("http-rules", "http", looks, HTTP),
+        probe("http-rules", "http", expectations, HTTP),
         probe(
             "http-json",
             "http",
@@ -215,7 +215,7 @@ fn probes() -> Vec<FuzzTarget> {
             POSTGRESQL,
         ),
         probe("h2", "h2", "", H2),
-        probe("h2-rules", "h2", looks, H2),
+        probe("h2-rules", "h2", expectations, H2),
         probe("grpc", "grpc", "service = \"shop.v1.Cart\"", GRPC),
         probe("tls", "https", "verify = false", TLS),
         probe(

@@ -12,15 +12,15 @@ fn fuzz(arguments: &[&str]) -> Output {
 #[test]
 fn one_target_takes_bytes_for_its_time() {
     let run = fuzz(&["http", "--seconds", "1"]);
-    let said = String::from_utf8_lossy(&run.stdout).into_owned();
-    assert!(run.status.success(), "{said}");
-    assert!(said.contains("http"), "{said}");
+    let printed = String::from_utf8_lossy(&run.stdout).into_owned();
+    assert!(run.status.success(), "{printed}");
+    assert!(printed.contains("http"), "{printed}");
 }
 
 #[test]
 fn an_unknown_target_is_refused_with_those_there_are() {
     let refused = fuzz(&["no-such"]);
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert_eq!(refused.status.code(), Some(2), "{said}");
-    assert!(said.contains("http"), "{said}");
+    let printed = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert_eq!(refused.status.code(), Some(2), "{printed}");
+    assert!(printed.contains("http"), "{printed}");
 }

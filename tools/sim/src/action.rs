@@ -22,24 +22,24 @@ pub(crate) enum Action {
     Boot { host: usize },
     /// Restarts the agent on `host` without its persisted epoch and with its wall clock set back.
     BootAmnesic { host: usize },
-    /// Kills the agent on `host`, and counts an occurrence of the fault `why`.
-    Kill { host: usize, why: Fault },
+    /// Kills the agent on `host`, and counts an occurrence of the fault `fault`.
+    Kill { host: usize, fault: Fault },
     /// Makes the agent on `host` leave the POP gracefully.
     Leave { host: usize },
     /// Starts or stops draining the agent on `host`.
     Drain { host: usize, on: bool },
     /// Sets the capacity of `host`, which is its weight in the assignment of checks.
-    Weigh { host: usize, capacity: u16 },
-    /// Pauses the agent process on `host` for `for_us`.
+    SetCapacity { host: usize, capacity: u16 },
+    /// Pauses the agent process on `host` for `duration_us`.
     Stall {
         host: usize,
-        for_us: u64,
-        why: Fault,
+        duration_us: u64,
+        fault: Fault,
     },
-    /// Delays all traffic to and from `host` for `for_us`. The agent's timers keep running.
-    Hold { host: usize, for_us: u64 },
+    /// Delays all traffic to and from `host` for `duration_us`. The agent's timers keep running.
+    Hold { host: usize, duration_us: u64 },
     /// Advances the monotonic clock of `host` by `by_us`.
-    Leap { host: usize, by_us: u64 },
+    JumpClock { host: usize, by_us: u64 },
     /// Partitions `hosts` from all other hosts. If `one_way` is set, only the traffic that `hosts`
     /// send across the partition is dropped.
     Cut { hosts: Vec<usize>, one_way: bool },
@@ -48,18 +48,18 @@ pub(crate) enum Action {
     /// Starts a fault of one host's gossip, or ends it if the value is `None`.
     Link(Option<(usize, LinkFault)>),
     /// Adds `checks` to the configuration of `host`.
-    Give {
+    AddChecks {
         host: usize,
         checks: Vec<u32>,
-        why: Fault,
+        fault: Fault,
     },
     /// Removes `checks` from the configuration of `host`.
-    Take { host: usize, checks: Vec<u32> },
+    RemoveChecks { host: usize, checks: Vec<u32> },
     /// Sets the health of the origins of `checks`.
     Origins {
         checks: Vec<u32>,
         health: OriginHealth,
-        why: Option<Fault>,
+        fault: Option<Fault>,
     },
     /// Makes the proxy on `host` report failed requests to the origins of `checks`.
     ProxyReports { host: usize, checks: Vec<u32> },
@@ -72,13 +72,13 @@ pub(crate) enum Action {
     /// Selects the hosts and checks between which no connection succeeds.
     Block(Vec<(usize, u32)>),
     /// Verifies that exactly the blocked origins are Down, in the tables of the blocked hosts.
-    JudgeLocalDowns,
+    VerifyLocalDowns,
     /// Verifies that exactly the hosts without a route say that they are cut off.
-    JudgeCutOff,
+    VerifyCutOff,
     /// Verifies that exactly the failed origins are Down in every table.
-    JudgeDowns,
+    VerifyDowns,
     /// Verifies that the recovery of the uplink has not caused a burst of probes.
-    JudgeReturn,
+    VerifyReturn,
     /// Starts or ends local port exhaustion on `host`, which affects every second check.
     Unmeasurable { host: usize, on: bool },
     /// Starts or ends local port exhaustion on all hosts.
@@ -88,11 +88,11 @@ pub(crate) enum Action {
     /// Sets the one-way network delay.
     Delay { us: u64 },
     /// Makes all probes of `host` fail with local errors, or ends that fault.
-    Sick { host: usize, on: bool },
+    FailProbes { host: usize, on: bool },
     /// Multiplies the CPU cost of all work on `hosts` by `times`.
     Slow { hosts: Vec<usize>, times: f64 },
-    /// Runs busy-looping threads that compete with the agents for the cores for `for_us`.
-    Hog { for_us: u64 },
+    /// Runs busy-looping threads that compete with the agents for the cores for `duration_us`.
+    HogCpu { duration_us: u64 },
     /// Removes the checks in `take` from `host` and adds those in `give`, in a single reload.
     Reload {
         host: usize,
@@ -103,14 +103,14 @@ pub(crate) enum Action {
     /// quickly the POP recovers.
     Load { on: bool },
     /// Injects an invalid datagram or replays a captured one, depending on the enabled faults.
-    Mischief,
+    InjectDatagram,
     /// Submits an operator's override on `host`. `name` selects the override's target, as an index
     /// into `OVERRIDE_TARGETS`.
-    Decide {
+    SubmitOverride {
         host: usize,
         name: usize,
         op: Op,
-        for_ms: Option<u64>,
+        duration_ms: Option<u64>,
     },
     /// Sets the offset of the wall clock of `host`, which takes effect when its agent next starts.
     WallOff { host: usize, by_ms: i64 },
@@ -121,16 +121,16 @@ pub(crate) enum Action {
     /// Kills and restarts all running agents at once.
     RestartAll,
     /// Makes `host` a malicious member, which sends forged state.
-    Lie { host: usize },
+    StartForging { host: usize },
     /// Makes the malicious member send one round of forged messages to all members.
-    LieOn,
+    SendForgeries,
     /// Evicts the malicious member if `evict` is set, and kills it otherwise.
-    EndLies { evict: bool },
+    StopForging { evict: bool },
     /// Verifies that no agent takes a verdict from the dead malicious member when it also has one
     /// from a live member.
-    JudgeDead,
+    VerifyDeadForger,
     /// Verifies that no forged state remains on any agent.
-    JudgeLies,
+    VerifyNoForgedState,
     /// Ends the current phase and starts the given one.
     Phase(Phase),
 }
@@ -141,9 +141,9 @@ pub(crate) enum Phase {
     /// The agents start and discover each other.
     Settle,
     /// The scheduled faults occur.
-    Turmoil,
+    Faults,
     /// The POP recovers from the scheduled faults. Network impairments such as loss continue.
-    Calm,
+    Recovery,
     /// One origin fails and recovers.
     Single,
     /// Half of the origins fail and recover.

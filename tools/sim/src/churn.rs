@@ -85,7 +85,7 @@ impl Churn {
         // A very large POP joins slowly, and an agent that stops waiting would probe every check.
         let patience = Duration::from_secs(self.nodes as u64 / 32);
         world.script.configure = Some(Box::new(move |config| {
-            config.join_patience = config.join_patience.max(patience);
+            config.join_timeout = config.join_timeout.max(patience);
         }));
         for host in 0..self.nodes {
             world.hosts[host].config[checks..].fill(false);

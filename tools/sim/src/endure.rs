@@ -50,13 +50,13 @@ pub fn measure_restarts(restarts: u64, seed: u64) -> Endurance {
             at_us,
             Action::Kill {
                 host: 3,
-                why: Fault::Crash,
+                fault: Fault::Crash,
             },
         ));
         plan.push((at_us + RESTART_PERIOD_US - UP_US, Action::Boot { host: 3 }));
         at_us += RESTART_PERIOD_US;
     }
-    plan.push((at_us + EXPIRY_US, Action::Phase(Phase::Turmoil)));
+    plan.push((at_us + EXPIRY_US, Action::Phase(Phase::Faults)));
     let mut world = World::new(options, seed, History::default());
     let mut worst = Vec::new();
     let mut after = Vec::new();

@@ -7,12 +7,12 @@ use std::str::FromStr;
 
 /// Declares [`Fault`] from a list of variants with their command-line names and descriptions.
 macro_rules! faults {
-    ($($variant:ident = $key:literal, $words:literal;)*) => {
+    ($($variant:ident = $key:literal, $description:literal;)*) => {
         /// A kind of fault that the simulator can inject.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         pub enum Fault {
-            $(#[doc = $words] $variant,)*
+            $(#[doc = $description] $variant,)*
         }
 
         impl Fault {
@@ -28,7 +28,7 @@ macro_rules! faults {
             /// Returns the one-line description of the fault that `--help` prints.
             #[must_use]
             pub const fn description(self) -> &'static str {
-                match self { $(Self::$variant => $words,)* }
+                match self { $(Self::$variant => $description,)* }
             }
         }
     };
@@ -82,7 +82,7 @@ faults! {
     Drain = "drain", "an agent drains its checks and later resumes probing";
     Capacity = "capacity", "agents change their capacity at run time";
     Leave = "leave", "an agent leaves the POP gracefully and rejoins later";
-    Liar = "liar", "a malicious member sends forged state; `all` excludes this fault because it can violate the invariants";
+    Forger = "liar", "a malicious member sends forged state; `all` excludes this fault because it can violate the invariants";
 }
 
 impl fmt::Display for Fault {
@@ -98,8 +98,8 @@ pub struct FaultSet(u64);
 impl FaultSet {
     /// The empty set.
     pub const NONE: Self = Self(0);
-    /// The set of all faults except [`Fault::Liar`].
-    pub const ALL: Self = Self(((1 << Fault::ALL.len()) - 1) & !(1 << Fault::Liar as u8));
+    /// The set of all faults except [`Fault::Forger`].
+    pub const ALL: Self = Self(((1 << Fault::ALL.len()) - 1) & !(1 << Fault::Forger as u8));
 
     /// Returns whether the set contains `fault`.
     #[must_use]

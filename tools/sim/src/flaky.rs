@@ -123,7 +123,7 @@ pub(crate) fn create_avoiding_world(options: Options, seed: u64, trace: History)
     );
     let patience = Duration::from_secs(options.nodes as u64 / 32);
     world.script.configure = Some(Box::new(move |config| {
-        config.join_patience = config.join_patience.max(patience);
+        config.join_timeout = config.join_timeout.max(patience);
     }));
     world
 }

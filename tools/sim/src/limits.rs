@@ -84,7 +84,7 @@ pub(crate) const SOCKET_DATAGRAMS: usize = 2_000;
 pub(crate) const FORGED_STATE_BOUND_US: u64 = 30_000_000;
 
 /// The per-member quota of slots for unconfigured checks in runs with a malicious member.
-pub(crate) const FOREIGN_LEAST: usize = 100;
+pub(crate) const FOREIGN_SLOTS_MIN: usize = 100;
 
 /// The maximum number of violations that a run reports. The run ends when it reaches the limit.
 pub(crate) const VIOLATIONS_MAX: usize = 8;

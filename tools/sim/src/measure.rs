@@ -127,11 +127,9 @@ pub(crate) struct CrashWatch {
     /// The index of the host that crashed.
     pub victim: usize,
     /// For each host, whether it has yet to detect the crash.
-    #[doc(alias = "undetected")]
-    pub untold: Vec<bool>,
+    pub undetected: Vec<bool>,
     /// Whether at least one host has detected the crash.
-    #[doc(alias = "first_detected")]
-    pub first_told: bool,
+    pub first_detected: bool,
     /// The time of the last probe of each check that only the crashed agent was probing.
     pub orphans: std::collections::BTreeMap<u32, u64>,
 }

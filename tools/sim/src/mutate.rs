@@ -32,8 +32,7 @@ pub struct MutationResult {
     /// mutation survived.
     pub seeds: Option<u64>,
     /// The violation or assertion that revealed the mutation.
-    #[doc(alias = "message")]
-    pub words: Option<String>,
+    pub message: Option<String>,
 }
 
 /// The number of seeds per mutation. Most mutations are detected within the first few.
@@ -89,14 +88,14 @@ pub(crate) fn standard_test_for(mutation: Mutation) -> MutationTest {
             ..with(&[Fault::Partition, Fault::Crash])
         },
         Mutation::AnyTerm | Mutation::AnyEpoch | Mutation::ForeignWithoutShare => {
-            with(&[Fault::Liar])
+            with(&[Fault::Forger])
         }
-        Mutation::EvictedIsHeard => with(&[Fault::Liar]),
+        Mutation::EvictedIsHeard => with(&[Fault::Forger]),
         // With a long interval, a forged slot outranks the honest owner's slot for longer. At
         // 20 s, the run without the bug would miss the 30 s bound: a recovery can take three probes.
         Mutation::DeadOutrankTheLiving => Options {
             interval_us: 10_000_000,
-            ..with(&[Fault::Liar])
+            ..with(&[Fault::Forger])
         },
         // The effect is easiest to see without other faults.
         Mutation::LateNack => small,
@@ -182,11 +181,11 @@ pub fn test_mutation(mutation: Mutation) -> MutationResult {
         Some(mutated) => detect_in_storms(&mutated, STORMS),
         None => detect_in_standard_runs(&standard_test_for(mutation)),
     };
-    let (seeds, words) = found.unzip();
+    let (seeds, message) = found.unzip();
     MutationResult {
         mutation,
         seeds,
-        words,
+        message,
     }
 }
 
@@ -205,11 +204,11 @@ fn detect_in_storms(mutated: &Storm, seeds: u64) -> Option<(u64, String)> {
         {
             return None;
         }
-        let words = match result.broken.first() {
+        let message = match result.broken.first() {
             Some(broken) => format!("bounds: {}, at worst {:.1}", broken.bound, broken.worst),
             None => "it never becomes calm".to_owned(),
         };
-        Some((seed + 1, words))
+        Some((seed + 1, message))
     })
 }
 
@@ -221,9 +220,9 @@ fn detect_in_standard_runs(test: &MutationTest) -> Option<(u64, String)> {
         ..test.options
     };
     (0..test.seeds).find_map(|seed| {
-        let words = describe_first_failure(test.options, seed)?;
+        let message = describe_first_failure(test.options, seed)?;
         let (control, _) = run::run_seed(healthy, seed, History::default());
-        control.violations.is_empty().then_some((seed + 1, words))
+        control.violations.is_empty().then_some((seed + 1, message))
     })
 }
 
@@ -234,13 +233,13 @@ fn describe_first_failure(options: Options, seed: u64) -> Option<String> {
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(result) => {
             let first = result.violations.into_iter().next()?;
-            Some(format!("{}: {}", first.invariant, first.words))
+            Some(format!("{}: {}", first.invariant, first.message))
         }
         Err(panic) => {
-            let words = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-            let words = words.or_else(|| panic.downcast_ref::<String>().cloned());
-            let words = words.unwrap_or_default().replace('\n', " ");
-            Some(format!("assertion: {words}"))
+            let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+            let message = message.or_else(|| panic.downcast_ref::<String>().cloned());
+            let message = message.unwrap_or_default().replace('\n', " ");
+            Some(format!("assertion: {message}"))
         }
     }
 }

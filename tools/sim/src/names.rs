@@ -83,7 +83,8 @@ impl NamedPop {
         }
     }
 
-    /// Starts an agent without addresses. Unless it `announces`, it lists its checks like release 0.3.0.
+    /// Starts an agent without addresses. Unless its proxy `announces` them, it advertises their checks
+    /// like an agent that resolves the names itself.
     pub fn start_host(&mut self, host: usize, announces: bool) {
         self.pop.start_host(host, &[]);
         let change = OriginChange::between(None, &self.origins);
@@ -108,7 +109,7 @@ impl NamedPop {
             ..OriginChange::default()
         };
         inputs::with_agent(&mut self.pop.0, host, |agent, now| {
-            agent.host.configure_origins(now, &change)
+            agent.host.configure_origins(now, &change);
         });
     }
 
@@ -156,7 +157,7 @@ pub fn measure(
         };
         site.announce(host, (0..names).map(|name| (name, address_of(name))));
         for number in 0..moves {
-            let random = CheckId::of_canonical(format!("{seed} {host} {number}").as_bytes())
+            let random = CheckId::from_canonical_bytes(format!("{seed} {host} {number}").as_bytes())
                 .prefix() as usize;
             updates.insert((
                 number * MOVE_PERIOD_MS / moving + random % LAG_MS,

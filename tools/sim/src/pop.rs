@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use watchfire_core::io::{Event, Input, Published};
 use watchfire_core::node::{Node, NodeConfig};
-use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest, Op};
+use watchfire_core::overrides::{AcceptedOverride, Op, OverrideError, OverrideRequest};
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
 use crate::action::{Action, OriginHealth};
@@ -111,9 +111,16 @@ impl Pop {
 
     /// Pauses all agents, and runs until they resume after `time`.
     pub fn pause_all_hosts(&mut self, time: Duration) {
-        let (for_us, why) = (time.as_micros() as u64, Fault::Stall);
+        let (duration_us, fault) = (time.as_micros() as u64, Fault::Stall);
         for host in self.running_hosts() {
-            actions::execute_action(&mut self.0, Action::Stall { host, for_us, why });
+            actions::execute_action(
+                &mut self.0,
+                Action::Stall {
+                    host,
+                    duration_us,
+                    fault,
+                },
+            );
         }
         self.run_for(time);
     }
@@ -150,14 +157,14 @@ impl Pop {
         host: usize,
         op: Op,
         names: &[&str],
-        for_ms: Option<u64>,
-    ) -> Result<Decided, DecisionError> {
-        let request = DecisionRequest {
+        duration_ms: Option<u64>,
+    ) -> Result<AcceptedOverride, OverrideError> {
+        let request = OverrideRequest {
             op,
             names: names.iter().map(|&name| name.into()).collect(),
-            for_ms,
-            who: format!("someone@{host}"),
-            why: "a test".into(),
+            duration_ms,
+            author: format!("someone@{host}"),
+            reason: "a test".into(),
         };
         let mut answer = None;
         inputs::with_agent(&mut self.0, host, |agent, now| {
@@ -172,7 +179,7 @@ impl Pop {
         op: Op,
         names: &[&str],
         ms: Option<u64>,
-    ) -> Decided {
+    ) -> AcceptedOverride {
         self.try_override(host, op, names, ms).unwrap()
     }
 
@@ -266,7 +273,7 @@ impl Pop {
     }
 
     pub fn node_id(&self, host: usize) -> NodeId {
-        NodeId::of_name(self.host_name(host))
+        NodeId::from_name(self.host_name(host))
     }
 
     pub fn agent(&self, host: usize) -> &Agent {

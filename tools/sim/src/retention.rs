@@ -93,7 +93,7 @@ pub fn measure_retention(options: Options, fault_minutes: u64, seed: u64) -> Slo
 fn plan_faults(options: &Options, fault_minutes: u64, rng: &mut SeededRng) -> Plan {
     let (nodes, checks) = (options.nodes, options.checks as u32);
     let mut definitions: [Vec<u32>; 2] = [(0..checks).collect(), (checks..2 * checks).collect()];
-    let mut plan = vec![(0, Action::Phase(Phase::Turmoil))];
+    let mut plan = vec![(0, Action::Phase(Phase::Faults))];
     for host in 0..nodes {
         let (take, give) = (definitions[1].clone(), Vec::new());
         plan.push((0, Action::Reload { host, take, give }));
@@ -122,9 +122,9 @@ fn plan_faults(options: &Options, fault_minutes: u64, rng: &mut SeededRng) -> Pl
             }
             kind => {
                 for host in hosts {
-                    let why = Fault::Crash;
+                    let fault = Fault::Crash;
                     let stop = if kind == 2 {
-                        Action::Kill { host, why }
+                        Action::Kill { host, fault }
                     } else {
                         Action::Leave { host }
                     };
@@ -136,7 +136,7 @@ fn plan_faults(options: &Options, fault_minutes: u64, rng: &mut SeededRng) -> Pl
     }
     plan.push((
         end_us + IDLE_MINUTES * MINUTE_US,
-        Action::Phase(Phase::Turmoil),
+        Action::Phase(Phase::Faults),
     ));
     plan.sort_by_key(|(at_us, _)| *at_us);
     plan

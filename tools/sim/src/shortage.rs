@@ -238,7 +238,7 @@ impl Shortage {
         let names = (0..).map(|number: u32| format!("origin-{number}").into());
         world.catalog = Catalog::from_specs(names.zip(specs));
         world.script.configure = Some(Box::new(|config| {
-            config.join_patience = Duration::from_secs(600)
+            config.join_timeout = Duration::from_secs(600)
         }));
         set_slowness(&mut world, slowness);
         for host in 0..nodes {

@@ -10,7 +10,6 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use serde::Serialize;
-
 use watchfire_testkit::SeededRng;
 
 use crate::action::{Action, OriginHealth, Phase, Plan};
@@ -22,7 +21,6 @@ use crate::load::{BrokenBound, MESSAGE_KINDS, Row};
 use crate::options::{CpuOptions, Options};
 use crate::oracle::{self, Violation};
 use crate::trace::History;
-
 use crate::world::World;
 
 /// The disturbance that an overload scenario applies to the POP.
@@ -256,8 +254,8 @@ impl StormResult {
                 .first_violations
                 .iter()
                 .find(|it| it.invariant == invariant);
-            let words = first.map_or("", |first| first.words.as_str());
-            format!("invariant broken: {invariant} ({times} times): {words}")
+            let message = first.map_or("", |first| first.message.as_str());
+            format!("invariant broken: {invariant} ({times} times): {message}")
         });
         let not_converged = self
             .calm_since_s
@@ -351,7 +349,7 @@ fn plan_storm(storm: &Storm, rng: &mut SeededRng) -> Plan {
         plan.push((boot_us, Action::Boot { host }));
     }
     plan_disturbance(storm, rng, &mut plan);
-    plan.push((storm.until_s * SECOND_US, Action::Phase(Phase::Turmoil)));
+    plan.push((storm.until_s * SECOND_US, Action::Phase(Phase::Faults)));
     plan.sort_by_key(|(at_us, _)| *at_us);
     plan
 }
@@ -381,16 +379,21 @@ fn plan_disturbance(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
         }
         StormScenario::Hogs => {
             mark_overload(at_us, at_us + HOG_US);
-            plan.push((at_us, Action::Hog { for_us: HOG_US }));
+            plan.push((
+                at_us,
+                Action::HogCpu {
+                    duration_us: HOG_US,
+                },
+            ));
             plan_few_origin_failures(storm, rng, plan);
         }
         StormScenario::RestartAll => {
             // The agents have 15 s to rejoin.
             mark_overload(at_us, at_us + 15 * SECOND_US);
             for host in 0..nodes {
-                let why = Fault::PopRestart;
+                let fault = Fault::PopRestart;
                 let down_us = at_us + rng.below(100_000);
-                plan.push((down_us, Action::Kill { host, why }));
+                plan.push((down_us, Action::Kill { host, fault }));
                 let up_us = at_us + SECOND_US + rng.below(100_000);
                 plan.push((up_us, Action::Boot { host }));
             }
@@ -418,8 +421,8 @@ fn plan_disturbance(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
         StormScenario::KillThird => {
             mark_overload(at_us, at_us + 5 * SECOND_US);
             for host in rng.sample(nodes, nodes / 3) {
-                let why = Fault::Crash;
-                plan.push((at_us, Action::Kill { host, why }));
+                let fault = Fault::Crash;
+                plan.push((at_us, Action::Kill { host, fault }));
             }
         }
         StormScenario::HalfDown => {
@@ -447,11 +450,11 @@ fn plan_few_origin_failures(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan)
     let dying = rng.sample(checks, checks.div_ceil(FAILING_DIVISOR));
     let failure_modes = [OriginHealth::Hanging, OriginHealth::Refusing];
     for (check, health) in dying.into_iter().zip(failure_modes.into_iter().cycle()) {
-        let (checks, why) = (vec![check as u32], None);
+        let (checks, fault) = (vec![check as u32], None);
         let action = Action::Origins {
             checks,
             health,
-            why,
+            fault,
         };
         plan.push((storm.at_s * SECOND_US, action));
     }
@@ -466,13 +469,13 @@ fn plan_mass_failure(storm: &Storm, rng: &mut SeededRng, plan: &mut Plan) {
         (at_us + FAULT_US, OriginHealth::Good),
     ];
     for (at_us, health) in states {
-        let (checks, why) = (half.clone(), None);
+        let (checks, fault) = (half.clone(), None);
         plan.push((
             at_us,
             Action::Origins {
                 checks,
                 health,
-                why,
+                fault,
             },
         ));
     }

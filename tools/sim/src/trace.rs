@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::hash::Hash;
+use std::hash::{Hash, Hasher};
 use std::io::{self, Write};
 
 use rustc_hash::FxHasher;
@@ -130,11 +130,11 @@ impl History {
 
 /// Hashes everything that the agents of a run do.
 impl History {
-    /// Hashes the `outputs` of one input and the `table` after it, if the run is hashed. `place` has the
+    /// Hashes the `outputs` of one input and the `table` after it, if the run is hashed. `time_and_host` has the
     /// virtual time and the host, on whose clock it is `now`.
     pub(crate) fn record_input(
         &mut self,
-        place: (u64, usize),
+        time_and_host: (u64, usize),
         now: Time,
         outputs: &[Output],
         table: &HeapStorage,
@@ -142,7 +142,7 @@ impl History {
         let Some(mut recorder) = self.recorder.take() else {
             return;
         };
-        let (now_us, host) = place;
+        let (now_us, host) = time_and_host;
         let hashes = &mut recorder.hashes;
         for output in outputs {
             match output {
@@ -150,11 +150,11 @@ impl History {
                 | Output::Action(Action::BulkConnect {
                     to, hello: bytes, ..
                 }) => {
-                    mix(&mut hashes.datagrams, (place, to, bytes));
+                    mix(&mut hashes.datagrams, (time_and_host, to, bytes));
                     continue;
                 }
                 Output::Action(Action::BulkSend { conn, bytes }) => {
-                    mix(&mut hashes.datagrams, (place, conn, bytes));
+                    mix(&mut hashes.datagrams, (time_and_host, conn, bytes));
                     continue;
                 }
                 Output::Local(LocalChange::Avoided(_)) => hashes.avoidances += 1,
@@ -163,31 +163,36 @@ impl History {
             }
             let text = format!("{output:?}");
             match output {
-                Output::Probe(_) => mix(&mut hashes.probes, (place, &text)),
-                _ => mix(&mut hashes.events, (place, &text)),
+                Output::Probe(_) => mix(&mut hashes.probes, (time_and_host, &text)),
+                _ => mix(&mut hashes.events, (time_and_host, &text)),
             }
             self.write_line(now_us, Some(host), format_args!("{text}"));
         }
         if let Ok(table) = HeapReader::open(table) {
-            self.record_table(place, now.as_micros() * 1_000, &table, &mut recorder);
+            self.record_table(
+                time_and_host,
+                now.as_micros() * 1_000,
+                &table,
+                &mut recorder,
+            );
         }
         self.recorder = Some(recorder);
     }
 
     fn record_table(
         &mut self,
-        place: (u64, usize),
+        time_and_host: (u64, usize),
         now_ns: u64,
         table: &HeapReader,
         recorder: &mut Recorder,
     ) {
-        let (now_us, host) = place;
+        let (now_us, host) = time_and_host;
         let (version, content) = recorder.tables.entry(host).or_default();
         if *version == table.version(now_ns) {
             return;
         }
         *version = table.version(now_ns);
-        mix(&mut recorder.hashes.writes, (place, *version));
+        mix(&mut recorder.hashes.writes, (time_and_host, *version));
         let mut entries = table.view().entries();
         entries.sort_by(|one, other| one.0.cmp(&other.0));
         let mut hash = 0;
@@ -211,7 +216,7 @@ impl History {
             );
         }
         if std::mem::replace(content, hash) != hash {
-            mix(&mut recorder.hashes.entries, (place, hash));
+            mix(&mut recorder.hashes.entries, (time_and_host, hash));
         }
     }
 }

@@ -33,11 +33,11 @@ pub enum OverridesBody {
         answer: bool,
     },
     /// Carries overrides, either as a broadcast of new ones or as the reply to a comparison.
-    Decisions {
+    Records {
         /// The number of times that this broadcast has been forwarded.
         hops: u8,
         /// The overrides, in arbitrary order.
-        decisions: Vec<Override>,
+        records: Vec<Override>,
     },
 }
 
@@ -58,11 +58,9 @@ pub struct Override {
     /// never expires.
     pub until_ms: u64,
     /// The name of the operator who created the override.
-    #[doc(alias = "author")]
-    pub who: String,
+    pub author: String,
     /// The reason that the operator gave for the override.
-    #[doc(alias = "reason")]
-    pub why: String,
+    pub reason: String,
     /// The names of the targets, which are usually origins. An empty name denotes the POP itself,
     /// and a [`member_key`] denotes a member.
     pub names: Vec<String>,
@@ -134,9 +132,9 @@ impl Op {
         }
     }
 
-    /// Returns the operation whose [name](Self::as_str) is `word`, if there is one.
+    /// Returns the operation whose [name](Self::as_str) is `name`, if there is one.
     #[must_use]
-    pub fn parse(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|op| op.as_str() == word)
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|op| op.as_str() == name)
     }
 }

@@ -85,7 +85,7 @@ pub enum Swim {
         token: u64,
         /// Whether the joining agent has already pinged the existing member that has the same node
         /// name, and got no reply.
-        asked: bool,
+        found_no_conflict: bool,
     },
     /// Answers a [`Swim::Join`]. The member list is piggybacked as rumors, and spans several such
     /// datagrams if necessary.

@@ -110,16 +110,16 @@ fn sample_packets() -> Vec<Packet> {
             sums: (0..64).collect(),
             answer: false,
         }),
-        Body::Overrides(OverridesBody::Decisions {
+        Body::Overrides(OverridesBody::Records {
             hops: 1,
-            decisions: vec![Override {
+            records: vec![Override {
                 counter: 1,
                 by: sample_actor(1),
                 op: Op::Drain,
                 at_ms: 2,
                 until_ms: 0,
-                who: "root@node-1".to_owned(),
-                why: "a reason longer than inline".to_owned(),
+                author: "root@node-1".to_owned(),
+                reason: "a reason longer than inline".to_owned(),
                 names: vec!["short".to_owned(), "a-name-longer-than-inline".to_owned()],
             }],
         }),

@@ -64,10 +64,10 @@ fn sample_rumors() -> Vec<Rumor> {
         MemberState::Dead { by },
         MemberState::Left,
     ];
-    let rumor = |(incarnation, news)| Rumor {
+    let rumor = |(incarnation, claimed)| Rumor {
         about: sample_actor(3),
         incarnation,
-        state: news,
+        state: claimed,
     };
     (4..).zip(all).map(rumor).collect()
 }
@@ -100,7 +100,7 @@ fn sample_swim_messages() -> Vec<Swim> {
         Swim::Join {
             nonce,
             token,
-            asked: true,
+            found_no_conflict: true,
         },
         Swim::Welcome {
             nonce,
@@ -221,14 +221,14 @@ fn sample_replica_messages() -> Vec<Replica> {
 }
 
 fn sample_override_messages() -> Vec<OverridesBody> {
-    let decision = |op| Override {
+    let record = |op| Override {
         counter: 1,
         by: sample_actor(2),
         op,
         at_ms: 3,
         until_ms: 4,
-        who: "root@node-1".to_owned(),
-        why: "a reason longer than inline".to_owned(),
+        author: "root@node-1".to_owned(),
+        reason: "a reason longer than inline".to_owned(),
         names: vec!["short".to_owned(), "a-name-longer-than-inline".to_owned()],
     };
     vec![
@@ -237,9 +237,9 @@ fn sample_override_messages() -> Vec<OverridesBody> {
             sums: vec![1, 2],
             answer: true,
         },
-        OverridesBody::Decisions {
+        OverridesBody::Records {
             hops: 1,
-            decisions: [
+            records: [
                 Op::Auto,
                 Op::Up,
                 Op::Down,
@@ -248,7 +248,7 @@ fn sample_override_messages() -> Vec<OverridesBody> {
                 Op::Evict,
                 Op::Forget,
             ]
-            .map(decision)
+            .map(record)
             .into(),
         },
     ]
@@ -289,7 +289,7 @@ fn recorded_name(body: &Body) -> &'static str {
         Body::Overrides(overrides) => match overrides {
             OverridesBody::Digest { .. } => "digest",
             OverridesBody::Compare { .. } => "compare",
-            OverridesBody::Decisions { .. } => "decisions",
+            OverridesBody::Records { .. } => "decisions",
         },
     }
 }
@@ -344,7 +344,7 @@ fn encode_all_samples() -> Vec<String> {
 /// Returns the lines for the packet types, variants and field values that the other samples lack.
 fn encode_remaining_samples() -> Vec<String> {
     let from = Actor {
-        node: NodeId::of_name("edge-1"),
+        node: NodeId::from_name("edge-1"),
         ..sample_actor(1)
     };
     let mut frame = FrameBuf::new();
@@ -366,7 +366,7 @@ fn encode_remaining_samples() -> Vec<String> {
     submission.deltas[0].snapshot = false;
     let verdicts = [Verdict::Unknown, Verdict::Up, Verdict::Down];
     for (slot, verdict) in submission.deltas[0].slots.iter_mut().zip(verdicts) {
-        slot.check = CheckId::of_canonical(b"a check");
+        slot.check = CheckId::from_canonical_bytes(b"a check");
         slot.value.verdict = verdict;
     }
     let body = submission
@@ -409,13 +409,13 @@ fn encode_remaining_samples() -> Vec<String> {
         op: Op::Evict,
         at_ms: 2,
         until_ms: 0,
-        who: String::new(),
-        why: String::new(),
+        author: String::new(),
+        reason: String::new(),
         names: vec![member_key("edge-2").to_string()],
     };
     let keys = KeyRing::parse(&format!("3 {}", "0a".repeat(32))).expect("a key");
     let (id, key) = keys.primary();
-    let decisions = vec![eviction];
+    let records = vec![eviction];
     for (name, body, rumors, seal) in [
         (
             "profiles",
@@ -425,7 +425,7 @@ fn encode_remaining_samples() -> Vec<String> {
         ),
         (
             "eviction",
-            Body::Overrides(OverridesBody::Decisions { hops: 0, decisions }),
+            Body::Overrides(OverridesBody::Records { hops: 0, records }),
             Vec::new(),
             Seal::Checksum,
         ),

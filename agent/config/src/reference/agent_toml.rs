@@ -202,7 +202,7 @@ fn documented_defaults_and_ranges_match_the_parser() {
                 if path == "brake.share_percent" {
                     // As documented, the release threshold is derived only from an explicit value.
                     let release = value.map_or(380, |_| config.brake.share * 5 / 6);
-                    assert_eq!(std::mem::take(&mut config.brake.share_to_let_go), release);
+                    assert_eq!(std::mem::take(&mut config.brake.release_share), release);
                 }
                 Ok(format!("{config:?}"))
             });

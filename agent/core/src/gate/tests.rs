@@ -58,7 +58,7 @@ fn every_kind_of_refusal_has_its_own_counter() {
     assert_eq!(open(&mut ours, copy()), Ok(sample_packet().from));
     let short = FrameBuf::from_slice(&good.as_slice()[..20]);
     assert_eq!(open(&mut ours, short), Err(FrameRefused::Short));
-    assert_eq!(open(&mut ours, altered(0)), Err(FrameRefused::NotOurs));
+    assert_eq!(open(&mut ours, altered(0)), Err(FrameRefused::BadMagic));
     assert_eq!(
         open(&mut ours, altered(2)),
         Err(FrameRefused::Protocol(PacketType::Base.code() ^ 1))
@@ -81,7 +81,7 @@ fn every_kind_of_refusal_has_its_own_counter() {
         sealed: 1,
         opened: 1,
         short: 1,
-        not_ours: 1,
+        bad_magic: 1,
         protocol: 1,
         unknown_key: 4,
         unsealed: 1,
@@ -210,7 +210,7 @@ impl GateCounters {
     /// Returns the total number of rejected frames, for all reasons.
     const fn refused_total(&self) -> u64 {
         self.short
-            + self.not_ours
+            + self.bad_magic
             + self.protocol
             + self.unknown_key
             + self.unsealed

@@ -27,8 +27,8 @@ use watchfire_wire::{CheckId, NodeId, Time};
 use self::set::{OwnSet, bucket_index};
 use crate::hasher::CheckHasher;
 use crate::limits::{
-    SET_ANSWERS_BURST, SET_ANSWERS_PER_S, SET_BUCKETS, SET_CHANGES_WITHIN, SETS_ASKED, SETS_OWN,
-    SETS_PREFIXES,
+    SET_ANSWERS_BURST, SET_ANSWERS_PER_S, SET_BUCKETS, SET_CHANGES_WITHIN, SETS_OWN, SETS_PREFIXES,
+    SETS_REQUESTED,
 };
 
 /// The delays for advertising this node's set of checks and for querying other members' sets.
@@ -81,7 +81,7 @@ pub struct Holdings {
     known: BTreeMap<u64, Difference>,
     /// The hashes in `known` that belong to this node's own previous sets, oldest first.
     own_previous: VecDeque<u64>,
-    asked: BTreeMap<u64, SetQuery>,
+    queries: BTreeMap<u64, SetQuery>,
     answers: TokenBucket,
     /// The hashes of the known check sets that a member has newly adopted. The checks that such a
     /// set lacks must be ranked again. Many members adopt the same set at once, so this work is
@@ -165,7 +165,7 @@ impl Holdings {
             became_identical: false,
             known: BTreeMap::new(),
             own_previous: VecDeque::new(),
-            asked: BTreeMap::new(),
+            queries: BTreeMap::new(),
             answers: TokenBucket::new(SET_ANSWERS_PER_S, SET_ANSWERS_BURST),
             moved: BTreeSet::new(),
             all_moved: false,
@@ -319,7 +319,7 @@ impl Holdings {
         self.all_moved |= hash == 0 && before.is_some();
         if self.known.contains_key(&hash) {
             self.moved.insert(hash);
-        } else if hash != self.own.hash() && !self.asked.contains_key(&hash) {
+        } else if hash != self.own.hash() && !self.queries.contains_key(&hash) {
             self.schedule_unknown_set_queries(now);
         }
     }
@@ -355,8 +355,8 @@ impl Holdings {
     /// Returns the time at which [`tick`](Self::tick) is due or a new hash must be advertised.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        let asks = self.asked.values().map(|asked| asked.next).min();
-        let next = asks.unwrap_or(Time::NEVER).min(self.advertise_at);
+        let next_request = self.queries.values().map(|query| query.next).min();
+        let next = next_request.unwrap_or(Time::NEVER).min(self.advertise_at);
         next.max(self.changing_until)
     }
 
@@ -368,15 +368,15 @@ impl Holdings {
         }
         let advertised_hashes: BTreeSet<u64> = self.members.values().copied().collect();
         let own = self.own.hash();
-        self.asked
+        self.queries
             .retain(|hash, _| advertised_hashes.contains(hash) && *hash != own);
         let own_previous = &self.own_previous;
         self.known
             .retain(|hash, _| advertised_hashes.contains(hash) || own_previous.contains(hash));
         let due: Vec<u64> = self
-            .asked
+            .queries
             .iter()
-            .filter(|(_, asked)| asked.next <= now)
+            .filter(|(_, query)| query.next <= now)
             .map(|(&hash, _)| hash)
             .collect();
         for hash in due {
@@ -392,23 +392,23 @@ impl Holdings {
             .map(|(&node, _)| node)
             .collect();
         let base = self.own.hash();
-        let Some(asked) = self.asked.get_mut(&set) else {
+        let Some(query) = self.queries.get_mut(&set) else {
             return;
         };
-        if asked.base != base {
-            asked.base = base;
-            asked.from = 0;
-            asked.found = Difference::default();
+        if query.base != base {
+            query.base = base;
+            query.from = 0;
+            query.found = Difference::default();
         }
         // Spread the requesters over the members that have the set, and rotate on each retry.
-        let at = (self.me.0 as usize).wrapping_add(asked.tries as usize) % holders.len().max(1);
+        let at = (self.me.0 as usize).wrapping_add(query.tries as usize) % holders.len().max(1);
         let Some(&holder) = holders.get(at) else {
             return;
         };
         let backoff = Backoff::new(self.config.retry_timeout, self.config.max_retry_timeout);
-        asked.next = now + backoff.delay(asked.tries.min(8));
-        asked.tries += 1;
-        let from = asked.from;
+        query.next = now + backoff.delay(query.tries.min(8));
+        query.tries += 1;
+        let from = query.from;
         self.counters.questions += 1;
         let sums = self.own.bucket_sums().to_vec();
         self.out.push((holder, Replica::SetAsk { set, from, sums }));
@@ -481,10 +481,10 @@ impl Holdings {
         prefixes: &[u64],
     ) {
         let base = self.own.hash();
-        let Some(asked) = self.asked.get_mut(&set) else {
+        let Some(query) = self.queries.get_mut(&set) else {
             return;
         };
-        if asked.base != base || asked.from != from || last < from {
+        if query.base != base || query.from != from || last < from {
             return;
         }
         let theirs: BTreeSet<u64> = prefixes
@@ -498,29 +498,29 @@ impl Holdings {
             }
             let (low, high) = bucket_prefix_range(number);
             let ours = self.own.prefixes_in_range(low.max(from), high.min(last));
-            asked
+            query
                 .found
                 .lacks
                 .extend(ours.filter(|prefix| !theirs.contains(prefix)));
         }
         let own = &self.own;
         let extra = theirs.into_iter().filter(|&prefix| !own.contains(prefix));
-        asked.found.extra.extend(extra);
-        if asked.found.len() > SETS_PREFIXES {
-            asked.next = Time::NEVER;
-            asked.found = Difference::default();
+        query.found.extra.extend(extra);
+        if query.found.len() > SETS_PREFIXES {
+            query.next = Time::NEVER;
+            query.found = Difference::default();
             self.counters.given_up += 1;
             return;
         }
         if last < u64::MAX {
-            asked.from = last + 1;
-            asked.tries = 0;
-            asked.next = now + self.config.request_interval;
+            query.from = last + 1;
+            query.tries = 0;
+            query.next = now + self.config.request_interval;
             return;
         }
-        if let Some(asked) = self.asked.remove(&set) {
+        if let Some(query) = self.queries.remove(&set) {
             self.moved.insert(set);
-            self.known.insert(set, asked.found);
+            self.known.insert(set, query.found);
             self.counters.resolved += 1;
             self.enforce_prefix_limit();
         }
@@ -536,15 +536,15 @@ impl Holdings {
         let own = self.own.hash();
         for &hash in self.members.values() {
             let open = hash != 0 && hash != own && !self.known.contains_key(&hash);
-            if open && self.asked.len() < SETS_ASKED && !self.asked.contains_key(&hash) {
-                let asked = SetQuery {
+            if open && self.queries.len() < SETS_REQUESTED && !self.queries.contains_key(&hash) {
+                let query = SetQuery {
                     next: now + self.config.query_delay,
                     tries: 0,
                     from: 0,
                     base: own,
                     found: Difference::default(),
                 };
-                self.asked.insert(hash, asked);
+                self.queries.insert(hash, query);
             }
         }
     }

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     fn check_id(n: u16) -> CheckId {
-        CheckId::of_canonical(&n.to_le_bytes())
+        CheckId::from_canonical_bytes(&n.to_le_bytes())
     }
 
     proptest! {

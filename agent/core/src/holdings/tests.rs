@@ -6,7 +6,7 @@ const ME: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
 
 fn check_id(n: u32) -> CheckId {
-    CheckId::of_canonical(&n.to_le_bytes())
+    CheckId::from_canonical_bytes(&n.to_le_bytes())
 }
 
 fn check_ids(numbers: impl IntoIterator<Item = u32>) -> Vec<CheckId> {
@@ -107,7 +107,7 @@ fn own_previous_set_is_resolved_without_a_query() {
     // After the removed checks are added again, the peer is still known to have them.
     mine.update_own_checks(Time::ZERO, &check_ids(0..5), &[]);
     assert!(mine.may_have_check(PEER, check_id(2)));
-    assert_eq!(mine.asked.len(), 0, "no query is started");
+    assert_eq!(mine.queries.len(), 0, "no query is started");
 }
 
 #[test]

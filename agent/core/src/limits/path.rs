@@ -35,7 +35,7 @@ pub(crate) const PATH_WATCH_GAP: Duration = Duration::from_secs(1);
 pub(crate) const PATH_WALK_MAX: usize = 1_000;
 
 /// Time for which packet loss, or another member's response from a silent origin, is remembered.
-pub(crate) const PATH_FINDING_LASTS: Duration = Duration::from_secs(10);
+pub(crate) const PATH_FINDING_TTL: Duration = Duration::from_secs(10);
 
 /// Maximum number of a member's own checks whose scheduled probes serve as evidence about its path.
 pub(crate) const PATH_LISTENED: usize = 16;

@@ -32,14 +32,14 @@ pub struct NodeConfig {
     /// The addresses through which the node joins. Without any, it is alone until others join it.
     pub seeds: Vec<SocketAddr>,
     /// Whether more seed addresses will arrive in an `Input::Seeds`. Until then, a node without
-    /// seeds waits for `join_patience` before it probes alone.
+    /// seeds waits for `join_timeout` before it probes alone.
     pub awaits_seeds: bool,
     /// The node's weight in rendezvous hashing. A node with capacity 0 owns no checks.
     pub capacity: u16,
     /// The keys with which gossip frames are encrypted and authenticated.
     pub keys: Sealing,
     /// The time after which a node that could not join the POP starts probing alone.
-    pub join_patience: Duration,
+    pub join_timeout: Duration,
     /// The time without a newly discovered member after which a joined node starts probing.
     pub join_settle_time: Duration,
     /// The maximum size of a datagram that the node sends, in bytes.
@@ -116,7 +116,7 @@ impl NodeConfig {
             awaits_seeds: false,
             capacity: 100,
             keys: Sealing::Insecure,
-            join_patience: Duration::from_secs(3),
+            join_timeout: Duration::from_secs(3),
             join_settle_time: Duration::from_millis(400),
             datagram_bytes: DATAGRAM_BYTES,
             rng_seed: [0; 32],

@@ -21,7 +21,7 @@ use super::transport::Datagram;
 use crate::budget::Class;
 use crate::mutations::{Mutation, Mutations};
 use crate::overrides::{
-    DecisionError, DecisionRequest, Op, Override, Overrides, member_key, member_name_from_key,
+    Op, Override, OverrideError, OverrideRequest, Overrides, member_key, member_name_from_key,
 };
 use crate::swim::Membership;
 
@@ -80,24 +80,24 @@ impl Evictions {
     /// a live member.
     pub(super) fn validate_request(
         &self,
-        request: &DecisionRequest,
+        request: &OverrideRequest,
         swim: &Membership,
-    ) -> Result<(), DecisionError> {
+    ) -> Result<(), OverrideError> {
         if self.own.is_some() {
-            return Err(DecisionError::Evicted);
+            return Err(OverrideError::Evicted);
         }
         for name in request
             .names
             .iter()
             .filter_map(|key| member_name_from_key(key))
         {
-            let node = NodeId::of_name(name);
+            let node = NodeId::from_name(name);
             let is_me = node == swim.actor().node;
             if request.op == Op::Evict && is_me {
-                return Err(DecisionError::Itself(name.to_owned()));
+                return Err(OverrideError::OwnName(name.to_owned()));
             }
             if request.op == Op::Forget && (is_me || swim.living_ids().contains(&node)) {
-                return Err(DecisionError::Lives(name.to_owned()));
+                return Err(OverrideError::MemberAlive(name.to_owned()));
             }
         }
         Ok(())
@@ -112,20 +112,20 @@ impl Evictions {
         swim: &Membership,
     ) -> Vec<BlockChange> {
         let (me, mut changes) = (swim.actor(), Vec::new());
-        for (key, decision, is_active) in overrides.take_member_changes() {
-            let Some(node) = member_name_from_key(&key).map(NodeId::of_name) else {
+        for (key, record, is_active) in overrides.take_member_changes() {
+            let Some(node) = member_name_from_key(&key).map(NodeId::from_name) else {
                 continue;
             };
             // Ignore a `forget` that arrives late, because the name may be in use again.
             let passed = overrides
                 .clock()
                 .now_or_local_ms(now)
-                .saturating_sub(decision.at_ms);
+                .saturating_sub(record.at_ms);
             let left = FORGET_BLOCK_DURATION.saturating_sub(Duration::from_millis(passed));
-            let forgets = decision.op == Op::Forget && !left.is_zero();
-            let evicts = decision.op == Op::Evict && is_active;
+            let forgets = record.op == Op::Forget && !left.is_zero();
+            let evicts = record.op == Op::Evict && is_active;
             if node == me.node {
-                self.own = evicts.then_some(decision);
+                self.own = evicts.then_some(record);
             } else if !evicts && !forgets {
                 changes.extend(
                     self.blocked
@@ -136,7 +136,7 @@ impl Evictions {
                 let addr = swim.member(node).map(|member| member.addr);
                 let bar = BlockedMember {
                     key,
-                    decision,
+                    record,
                     until: forgets.then(|| now + left),
                     addr: addr.or(self.blocked.get(&node).and_then(|bar| bar.addr)),
                     next_notice: now,
@@ -192,7 +192,7 @@ impl Evictions {
             from: me,
             to,
             class: Class::Opinion,
-            body: Body::Overrides(overrides.build_member_notice(&bar.key, &bar.decision)?),
+            body: Body::Overrides(overrides.build_member_notice(&bar.key, &bar.record)?),
             rumors: Vec::new(),
         };
         Some((notice, bar.addr == Some(to)))
@@ -203,26 +203,23 @@ impl Evictions {
 /// overrides from a sender that it does not know as a live member, because an evicted node no
 /// longer sees any live peers.
 pub(super) fn extract_own_evictions(name: &str, body: &ArchivedOverridesBody) -> Vec<WireOverride> {
-    let ArchivedOverridesBody::Decisions { decisions, .. } = body else {
+    let ArchivedOverridesBody::Records { records, .. } = body else {
         return Vec::new();
     };
     let key = member_key(name).to_string();
-    let mut decisions =
-        rkyv::deserialize::<Vec<WireOverride>, Failure>(decisions).unwrap_or_default();
-    decisions.retain(|wire_decision| {
-        wire_decision.op == Op::Evict && wire_decision.names.contains(&key)
-    });
-    for wire_decision in &mut decisions {
-        wire_decision.names = vec![key.clone()];
+    let mut records = rkyv::deserialize::<Vec<WireOverride>, Failure>(records).unwrap_or_default();
+    records.retain(|wire_record| wire_record.op == Op::Evict && wire_record.names.contains(&key));
+    for wire_record in &mut records {
+        wire_record.names = vec![key.clone()];
     }
-    decisions
+    records
 }
 
 /// A member that an operator has evicted, or that is blocked temporarily while the POP forgets it.
 #[derive(Clone, Debug)]
 pub struct BlockedMember {
     pub(super) key: Arc<str>,
-    pub(super) decision: Arc<Override>,
+    pub(super) record: Arc<Override>,
     /// The time at which a block caused by `forget` ends. `None` for an eviction.
     pub(super) until: Option<Time>,
     /// The member's gossip address at the time of its removal.

@@ -25,9 +25,7 @@ use watchfire_wire::message::replica::{
     ArchivedReplica, FailureShare, Hold, Opinion, ProbeRequest, ProbeSummary,
 };
 use watchfire_wire::message::swim::Profile;
-use watchfire_wire::message::traffic::{
-    CheckReport, KnownBackground, RateSum, Traffic, TrafficPacket,
-};
+use watchfire_wire::message::traffic::{CheckReport, KnownBackground, Traffic, TrafficPacket};
 use watchfire_wire::message::{
     ArchivedBody, ArchivedPacket, Body, PROTOCOL_MAX, PROTOCOL_MIN, Packet, PacketType,
 };
@@ -54,7 +52,7 @@ use crate::limits;
 use crate::limits::{TRANSFER_OVERLOAD_FACTOR, TRANSFER_TIMEOUT};
 use crate::mutations::{Mutation, Mutations};
 use crate::overrides::{
-    Decided, DecisionError, DecisionRequest, Overrides, PersistedOverrides, Wall,
+    AcceptedOverride, OverrideError, OverrideRequest, Overrides, PersistedOverrides, Wall,
 };
 use crate::ownership::{
     Candidacy, Clearance, Ctx, Failures, Load, Ownership, OwnershipCounters, PathState, Stretch,
@@ -195,7 +193,7 @@ impl Node {
         let mut rng = Rng::from_seed(config.rng_seed);
         let wall_ms = config.wall_at_zero_ms.saturating_add(now.as_millis());
         let me = Actor {
-            node: NodeId::of_name(&config.name),
+            node: NodeId::from_name(&config.name),
             epoch: initial_epoch(wall_ms, config.persisted_epoch),
             boot: config.boot,
         };
@@ -207,12 +205,12 @@ impl Node {
             at_zero_ms: config.wall_at_zero_ms,
             synchronised: config.wall_synchronised,
         };
-        let mut kept = core::mem::take(&mut config.overrides);
+        let mut persisted = core::mem::take(&mut config.overrides);
         if config.mutations.is_enabled(Mutation::OverrideLostAtRestart) {
-            kept = PersistedOverrides::default();
+            persisted = PersistedOverrides::default();
         }
         let overrides = Overrides::new(
-            &kept,
+            &persisted,
             wall,
             config.datagram_bytes,
             config.mutations,
@@ -244,7 +242,7 @@ impl Node {
             },
             prober_healthy: true,
             draining: false,
-            phase: Phase::Joining(Startup::new(now, config.join_patience)),
+            phase: Phase::Joining(Startup::new(now, config.join_timeout)),
             collector: Collector::new(config.retention.clone(), now),
             own_seq: 0,
             load: LoadMeter::default(),
@@ -352,8 +350,8 @@ impl Node {
     pub fn apply_override(
         &mut self,
         now: Time,
-        request: DecisionRequest,
-    ) -> Result<Decided, DecisionError> {
+        request: OverrideRequest,
+    ) -> Result<AcceptedOverride, OverrideError> {
         self.refresh_component_inputs(now);
         self.evictions.validate_request(&request, &self.swim)?;
         let me = self.own.actor;
@@ -714,7 +712,7 @@ impl Node {
                 self.with_ownership(now, |ownership, ctx| ownership.on_stall(ctx, late));
             }
         } else if let Phase::Joining(joining) = &mut self.phase
-            && late >= self.config.join_patience / 3
+            && late >= self.config.join_timeout / 3
         {
             joining.record_scheduling_delay(now, late);
         }
@@ -787,9 +785,9 @@ impl Node {
             let healthy = self.ownership.is_fit_to_probe(now, self.prober_healthy);
             let braked = self.ownership.brake().engaged_families();
             let checks = self.ownership.holdings_mut().advertised_hash(now);
-            let said = &self.own.profile;
-            let same = healthy == said.prober_healthy && braked == said.braked;
-            if !same || checks != said.checks {
+            let advertised = &self.own.profile;
+            let same = healthy == advertised.prober_healthy && braked == advertised.braked;
+            if !same || checks != advertised.checks {
                 self.publish_own_profile(now);
             }
             let own = self.own.actor;
@@ -844,25 +842,24 @@ impl Node {
     fn advance_phase(&mut self, now: Time) {
         match self.phase {
             Phase::Joining(mut joining) => {
-                joining.start_timeout_on_first_input(now, self.config.join_patience);
+                joining.start_timeout_on_first_input(now, self.config.join_timeout);
                 let is_synced = self.is_admitted_and_synced();
                 if self.swim.is_admitted() && !is_synced && joining.next_sync <= now {
                     self.sync_with_random_peer(now);
                     joining.next_sync = now + self.config.swim.period;
                 }
-                let join_patience = self.config.join_patience;
+                let join_timeout = self.config.join_timeout;
                 let known = StartupFacts {
                     is_synced,
                     answer_expected: self.ownership.stalled_members().is_empty()
                         && (self.swim).had_peer_contact_within(
                             now,
-                            join_patience * limits::JOIN_PATIENCE_TIMES,
+                            join_timeout * limits::JOIN_TIMEOUT_FACTOR,
                         ),
                 };
                 let (quiet_period, extension) =
                     (self.config.join_settle_time, self.config.swim.period);
-                if joining.should_start_probing(now, known, quiet_period, join_patience, extension)
-                {
+                if joining.should_start_probing(now, known, quiet_period, join_timeout, extension) {
                     self.phase = Phase::Ready;
                     self.with_ownership(now, Ownership::set_ready);
                 } else {
@@ -1044,8 +1041,8 @@ impl Node {
                 self.out.push_back(Action::BulkClose { conn }.into())
             }
             ReplicaOutput::EpochNeeded(epoch) => self.switch_to_higher_epoch(now, epoch),
-            ReplicaOutput::Implausible(actor, what) => {
-                let event = Event::Implausible(actor, what);
+            ReplicaOutput::Implausible(actor, violation) => {
+                let event = Event::Implausible(actor, violation);
                 self.out.push_back(Output::Event(event));
             }
             ReplicaOutput::Repaired(actor) => {
@@ -1785,8 +1782,8 @@ impl Node {
 
     /// Returns whether no recent test has found a fault in the path, for IPv4 and for IPv6.
     #[must_use]
-    pub fn sound_paths(&self, now: Time) -> [bool; 2] {
-        self.ownership.sound_paths(now)
+    pub fn healthy_paths(&self, now: Time) -> [bool; 2] {
+        self.ownership.healthy_paths(now)
     }
 }
 

@@ -72,14 +72,18 @@ impl MessageSender<'_> {
         }
         let spare = self.transport.remaining_budget(self.now);
         let missing = 10_u32.saturating_sub(spare.fill_tenths());
-        pace.open_at = self.now + limits::QUESTION_GAP * (1 + 2 * missing);
+        pace.open_at = self.now + limits::VOTE_REQUEST_GAP * (1 + 2 * missing);
         if !spare.allows(Class::Opinion) {
             return;
         }
         let most = limits::questions_per_datagram(self.transport.datagram_bytes);
-        for (asker, opinions) in ownership.take_vote_replies() {
+        for (requester, opinions) in ownership.take_vote_replies() {
             for opinions in opinions.chunks(most).map(<[_]>::to_vec) {
-                self.send_to_live_member(asker.node, Class::Opinion, Replica::Opinion { opinions });
+                self.send_to_live_member(
+                    requester.node,
+                    Class::Opinion,
+                    Replica::Opinion { opinions },
+                );
             }
         }
         if self.now < pace.requests_at {
@@ -103,9 +107,9 @@ impl MessageSender<'_> {
     /// Sends the queued requests and replies of POP-wide queries, and outputs the results of
     /// finished queries.
     pub(super) fn flush_pop_queries(&mut self, queries: &mut PopQueries) {
-        for (asker, query, check, summary) in queries.take_pending_replies() {
+        for (requester, query, check, summary) in queries.take_pending_replies() {
             self.send_to_live_member(
-                asker.node,
+                requester.node,
                 Class::Opinion,
                 Replica::QueryResponse {
                     query,
@@ -117,14 +121,9 @@ impl MessageSender<'_> {
         if let Some((node, question)) = queries.take_due_request(self.now) {
             self.send_to_live_member(node, Class::Opinion, Replica::Query { question });
         }
-        for (query, said) in queries.take_finished(self.now) {
-            self.out.push_back(
-                Action::Queried {
-                    query,
-                    results: said,
-                }
-                .into(),
-            );
+        for (query, results) in queries.take_finished(self.now) {
+            self.out
+                .push_back(Action::Queried { query, results }.into());
         }
     }
 

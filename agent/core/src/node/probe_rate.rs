@@ -7,10 +7,8 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::traffic::{RateSum, Traffic};
-use watchfire_wire::{NodeId, Time};
-
-use super::Node;
+use watchfire_wire::Time;
+use watchfire_wire::message::traffic::RateSum;
 
 /// The time over which a member measures its rate. It contributes after half of that time.
 const WINDOW: Duration = Duration::from_secs(60);

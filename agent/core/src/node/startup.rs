@@ -13,8 +13,9 @@ use core::time::Duration;
 
 use watchfire_wire::Time;
 
-use super::{Node, Phase};
-use crate::limits::{JOIN_CALM_TIMES, JOIN_PATIENCE_TIMES, JOIN_SETUP_MAX, JOIN_SETUP_TIMES, LATE};
+use crate::limits::{
+    JOIN_SETTLE_FACTOR, JOIN_SETUP_MAX, JOIN_SETUP_TIMES, JOIN_TIMEOUT_FACTOR, LATE,
+};
 
 /// The time after startup within which a node's first timer is due. A stall that began within this
 /// time is attributed to loading the initial checks.
@@ -51,12 +52,12 @@ pub(super) struct StartupFacts {
 }
 
 impl Startup {
-    pub(super) fn new(now: Time, join_patience: Duration) -> Self {
+    pub(super) fn new(now: Time, join_timeout: Duration) -> Self {
         Self {
             started: now,
             last_join_at: now,
             next_sync: now,
-            begin_at: now + join_patience,
+            begin_at: now + join_timeout,
             has_handled_input: false,
             was_late: false,
             setup: Duration::ZERO,
@@ -65,13 +66,13 @@ impl Startup {
 
     /// Restarts the join timeout on the first call, and has no effect afterwards. On a busy
     /// machine, the node may send its first join request only seconds after it was created.
-    pub(super) fn start_timeout_on_first_input(&mut self, now: Time, join_patience: Duration) {
+    pub(super) fn start_timeout_on_first_input(&mut self, now: Time, join_timeout: Duration) {
         if !self.has_handled_input {
             *self = Self {
                 has_handled_input: true,
                 was_late: self.was_late,
                 setup: self.setup,
-                ..Self::new(now, join_patience)
+                ..Self::new(now, join_timeout)
             };
         }
     }
@@ -93,14 +94,14 @@ impl Startup {
     }
 
     /// Returns whether the node should begin to probe, because it is synchronized and no member has
-    /// appeared for `quiet_period`, or because the timeout `join_patience` has passed. If the node
+    /// appeared for `quiet_period`, or because the timeout `join_timeout` has passed. If the node
     /// is behind schedule or expects a reply, extends the timeout by `extension`, up to a limit.
     pub(super) fn should_start_probing(
         &mut self,
         now: Time,
         known: StartupFacts,
         quiet_period: Duration,
-        join_patience: Duration,
+        join_timeout: Duration,
         extension: Duration,
     ) -> bool {
         if known.is_synced
@@ -113,7 +114,7 @@ impl Startup {
             return false;
         }
         let last =
-            self.started + join_patience * JOIN_PATIENCE_TIMES + self.setup * JOIN_SETUP_TIMES;
+            self.started + join_timeout * JOIN_TIMEOUT_FACTOR + self.setup * JOIN_SETUP_TIMES;
         let waits = self.was_late || known.answer_expected && !known.is_synced;
         if !waits || now >= last {
             return true;
@@ -143,7 +144,7 @@ impl Startup {
         if self.was_late {
             // A deadline cannot represent a fraction of a microsecond.
             let half = Duration::from_micros(self.setup.as_micros() as u64 / 2);
-            half.clamp(usual * JOIN_CALM_TIMES, usual * JOIN_CALM_TIMES * 3)
+            half.clamp(usual * JOIN_SETTLE_FACTOR, usual * JOIN_SETTLE_FACTOR * 3)
         } else {
             usual
         }
@@ -257,7 +258,7 @@ mod tests {
             should_start_probing(&mut joining, 3_200, false, false),
             "no reply is expected any more"
         );
-        let last = 3_000 * u64::from(JOIN_PATIENCE_TIMES);
+        let last = 3_000 * u64::from(JOIN_TIMEOUT_FACTOR);
         assert!(!should_start_probing(&mut joining, last - 1, false, true));
         assert_eq!(
             joining.next_deadline(false, false, QUIET_PERIOD),

@@ -119,8 +119,8 @@ impl SealedTransport {
         packet: &BatchPacket,
         out: &mut VecDeque<Output>,
     ) {
-        if !self.remaining_budget(now).allows(Class::News) {
-            return self.budget.record_withheld(Class::News);
+        if !self.remaining_budget(now).allows(Class::Update) {
+            return self.budget.record_withheld(Class::Update);
         }
         self.send(now, to, packet, out);
     }

@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::decision::{DecisionId, Override};
 use crate::limits::{OVERRIDE_BUCKETS, OVERRIDES};
 use crate::mutations::{Mutation, Mutations};
+use crate::override_record::{Override, OverrideId};
 
 /// A last-writer-wins map that stores the latest override for each target name.
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub struct Map {
     entries: BTreeMap<Arc<str>, Latest>,
     /// The order in which a full map deletes entries: inactive before active, and then oldest
     /// first.
-    order: BTreeSet<(bool, DecisionId, Arc<str>)>,
+    order: BTreeSet<(bool, OverrideId, Arc<str>)>,
     /// The expiry time and target of each active override that expires, earliest first.
     expiries: BTreeSet<(u64, Arc<str>)>,
     sums: [u64; OVERRIDE_BUCKETS],
@@ -36,7 +36,7 @@ pub struct Map {
 
 #[derive(Clone, Debug)]
 struct Latest {
-    decision: Arc<Override>,
+    record: Arc<Override>,
     is_active: bool,
 }
 
@@ -68,21 +68,21 @@ impl Map {
         }
     }
 
-    /// Stores `decision` for the target `name`, if it is newer than the stored override. `pop_ms`
+    /// Stores `record` for the target `name`, if it is newer than the stored override. `pop_ms`
     /// is the current POP time, if known, and determines whether the override has already expired.
     pub(crate) fn merge_override(
         &mut self,
         name: &Arc<str>,
-        decision: &Arc<Override>,
+        record: &Arc<Override>,
         pop_ms: Option<u64>,
     ) -> MergeResult {
-        self.observe_counter(decision.id.counter);
+        self.observe_counter(record.id.counter);
         if let Some(held) = self.entries.get(name)
-            && !self.supersedes(decision, &held.decision)
+            && !self.supersedes(record, &held.record)
         {
             return MergeResult::Known;
         }
-        let is_active = !decision.is_inactive(pop_ms);
+        let is_active = !record.is_inactive(pop_ms);
         let was_held = self.entries.contains_key(name);
         self.remove(name);
         if !is_active && self.mutations.is_enabled(Mutation::OverrideResurrected) {
@@ -92,7 +92,7 @@ impl Map {
                 MergeResult::Known
             };
         }
-        self.insert(name, decision, is_active);
+        self.insert(name, record, is_active);
         if self.entries.len() <= self.limit {
             return MergeResult::Taken(None);
         }
@@ -129,13 +129,13 @@ impl Map {
                 continue;
             };
             entry.is_active = false;
-            let decision = Arc::clone(&entry.decision);
-            self.order.remove(&(true, decision.id, Arc::clone(&name)));
-            self.order.insert((false, decision.id, Arc::clone(&name)));
+            let record = Arc::clone(&entry.record);
+            self.order.remove(&(true, record.id, Arc::clone(&name)));
+            self.order.insert((false, record.id, Arc::clone(&name)));
             if self.mutations.is_enabled(Mutation::OverrideResurrected) {
                 self.remove(&name);
             }
-            ended.push((name, decision));
+            ended.push((name, record));
         }
         ended
     }
@@ -150,21 +150,21 @@ impl Map {
     #[must_use]
     pub(crate) fn active_override(&self, name: &str) -> Option<&Arc<Override>> {
         let entry = self.entries.get(name)?;
-        entry.is_active.then_some(&entry.decision)
+        entry.is_active.then_some(&entry.record)
     }
 
     /// Returns the latest override for the target `name`, and whether it is still active.
     #[must_use]
     pub(crate) fn latest_override(&self, name: &str) -> Option<(&Arc<Override>, bool)> {
         let entry = self.entries.get(name)?;
-        Some((&entry.decision, entry.is_active))
+        Some((&entry.record, entry.is_active))
     }
 
     /// Iterates over each target name, its latest override and whether that override is active.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Override>, bool)> {
         self.entries
             .iter()
-            .map(|(name, entry)| (name, &entry.decision, entry.is_active))
+            .map(|(name, entry)| (name, &entry.record, entry.is_active))
     }
 
     /// Returns a hash of all entries, or 0 if the map is empty.
@@ -216,37 +216,36 @@ impl Map {
         new > held
     }
 
-    fn insert(&mut self, name: &Arc<str>, decision: &Arc<Override>, is_active: bool) {
-        self.order
-            .insert((is_active, decision.id, Arc::clone(name)));
-        if let Some(until) = decision.until_ms.filter(|_| is_active) {
+    fn insert(&mut self, name: &Arc<str>, record: &Arc<Override>, is_active: bool) {
+        self.order.insert((is_active, record.id, Arc::clone(name)));
+        if let Some(until) = record.until_ms.filter(|_| is_active) {
             self.expiries.insert((until, Arc::clone(name)));
         }
         let entry = Latest {
-            decision: Arc::clone(decision),
+            record: Arc::clone(record),
             is_active,
         };
         self.entries.insert(Arc::clone(name), entry);
-        self.update_digest(name, decision, u64::wrapping_add);
+        self.update_digest(name, record, u64::wrapping_add);
     }
 
     fn remove(&mut self, name: &Arc<str>) {
         let Some(entry) = self.entries.remove(name) else {
             return;
         };
-        let id = entry.decision.id;
+        let id = entry.record.id;
         self.order.remove(&(entry.is_active, id, Arc::clone(name)));
-        if let Some(until) = entry.decision.until_ms {
+        if let Some(until) = entry.record.until_ms {
             self.expiries.remove(&(until, Arc::clone(name)));
         }
-        self.update_digest(name, &entry.decision, u64::wrapping_sub);
+        self.update_digest(name, &entry.record, u64::wrapping_sub);
     }
 
     /// Combines the hash of one entry with its bucket's hash by `combine` (addition or
     /// subtraction), and recomputes the digest.
-    fn update_digest(&mut self, name: &str, decision: &Override, combine: fn(u64, u64) -> u64) {
+    fn update_digest(&mut self, name: &str, record: &Override, combine: fn(u64, u64) -> u64) {
         let sum = &mut self.sums[Self::bucket_index(name)];
-        *sum = combine(*sum, hash_entry(name, decision));
+        *sum = combine(*sum, hash_entry(name, record));
         self.digest = if self.entries.is_empty() {
             0
         } else {
@@ -259,23 +258,23 @@ impl Map {
     }
 }
 
-/// Hashes the target `name` together with all fields of `decision`.
-fn hash_entry(name: &str, decision: &Override) -> u64 {
+/// Hashes the target `name` together with all fields of `record`.
+fn hash_entry(name: &str, record: &Override) -> u64 {
     let mut hasher = Xxh3::new();
     for number in [
-        decision.id.counter,
-        decision.id.by.node.0,
-        decision.id.by.epoch,
-        decision.id.by.boot,
-        decision.op as u64,
-        decision.at_ms,
-        decision.until_ms.unwrap_or(0),
-        decision.who.len() as u64,
-        decision.why.len() as u64,
+        record.id.counter,
+        record.id.by.node.0,
+        record.id.by.epoch,
+        record.id.by.boot,
+        record.op as u64,
+        record.at_ms,
+        record.until_ms.unwrap_or(0),
+        record.author.len() as u64,
+        record.reason.len() as u64,
     ] {
         hasher.update(&number.to_le_bytes());
     }
-    for text in [&decision.who, &decision.why] {
+    for text in [&record.author, &record.reason] {
         hasher.update(text.as_bytes());
     }
     hasher.update(name.as_bytes());
@@ -290,9 +289,9 @@ mod tests {
 
     use super::*;
 
-    fn test_decision(counter: u64, node: u64, op: Op, until_ms: Option<u64>) -> Arc<Override> {
+    fn test_record(counter: u64, node: u64, op: Op, until_ms: Option<u64>) -> Arc<Override> {
         Arc::new(Override {
-            id: DecisionId {
+            id: OverrideId {
                 counter,
                 by: Actor {
                     node: NodeId(node),
@@ -303,8 +302,8 @@ mod tests {
             op,
             at_ms: 1,
             until_ms,
-            who: "someone".into(),
-            why: "".into(),
+            author: "someone".into(),
+            reason: "".into(),
         })
     }
 
@@ -316,7 +315,7 @@ mod tests {
 
     fn stored_entries(map: &Map) -> Vec<(Arc<str>, Arc<Override>)> {
         map.iter()
-            .map(|(name, decision, _)| (Arc::clone(name), Arc::clone(decision)))
+            .map(|(name, record, _)| (Arc::clone(name), Arc::clone(record)))
             .collect()
     }
 
@@ -332,12 +331,9 @@ mod tests {
         ] {
             let mut map = map_with_limit(4);
             let name: Arc<str> = "shop".into();
-            map.merge_override(&name, &test_decision(held.0, held.1, Op::Down, None), None);
-            let joined = map.merge_override(
-                &name,
-                &test_decision(comes.0, comes.1, Op::Down, None),
-                None,
-            );
+            map.merge_override(&name, &test_record(held.0, held.1, Op::Down, None), None);
+            let joined =
+                map.merge_override(&name, &test_record(comes.0, comes.1, Op::Down, None), None);
             assert_eq!(
                 joined == MergeResult::Taken(None),
                 taken,
@@ -350,7 +346,7 @@ mod tests {
     fn tombstone_prevents_an_older_override_from_returning() {
         let mut map = map_with_limit(4);
         let name: Arc<str> = "shop".into();
-        let down = test_decision(1, 1, Op::Down, Some(100));
+        let down = test_record(1, 1, Op::Down, Some(100));
         map.merge_override(&name, &down, Some(50));
         assert_eq!(
             (map.next_expiry_ms(), map.expire_overrides(99)),
@@ -369,7 +365,7 @@ mod tests {
             map.merge_override(&name, &down, Some(100)),
             MergeResult::Known
         );
-        map.merge_override(&name, &test_decision(2, 1, Op::Auto, None), Some(101));
+        map.merge_override(&name, &test_record(2, 1, Op::Auto, None), Some(101));
         assert_eq!((map.len(), map.active_override("shop")), (1, None));
         assert_eq!(map.merge_override(&name, &down, None), MergeResult::Known);
     }
@@ -377,7 +373,7 @@ mod tests {
     #[test]
     fn overrides_do_not_expire_while_pop_time_is_unknown() {
         let mut map = map_with_limit(4);
-        map.merge_override(&"a".into(), &test_decision(1, 1, Op::Up, Some(1)), None);
+        map.merge_override(&"a".into(), &test_record(1, 1, Op::Up, Some(1)), None);
         assert!(map.active_override("a").is_some());
         assert_eq!(map.expire_overrides(2).len(), 1);
     }
@@ -386,21 +382,21 @@ mod tests {
     fn full_map_deletes_the_oldest_tombstone_and_keeps_active_overrides() {
         let mut map = map_with_limit(2);
         let names: Vec<Arc<str>> = ["a", "b", "c"].map(Into::into).into();
-        map.merge_override(&names[0], &test_decision(1, 1, Op::Auto, None), None);
-        map.merge_override(&names[1], &test_decision(2, 1, Op::Down, None), None);
+        map.merge_override(&names[0], &test_record(1, 1, Op::Auto, None), None);
+        map.merge_override(&names[1], &test_record(2, 1, Op::Down, None), None);
         assert!(map.has_room_for([&names[2]].into_iter()));
-        let joined = map.merge_override(&names[2], &test_decision(3, 1, Op::Down, None), None);
+        let joined = map.merge_override(&names[2], &test_record(3, 1, Op::Down, None), None);
         assert_eq!(joined, MergeResult::Taken(Some(Arc::clone(&names[0]))));
         assert!(!map.has_room_for([&"d".into()].into_iter()));
-        let joined = map.merge_override(&names[0], &test_decision(4, 1, Op::Auto, None), None);
+        let joined = map.merge_override(&names[0], &test_record(4, 1, Op::Auto, None), None);
         assert_eq!(joined, MergeResult::Full);
         assert_eq!(map.max_counter(), 4);
     }
 
-    fn any_decision() -> impl Strategy<Value = (u8, Arc<Override>)> {
+    fn any_record() -> impl Strategy<Value = (u8, Arc<Override>)> {
         let op = prop::sample::select(vec![Op::Auto, Op::Up, Op::Down, Op::Drain]);
         (0_u8..6, 1_u64..9, 1_u64..4, op)
-            .prop_map(|(name, counter, node, op)| (name, test_decision(counter, node, op, None)))
+            .prop_map(|(name, counter, node, op)| (name, test_record(counter, node, op, None)))
     }
 
     proptest! {
@@ -408,26 +404,26 @@ mod tests {
         /// same digest.
         #[test]
         fn merging_is_commutative_and_idempotent(
-            mut all in prop::collection::vec(any_decision(), 0..40),
+            mut all in prop::collection::vec(any_record(), 0..40),
             seed in any::<u64>(),
         ) {
             let mut first = map_with_limit(6);
             let mut second = map_with_limit(6);
             // For each name, an ID must identify exactly one override.
             let mut known = BTreeMap::new();
-            for (name, decision) in &mut all {
-                *decision = Arc::clone(known.entry((*name, decision.id)).or_insert_with(|| Arc::clone(decision)));
+            for (name, record) in &mut all {
+                *record = Arc::clone(known.entry((*name, record.id)).or_insert_with(|| Arc::clone(record)));
             }
             let name = |name: u8| Arc::from(format!("origin-{name}"));
-            for (of, decision) in &all {
-                first.merge_override(&name(*of), decision, None);
+            for (of, record) in &all {
+                first.merge_override(&name(*of), record, None);
             }
             let mut mixed = all.clone();
-            mixed.sort_by_key(|(of, decision)| {
-                xxh3_64(&[seed.to_le_bytes(), decision.id.counter.to_le_bytes(), [*of; 8]].concat())
+            mixed.sort_by_key(|(of, record)| {
+                xxh3_64(&[seed.to_le_bytes(), record.id.counter.to_le_bytes(), [*of; 8]].concat())
             });
-            for (of, decision) in mixed.iter().chain(&all) {
-                second.merge_override(&name(*of), decision, None);
+            for (of, record) in mixed.iter().chain(&all) {
+                second.merge_override(&name(*of), record, None);
             }
             prop_assert_eq!(stored_entries(&first), stored_entries(&second));
             prop_assert_eq!(first.digest(), second.digest());
@@ -436,16 +432,16 @@ mod tests {
 
         /// A full map never deletes an active override in favor of an ended one.
         #[test]
-        fn map_stays_within_its_size_limit(all in prop::collection::vec(any_decision(), 0..40)) {
+        fn map_stays_within_its_size_limit(all in prop::collection::vec(any_record(), 0..40)) {
             let mut map = map_with_limit(3);
-            for (of, decision) in &all {
+            for (of, record) in &all {
                 let name = Arc::from(format!("origin-{of}"));
                 let is_active = |map: &Map| map.iter().filter(|(_, _, on)| *on).count();
                 let before = is_active(&map);
                 let was_on = map.active_override(&name).is_some();
-                map.merge_override(&name, decision, None);
+                map.merge_override(&name, record, None);
                 prop_assert!(map.len() <= 3);
-                let expiries = was_on && decision.op == Op::Auto;
+                let expiries = was_on && record.op == Op::Auto;
                 prop_assert!(is_active(&map) + usize::from(expiries) >= before);
             }
         }

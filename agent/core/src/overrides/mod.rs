@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::limits::{WHO_BYTES, WHY_BYTES};
+use watchfire_wire::limits::{AUTHOR_BYTES, REASON_BYTES};
 use watchfire_wire::message::overrides::{
     ArchivedOverridesBody, Override as WireOverride, OverridesBody as Body,
 };
@@ -29,16 +29,16 @@ pub(crate) use self::map::MergeResult;
 pub(crate) use self::push::OutgoingMessage;
 use self::repair::Repair;
 use crate::budget::Class;
-pub use crate::decision::{
-    Decided, DecisionError, DecisionId, DecisionRequest, Op, Override, POP, PersistedOverrides,
-    member_key, member_name_from_key,
-};
 use crate::io::{Action, Event, Output};
 use crate::limits::{
-    COUNTER_AHEAD_MS, EARLY_DECISIONS, HOPS, NAMES_PER_DECISION, OVERRIDE_BUCKETS,
-    OVERRIDE_DATAGRAMS, OVERRIDE_LONGEST,
+    COUNTER_AHEAD_MS, EARLY_OVERRIDES, HOPS, NAMES_PER_OVERRIDE, OVERRIDE_BUCKETS,
+    OVERRIDE_DATAGRAMS, OVERRIDE_DURATION_MAX,
 };
 use crate::mutations::Mutations;
+pub use crate::override_record::{
+    AcceptedOverride, Op, Override, OverrideError, OverrideId, OverrideRequest, POP,
+    PersistedOverrides, member_key, member_name_from_key,
+};
 pub use crate::pop_clock::{MIN_CLOCKS, PopClock, Wall};
 use crate::replica::output::Peer;
 use crate::rng::Rng;
@@ -68,7 +68,7 @@ crate::counters::counters! {
 /// once POP time is known.
 #[derive(Clone, Debug)]
 struct EarlyOverride {
-    decision: Arc<Override>,
+    record: Arc<Override>,
     names: Vec<Arc<str>>,
     given: Time,
 }
@@ -79,7 +79,7 @@ struct EarlyOverride {
 pub struct Overrides {
     map: Map,
     clock: PopClock,
-    pushes: push::DecisionPushes,
+    pushes: push::OverridePushes,
     peers: Vec<Peer>,
     datagram_bytes: usize,
     repair: Repair,
@@ -101,11 +101,11 @@ pub struct Overrides {
 }
 
 impl Overrides {
-    /// Creates the state of a node that starts at `now`, from the persisted overrides `kept` and
+    /// Creates the state of a node that starts at `now`, from the persisted overrides `persisted` and
     /// the node's `own` wall clock.
     #[must_use]
     pub(crate) fn new(
-        kept: &PersistedOverrides,
+        persisted: &PersistedOverrides,
         own: Wall,
         datagram_bytes: usize,
         mutations: Mutations,
@@ -113,15 +113,15 @@ impl Overrides {
         rng: Rng,
     ) -> Self {
         let mut map = Map::new(mutations);
-        map.observe_counter(kept.counter);
-        for (decision, names) in &kept.decisions {
-            for name in names.iter().filter(|name| decision.is_valid_target(name)) {
-                map.merge_override(name, decision, None);
+        map.observe_counter(persisted.counter);
+        for (record, names) in &persisted.records {
+            for name in names.iter().filter(|name| record.is_valid_target(name)) {
+                map.merge_override(name, record, None);
             }
         }
         Self {
             clock: PopClock::new(own, now),
-            pushes: push::DecisionPushes::default(),
+            pushes: push::OverridePushes::default(),
             peers: Vec::new(),
             datagram_bytes,
             repair: Repair::new(now),
@@ -175,17 +175,17 @@ impl Overrides {
     /// Returns a snapshot of the overrides for writing to disk.
     #[must_use]
     pub(crate) fn snapshot_for_disk(&self) -> PersistedOverrides {
-        let mut by_decision: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
-        for (name, decision, _) in self.map.iter() {
-            let names = by_decision.entry(decision).or_default();
+        let mut by_record: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
+        for (name, record, _) in self.map.iter() {
+            let names = by_record.entry(record).or_default();
             names.push(Arc::clone(name));
         }
         PersistedOverrides {
             version: self.version,
             counter: self.map.max_counter(),
-            decisions: by_decision
+            records: by_record
                 .into_iter()
-                .map(|(decision, names)| (Arc::clone(decision), names))
+                .map(|(record, names)| (Arc::clone(record), names))
                 .collect(),
         }
     }
@@ -195,23 +195,23 @@ impl Overrides {
     pub(crate) fn take_member_changes(&mut self) -> Vec<(Arc<str>, Arc<Override>, bool)> {
         let changed = core::mem::take(&mut self.members);
         let with = |name: Arc<str>| {
-            let (decision, is_active) = self.map.latest_override(&name)?;
-            Some((name, Arc::clone(decision), is_active))
+            let (record, is_active) = self.map.latest_override(&name)?;
+            Some((name, Arc::clone(record), is_active))
         };
         changed.into_iter().filter_map(with).collect()
     }
 
-    /// Builds the message that notifies the member with map key `key` of the override `decision`
+    /// Builds the message that notifies the member with map key `key` of the override `record`
     /// about it.
     #[must_use]
     pub(crate) fn build_member_notice(
         &self,
         key: &Arc<str>,
-        decision: &Arc<Override>,
+        record: &Arc<Override>,
     ) -> Option<Body> {
         let names = core::slice::from_ref(key);
         let bodies =
-            push::pack_into_messages([(decision, names)].into_iter(), HOPS, self.datagram_bytes);
+            push::pack_into_messages([(record, names)].into_iter(), HOPS, self.datagram_bytes);
         bodies.into_iter().next()
     }
 
@@ -219,8 +219,9 @@ impl Overrides {
     pub(crate) fn set_peers(&mut self, peers: Vec<Peer>) {
         self.peers = peers;
         let peers = &self.peers;
-        let lives = |node| peers.binary_search_by_key(&node, |peer| peer.actor.node);
-        self.clock.retain_live_members(|node| lives(node).is_ok());
+        let is_alive = |node| peers.binary_search_by_key(&node, |peer| peer.actor.node);
+        self.clock
+            .retain_live_members(|node| is_alive(node).is_ok());
     }
 
     /// Validates and applies an operator's override `request` on this node, whose agent instance is
@@ -233,65 +234,65 @@ impl Overrides {
         &mut self,
         now: Time,
         me: Actor,
-        request: DecisionRequest,
+        request: OverrideRequest,
         out: &mut VecDeque<Output>,
-    ) -> Result<Decided, DecisionError> {
-        let DecisionRequest {
+    ) -> Result<AcceptedOverride, OverrideError> {
+        let OverrideRequest {
             op,
             mut names,
-            for_ms,
-            who,
-            why,
+            duration_ms,
+            author,
+            reason,
         } = request;
         names.sort_unstable();
         names.dedup();
-        if for_ms.is_some_and(|lasts| Duration::from_millis(lasts) > OVERRIDE_LONGEST) {
-            return Err(DecisionError::Long);
+        if duration_ms.is_some_and(|lasts| Duration::from_millis(lasts) > OVERRIDE_DURATION_MAX) {
+            return Err(OverrideError::DurationTooLong);
         }
         let pop_ms = self.clock.now_or_local_ms(now);
         let trusted_ms = self.clock.trusted_now_ms(now);
-        let decision = Override {
-            id: DecisionId {
+        let record = Override {
+            id: OverrideId {
                 counter: self.next_counter(trusted_ms),
                 by: me,
             },
             op,
             at_ms: pop_ms,
-            until_ms: for_ms.map(|lasts| pop_ms.saturating_add(lasts)),
-            who: truncate_to_printable(&who, WHO_BYTES).into(),
-            why: why.as_str().into(),
+            until_ms: duration_ms.map(|lasts| pop_ms.saturating_add(lasts)),
+            author: truncate_to_printable(&author, AUTHOR_BYTES).into(),
+            reason: reason.as_str().into(),
         };
         if names.is_empty() {
-            return Err(DecisionError::Nothing);
+            return Err(OverrideError::NoTargets);
         }
-        if names.len() > NAMES_PER_DECISION {
-            return Err(DecisionError::TooMany(names.len()));
+        if names.len() > NAMES_PER_OVERRIDE {
+            return Err(OverrideError::TooManyTargets(names.len()));
         }
-        if let Some(name) = names.iter().find(|name| !decision.is_valid_target(name)) {
-            return Err(DecisionError::Name(name.to_string()));
+        if let Some(name) = names.iter().find(|name| !record.is_valid_target(name)) {
+            return Err(OverrideError::InvalidName(name.to_string()));
         }
-        if why.len() > WHY_BYTES {
-            return Err(DecisionError::Why(why.len()));
+        if reason.len() > REASON_BYTES {
+            return Err(OverrideError::ReasonTooLong(reason.len()));
         }
-        if why.chars().any(char::is_control) {
-            return Err(DecisionError::Unprintable);
+        if reason.chars().any(char::is_control) {
+            return Err(OverrideError::UnprintableReason);
         }
         if !self.map.has_room_for(names.iter()) {
-            return Err(DecisionError::Full);
+            return Err(OverrideError::Full);
         }
         self.counters.given += 1;
-        let decision = Arc::new(decision);
-        if trusted_ms.is_none() && self.early.len() < EARLY_DECISIONS {
+        let record = Arc::new(record);
+        if trusted_ms.is_none() && self.early.len() < EARLY_OVERRIDES {
             self.early.push(EarlyOverride {
-                decision: Arc::clone(&decision),
+                record: Arc::clone(&record),
                 names: names.clone(),
                 given: now,
             });
         }
-        self.merge_and_forward(now, &decision, names, 0, out);
+        self.merge_and_forward(now, &record, names, 0, out);
         self.persist_overrides(now, out);
-        Ok(Decided {
-            decision,
+        Ok(AcceptedOverride {
+            record,
             clocks: self.clock.source_clock_count().max(1),
             version: self.version,
         })
@@ -308,11 +309,11 @@ impl Overrides {
     /// Reissues the overrides that were accepted before POP time was known, with timestamps in POP
     /// time. Each gets a new ID above those of all such overrides.
     fn restamp_early_overrides(&mut self, now: Time, me: Actor, out: &mut VecDeque<Output>) {
-        let counters = self.early.iter().map(|early| early.decision.id.counter);
+        let counters = self.early.iter().map(|early| early.record.id.counter);
         let given = counters.max().unwrap_or(0);
         let mut last = given;
         for EarlyOverride {
-            decision,
+            record,
             names,
             given: at,
         } in core::mem::take(&mut self.early)
@@ -321,17 +322,17 @@ impl Overrides {
                 continue;
             };
             last = at_ms.max(last + 1);
-            let lasts = |until: u64| until.saturating_sub(decision.at_ms);
+            let lasts = |until: u64| until.saturating_sub(record.at_ms);
             let stamped = Override {
-                id: DecisionId {
+                id: OverrideId {
                     counter: last,
                     by: me,
                 },
                 at_ms,
-                until_ms: decision
+                until_ms: record
                     .until_ms
                     .map(|until| at_ms.saturating_add(lasts(until))),
-                ..Override::clone(&decision)
+                ..Override::clone(&record)
             };
             self.merge_and_forward(now, &Arc::new(stamped), names, 0, out);
         }
@@ -363,13 +364,12 @@ impl Overrides {
                     self.on_bucket_hashes_received(now, from, &theirs, *answer);
                 }
             }
-            ArchivedOverridesBody::Decisions { hops, decisions } => {
-                let Ok(decisions) = rkyv::deserialize::<Vec<WireOverride>, Failure>(decisions)
-                else {
+            ArchivedOverridesBody::Records { hops, records } => {
+                let Ok(records) = rkyv::deserialize::<Vec<WireOverride>, Failure>(records) else {
                     return;
                 };
-                for wire_decision in decisions {
-                    self.on_override_received(now, &wire_decision, *hops, out);
+                for wire_record in records {
+                    self.on_override_received(now, &wire_record, *hops, out);
                 }
             }
         }
@@ -434,22 +434,22 @@ impl Overrides {
         core::mem::take(&mut self.out)
     }
 
-    /// Applies `wire_decision`, an override that evicts this node, without forwarding it to other
+    /// Applies `wire_record`, an override that evicts this node, without forwarding it to other
     /// members.
     pub(crate) fn on_own_eviction_received(
         &mut self,
         now: Time,
-        wire_decision: &WireOverride,
+        wire_record: &WireOverride,
         out: &mut VecDeque<Output>,
     ) {
-        self.on_override_received(now, wire_decision, HOPS - 1, out);
+        self.on_override_received(now, wire_record, HOPS - 1, out);
     }
 
-    /// Validates and applies `wire_decision`, an override received from a peer after `hops` hops.
+    /// Validates and applies `wire_record`, an override received from a peer after `hops` hops.
     fn on_override_received(
         &mut self,
         now: Time,
-        wire_decision: &WireOverride,
+        wire_record: &WireOverride,
         hops: u8,
         out: &mut VecDeque<Output>,
     ) {
@@ -457,24 +457,24 @@ impl Overrides {
             .clock
             .now_or_local_ms(now)
             .saturating_add(COUNTER_AHEAD_MS);
-        let plausible = wire_decision.counter <= bound;
-        let decision = Override::from_wire(wire_decision).filter(|_| plausible);
-        let Some(decision) = decision.map(Arc::new) else {
+        let plausible = wire_record.counter <= bound;
+        let record = Override::from_wire(wire_record).filter(|_| plausible);
+        let Some(record) = record.map(Arc::new) else {
             self.counters.refused += 1;
             return;
         };
-        let names = wire_decision.names.iter().map(String::as_str);
-        let suits = |name: &&str| decision.is_valid_target(name);
+        let names = wire_record.names.iter().map(String::as_str);
+        let suits = |name: &&str| record.is_valid_target(name);
         let names: Vec<Arc<str>> = names.filter(suits).map(Into::into).collect();
-        self.merge_and_forward(now, &decision, names, hops, out);
+        self.merge_and_forward(now, &record, names, hops, out);
     }
 
-    /// Merges `decision` into the map for each of `names`. Publishes the entries that changed, and
+    /// Merges `record` into the map for each of `names`. Publishes the entries that changed, and
     /// queues them for forwarding.
     fn merge_and_forward(
         &mut self,
         now: Time,
-        decision: &Arc<Override>,
+        record: &Arc<Override>,
         names: Vec<Arc<str>>,
         hops: u8,
         out: &mut VecDeque<Output>,
@@ -482,7 +482,7 @@ impl Overrides {
         let pop_ms = self.clock.now_ms(now);
         let mut taken = Vec::new();
         for name in names {
-            match self.map.merge_override(&name, decision, pop_ms) {
+            match self.map.merge_override(&name, record, pop_ms) {
                 MergeResult::Known => continue,
                 MergeResult::Full => self.counters.forgotten += 1,
                 MergeResult::Taken(gone) => {
@@ -503,13 +503,13 @@ impl Overrides {
         self.counters.heard += if hops > 0 { taken.len() as u64 } else { 0 };
         self.repair.expedite_next_comparison(now);
         // Do not report an override that has already ended if it arrives through a repair.
-        if hops < HOPS || !decision.is_inactive(pop_ms) {
-            out.push_back(Output::Event(Event::Decided {
-                decision: Arc::clone(decision),
+        if hops < HOPS || !record.is_inactive(pop_ms) {
+            out.push_back(Output::Event(Event::OverrideSubmitted {
+                record: Arc::clone(record),
                 names: taken.clone(),
             }));
         }
-        self.pushes.queue_push(now, decision, taken, hops);
+        self.pushes.queue_push(now, record, taken, hops);
     }
 
     /// Publishes the active override for `name` to `out`, unless it has an expiry time and POP time
@@ -519,27 +519,29 @@ impl Overrides {
             self.members.push(Arc::clone(name));
             return;
         }
-        let what = self.map.active_override(name).cloned();
-        let timed = what.as_ref().is_some_and(|what| what.until_ms.is_some());
+        let record = self.map.active_override(name).cloned();
+        let timed = record
+            .as_ref()
+            .is_some_and(|record| record.until_ms.is_some());
         if timed && self.clock.source_clock_count() == 0 {
             // Without POP time, this node cannot determine whether the override has expired.
             self.published_all = false;
             return;
         }
         let name = Arc::clone(name);
-        out.push_back(Output::Override { name, what });
+        out.push_back(Output::Override { name, record });
     }
 
     /// Expires the overrides that end at or before `pop_ms`, and publishes the changes.
     fn expire_overrides(&mut self, pop_ms: u64, out: &mut VecDeque<Output>) {
         let ended = self.map.expire_overrides(pop_ms);
         let mut names: BTreeMap<Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
-        for (name, decision) in ended {
+        for (name, record) in ended {
             self.publish_override(&name, out);
-            names.entry(decision).or_default().push(name);
+            names.entry(record).or_default().push(name);
         }
-        for (decision, names) in names {
-            out.push_back(Output::Event(Event::DecisionEnded { decision, names }));
+        for (record, names) in names {
+            out.push_back(Output::Event(Event::OverrideExpired { record, names }));
         }
     }
 
@@ -552,12 +554,12 @@ impl Overrides {
             return;
         }
         let of_origins = |name: &Arc<str>| member_name_from_key(name).is_none();
-        for (name, decision, is_active) in self.map.iter().filter(|it| of_origins(it.0)) {
-            let known = decision.until_ms.is_none() || !unknown;
+        for (name, record, is_active) in self.map.iter().filter(|it| of_origins(it.0)) {
+            let known = record.until_ms.is_none() || !unknown;
             if is_active && known {
                 out.push_back(Output::Override {
                     name: Arc::clone(name),
-                    what: Some(Arc::clone(decision)),
+                    record: Some(Arc::clone(record)),
                 });
             }
         }
@@ -639,21 +641,21 @@ fn pack_differing_buckets(
     let rank = |bucket: usize| (bucket + OVERRIDE_BUCKETS - first) % OVERRIDE_BUCKETS;
     let all = map
         .iter()
-        .map(|(name, decision, _)| (Map::bucket_index(name), name, decision));
+        .map(|(name, record, _)| (Map::bucket_index(name), name, record));
     let mut names: Vec<_> = all
         .filter(|(bucket, _, _)| theirs[*bucket] != map.bucket_hashes()[*bucket])
         .collect();
     names.sort_unstable_by_key(|(bucket, _, _)| rank(*bucket));
     // Each name takes at least 8 bytes, so more names than this cannot fit.
     names.truncate(OVERRIDE_DATAGRAMS * datagram_bytes / 8);
-    let mut by_decision: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
-    for (_, name, decision) in names {
-        let names = by_decision.entry(decision).or_default();
+    let mut by_record: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
+    for (_, name, record) in names {
+        let names = by_record.entry(record).or_default();
         names.push(Arc::clone(name));
     }
-    let all = by_decision
+    let all = by_record
         .iter()
-        .map(|(decision, names)| (*decision, names.as_slice()));
+        .map(|(record, names)| (*record, names.as_slice()));
     let mut bodies = push::pack_into_messages(all, HOPS, datagram_bytes);
     let first = rng.random_below(bodies.len().max(1));
     bodies.rotate_left(first);

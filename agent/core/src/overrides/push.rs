@@ -13,8 +13,8 @@ use watchfire_wire::timing::Backoff;
 use watchfire_wire::{NodeId, Time};
 
 use crate::budget::Class;
-use crate::decision::Override;
 use crate::limits::{HOPS, OVERRIDES_GOSSIPED};
+use crate::override_record::Override;
 use crate::replica::{Peer, broadcast_tree_children};
 use crate::rng::Rng;
 
@@ -43,7 +43,7 @@ const SMALL_PUSH_DATAGRAMS: usize = 2;
 /// An override that has pushes remaining.
 #[derive(Clone, Debug)]
 struct PendingPush {
-    decision: Arc<Override>,
+    record: Arc<Override>,
     names: Vec<Arc<str>>,
     hops: u8,
     round: u8,
@@ -52,23 +52,23 @@ struct PendingPush {
 
 /// The queue of overrides that this node is pushing to other members.
 #[derive(Clone, Debug, Default)]
-pub(super) struct DecisionPushes {
+pub(super) struct OverridePushes {
     pending: Vec<PendingPush>,
 }
 
-impl DecisionPushes {
-    /// Queues `decision` to be pushed for `names`. `hops` is the number of hops that it has already
+impl OverridePushes {
+    /// Queues `record` to be pushed for `names`. `hops` is the number of hops that it has already
     /// travelled. Has no effect at the hop limit or if the queue is full.
     pub(super) fn queue_push(
         &mut self,
         now: Time,
-        decision: &Arc<Override>,
+        record: &Arc<Override>,
         names: Vec<Arc<str>>,
         hops: u8,
     ) {
         if hops < HOPS && self.pending.len() < OVERRIDES_GOSSIPED && !names.is_empty() {
             self.pending.push(PendingPush {
-                decision: Arc::clone(decision),
+                record: Arc::clone(record),
                 names,
                 hops,
                 round: 0,
@@ -100,22 +100,22 @@ impl DecisionPushes {
             if push.due > now {
                 continue;
             }
-            let all = [(&push.decision, push.names.as_slice())];
+            let all = [(&push.record, push.names.as_slice())];
             let bodies = pack_into_messages(all.into_iter(), push.hops + 1, datagram_bytes);
             let few = bodies.len() <= SMALL_PUSH_DATAGRAMS;
-            let mut tell = |peer: usize, class: Class| {
+            let mut send = |peer: usize, class: Class| {
                 let to = peers[peer].addr;
                 let sends = bodies.iter().cloned();
                 out.extend(sends.map(|body| OutgoingMessage { class, to, body }));
             };
             if push.round == 0 {
-                let class = if few { Class::Opinion } else { Class::News };
-                for child in broadcast_tree_children(me, push.decision.id.by.node, peers) {
-                    tell(child, class);
+                let class = if few { Class::Opinion } else { Class::Update };
+                for child in broadcast_tree_children(me, push.record.id.by.node, peers) {
+                    send(child, class);
                 }
             }
-            let class = if few { Class::News } else { Class::Echo };
-            tell(rng.random_below(peers.len()), class);
+            let class = if few { Class::Update } else { Class::Echo };
+            send(rng.random_below(peers.len()), class);
             push.due = now + REPEAT_BACKOFF.delay(push.round.into());
             push.round += if few { 1 } else { ROUNDS };
         }
@@ -132,40 +132,40 @@ pub(super) fn pack_into_messages<'a>(
     let fixed = message::PACKET_BYTES + size_of::<ArchivedOverridesBody>() + 2 * BUFFER_ALIGN;
     let room = datagram_bytes.saturating_sub(fixed);
     let mut bodies = Vec::new();
-    let mut decisions: Vec<WireOverride> = Vec::new();
+    let mut records: Vec<WireOverride> = Vec::new();
     let mut used = 0;
-    for (decision, names) in all {
-        let head = encoded_header_bytes(decision);
-        let mut wire_decision = decision.to_wire(Vec::new());
+    for (record, names) in all {
+        let head = encoded_header_bytes(record);
+        let mut wire_record = record.to_wire(Vec::new());
         for name in names {
-            let first = wire_decision.names.is_empty();
+            let first = wire_record.names.is_empty();
             let more = encoded_name_bytes(name) + if first { head } else { 0 };
-            if used + more > room && (!first || !decisions.is_empty()) {
-                let rest = decision.to_wire(Vec::new());
-                let full = core::mem::replace(&mut wire_decision, rest);
-                decisions.extend((!first).then_some(full));
-                let decisions = core::mem::take(&mut decisions);
-                bodies.push(Body::Decisions { hops, decisions });
+            if used + more > room && (!first || !records.is_empty()) {
+                let rest = record.to_wire(Vec::new());
+                let full = core::mem::replace(&mut wire_record, rest);
+                records.extend((!first).then_some(full));
+                let records = core::mem::take(&mut records);
+                bodies.push(Body::Records { hops, records });
                 used = head;
             } else if first {
                 used += head;
             }
             used += encoded_name_bytes(name);
-            wire_decision.names.push(name.to_string());
+            wire_record.names.push(name.to_string());
         }
-        if !wire_decision.names.is_empty() {
-            decisions.push(wire_decision);
+        if !wire_record.names.is_empty() {
+            records.push(wire_record);
         }
     }
-    if !decisions.is_empty() {
-        bodies.push(Body::Decisions { hops, decisions });
+    if !records.is_empty() {
+        bodies.push(Body::Records { hops, records });
     }
     bodies
 }
 
-fn encoded_header_bytes(decision: &Override) -> usize {
+fn encoded_header_bytes(record: &Override) -> usize {
     // The strings precede the struct, and both it and the list of names may need padding.
-    size_of::<ArchivedOverride>() + decision.who.len() + decision.why.len() + 2 * BUFFER_ALIGN
+    size_of::<ArchivedOverride>() + record.author.len() + record.reason.len() + 2 * BUFFER_ALIGN
 }
 
 /// Returns the encoded size of `name`. The archive stores a string of up to 8 bytes inline, and a
@@ -183,52 +183,52 @@ mod tests {
     use watchfire_wire::{Actor, NodeId};
 
     use super::*;
-    use crate::decision::DecisionId;
     use crate::gate::{Gate, Sealing};
+    use crate::override_record::OverrideId;
     use crate::rng::Rng;
 
-    fn test_decision(counter: u64, words: usize) -> Arc<Override> {
+    fn test_record(counter: u64, text_bytes: usize) -> Arc<Override> {
         let by = Actor {
             node: NodeId(1),
             epoch: 2,
             boot: 3,
         };
         Arc::new(Override {
-            id: DecisionId { counter, by },
+            id: OverrideId { counter, by },
             op: Op::Down,
             at_ms: 1,
             until_ms: Some(2),
-            who: "w".repeat(words / 2).into(),
-            why: "y".repeat(words).into(),
+            author: "w".repeat(text_bytes / 2).into(),
+            reason: "y".repeat(text_bytes).into(),
         })
     }
 
     proptest! {
         #[test]
         fn packed_messages_fit_and_contain_each_name_once(
-            words in prop::collection::vec(0_usize..=200, 1..6),
+            text_bytes in prop::collection::vec(0_usize..=200, 1..6),
             lengths in prop::collection::vec(1_usize..=255, 1..120),
             datagram_bytes in prop::sample::select(vec![1_000, 1_400, 8_900]),
         ) {
-            let all: Vec<_> = words
+            let all: Vec<_> = text_bytes
                 .iter()
                 .zip(1..)
-                .map(|(&words, counter)| {
+                .map(|(&text_bytes, counter)| {
                     let names = lengths.iter().skip(counter).enumerate();
                     let names: Vec<Arc<str>> =
                         names.map(|(n, &length)| format!("{n:0length$}").into()).collect();
-                    (test_decision(counter as u64, words), names)
+                    (test_record(counter as u64, text_bytes), names)
                 })
                 .collect();
             let bodies = pack_into_messages(all.iter().map(|(d, names)| (d, names.as_slice())), 1, datagram_bytes);
             let mut seen = Vec::new();
             for body in bodies {
-                let Body::Decisions { decisions, .. } = &body else {
+                let Body::Records { records, .. } = &body else {
                     panic!("decisions are packed");
                 };
-                for wire_decision in decisions {
-                    prop_assert!(!wire_decision.names.is_empty());
-                    seen.extend(wire_decision.names.iter().map(|name| (wire_decision.counter, name.clone())));
+                for wire_record in records {
+                    prop_assert!(!wire_record.names.is_empty());
+                    seen.extend(wire_record.names.iter().map(|name| (wire_record.counter, name.clone())));
                 }
                 let from = Actor { node: NodeId(1), epoch: 2, boot: 3 };
                 let packet = Packet { from, body: AnyBody::Overrides(body), rumors: Vec::new() };

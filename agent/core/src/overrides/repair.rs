@@ -1,19 +1,8 @@
 //! Anti-entropy for overrides, which uses digests to find the overrides that a peer lacks.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use watchfire_wire::Time;
-use watchfire_wire::message::overrides::OverridesBody as Body;
-
-use super::map::Map;
-use super::{Overrides, push};
-use crate::budget::Class;
-use crate::decision::Override;
-use crate::limits::{HOPS, OVERRIDE_BUCKETS, OVERRIDE_DATAGRAMS};
-use crate::replica::output::Peer;
-use crate::rng::Rng;
 
 /// The time for which the state digests must differ before overrides are compared. A shorter
 /// difference usually comes from verdict updates that are still propagating.

@@ -10,7 +10,7 @@ use crate::mutations::{Mutation, Mutations};
 pub struct OwnershipConfig {
     /// The time that a backup waits for each higher-ranked member, in addition to the check's
     /// timeout. It lets that member start probing and replicate its verdict first.
-    pub patience: Duration,
+    pub backup_wait: Duration,
     /// The window over which the first probes after a takeover are spread.
     pub spread: Duration,
     /// The time over which the first probes of checks without a verdict are spread. It is capped at
@@ -24,7 +24,7 @@ pub struct OwnershipConfig {
     /// Their announcements of a configuration reload take time to arrive.
     pub propagation_grace: Duration,
     /// The time for which the POP counts as overloaded after the last sign of overload.
-    pub strained: Duration,
+    pub overload_hold: Duration,
     /// The minimum time for which this node must rank first for a check before it takes the check
     /// over from another member. The handover also waits for `settle` and `settle_rollout`.
     pub handover_delay: Duration,
@@ -36,7 +36,7 @@ pub struct OwnershipConfig {
     pub settle_rollout: Duration,
     /// The longest time for which joining members and configuration rollouts can delay the handover
     /// of a check.
-    pub standing_max: Duration,
+    pub handover_delay_max: Duration,
     /// The average spacing between the first probes of new checks, if there are too many to fit in
     /// `first_within`. A starting agent with many checks thus sends no more probes than in the
     /// steady state.
@@ -69,9 +69,9 @@ pub struct OwnershipConfig {
     /// The time for which members with unhealthy probe threads may still own checks, after most
     /// members were unable to probe. During that time, each member gives up individual checks
     /// instead of all of them.
-    pub common_trouble: Duration,
+    pub common_failure_hold: Duration,
     /// The duration of continuous overload after which this node starts to shed checks.
-    pub late_long: Duration,
+    pub shed_after: Duration,
     /// The minimum interval at which an overloaded node gives up checks, one at a time.
     pub late_pace: Duration,
     /// The number of peers whose votes are requested for a second opinion.
@@ -96,7 +96,7 @@ impl OwnershipConfig {
 
     /// Returns for how long all members are assumed to have a new check while the POP is
     /// overloaded.
-    pub(super) fn strained_grace(&self) -> Duration {
+    pub(super) fn overload_grace(&self) -> Duration {
         10 * self.propagation_grace
     }
 
@@ -112,17 +112,17 @@ impl OwnershipConfig {
 impl Default for OwnershipConfig {
     fn default() -> Self {
         Self {
-            patience: Duration::from_millis(300),
+            backup_wait: Duration::from_millis(300),
             spread: Duration::from_millis(100),
             first_within: Duration::from_secs(5),
             gather: Duration::from_millis(150),
             gather_joining: Duration::from_secs(5),
             propagation_grace: Duration::from_secs(3),
-            strained: Duration::from_secs(10),
+            overload_hold: Duration::from_secs(10),
             handover_delay: Duration::from_secs(1),
             settle: Duration::from_millis(1_500),
             settle_rollout: Duration::from_secs(10),
-            standing_max: Duration::from_secs(60),
+            handover_delay_max: Duration::from_secs(60),
             pace: Duration::from_millis(20),
             budget_retry: Duration::from_secs(1),
             handover_lead: Duration::from_millis(400),
@@ -134,8 +134,8 @@ impl Default for OwnershipConfig {
             retry: Duration::from_secs(30),
             retry_late: Duration::from_secs(4),
             retry_max: Duration::from_secs(600),
-            common_trouble: Duration::from_secs(60),
-            late_long: Duration::from_secs(30),
+            common_failure_hold: Duration::from_secs(60),
+            shed_after: Duration::from_secs(30),
             late_pace: Duration::from_secs(2),
             opinions: 2,
             opinion_wait: Duration::from_millis(150),
@@ -156,13 +156,13 @@ pub struct BrakeConfig {
     /// brake. One address family's silence engages it if the family has this share of the networks.
     pub share: u64,
     /// The failure ratio, in thousandths, that engages the brake in a small, noisier sample.
-    pub share_of_few: u64,
+    pub small_sample_share: u64,
     /// The failure ratio, in thousandths, below which the brake releases.
-    pub share_to_let_go: u64,
+    pub release_share: u64,
     /// The minimum number of origins whose failure engages the brake.
-    pub few: u64,
+    pub min_origins: u64,
     /// The minimum number of probes for `share` to apply.
-    pub many: u64,
+    pub large_sample: u64,
     /// The minimum number of failing networks that engages the brake. A failure of fewer networks
     /// cannot be distinguished from a failure of the uplink.
     pub networks: u32,
@@ -191,10 +191,10 @@ impl Default for BrakeConfig {
         Self {
             enabled: true,
             share: 450,
-            share_of_few: 800,
-            share_to_let_go: 380,
-            few: 6,
-            many: 20,
+            small_sample_share: 800,
+            release_share: 380,
+            min_origins: 6,
+            large_sample: 20,
             networks: 3,
             report_period: Duration::from_millis(500),
             peers: 4,

@@ -19,7 +19,7 @@ impl Symptom {
     #[must_use]
     pub const fn of(reason: Reason) -> Option<Self> {
         match reason {
-            _ if reason.is_answer() => None,
+            _ if reason.proves_reachability() => None,
             Reason::Silent => None,
             Reason::ConnectRefused => Some(Self::Refusal),
             Reason::FirstByteTimeout

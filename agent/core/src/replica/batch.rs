@@ -1,4 +1,4 @@
-//! Sends new slots to all members, in batches that travel down a broadcast tree.
+//! The state of the batches that carry new slots down a broadcast tree to all members.
 //!
 //! In an idle POP, an author sends a batch at once. Each batch names a *collector*, to which
 //! authors submit their deltas until it sends the next batch. An author submits its delta again if
@@ -10,15 +10,13 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
-use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate, RecentHead, Route};
-use watchfire_wire::message::replica::{Delta, Head};
+use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate};
+use watchfire_wire::message::replica::Head;
 use watchfire_wire::{Actor, NodeId, Time};
 
-use super::context::Ctx;
 use super::output::Peer;
 use super::slowdown::Slowdown;
-use crate::budget::Class;
-use crate::limits::{self, BATCH_MEMORY, BATCH_TIMEOUT};
+use crate::limits::{self, BATCH_MEMORY};
 
 /// The updates that this node must send to the POP, and what it knows of the recent batches.
 #[derive(Clone, Debug, Default)]
@@ -126,11 +124,11 @@ pub(crate) fn broadcast_tree_children(
         .map(move |child| at * limits::TREE_WIDTH + child)
         .take_while(move |&child| child < ring)
         .filter_map(move |child| {
-            let place = (root + child) % ring;
-            match place.cmp(&my_place) {
-                core::cmp::Ordering::Less => Some(place),
+            let position = (root + child) % ring;
+            match position.cmp(&my_place) {
+                core::cmp::Ordering::Less => Some(position),
                 core::cmp::Ordering::Equal => None,
-                core::cmp::Ordering::Greater => Some(place - 1),
+                core::cmp::Ordering::Greater => Some(position - 1),
             }
         })
 }

@@ -58,7 +58,7 @@ impl Default for ReplicaConfig {
             sync_spacing: Duration::from_millis(100),
             sync_overdue: Duration::from_secs(2),
             max_parts: limits::PARTS,
-            min_foreign_quota: limits::FOREIGN_LEAST,
+            min_foreign_quota: limits::FOREIGN_SLOTS_MIN,
             datagram_bytes: DATAGRAM_BYTES,
         }
     }

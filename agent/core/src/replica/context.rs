@@ -1,4 +1,6 @@
-//! The shared state that is passed to each replication operation.
+//! The shared state that is passed to each replication operation, and the sending of
+//! [batches](super::batch). An update that no batch carries is announced. A member pulls it, and then
+//! notifies its own children in the broadcast tree of its author.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -129,7 +131,7 @@ impl Ctx<'_> {
             return self.broadcast.pending.clear();
         } else if collector.is_none() && now < batch_at {
             return self.broadcast.due = batch_at;
-        } else if !self.spare.allows(Class::News) {
+        } else if !self.spare.allows(Class::Update) {
             return self.broadcast.due = now + config.mass_spacing;
         }
         // An eighth of each datagram is reserved for heads.
@@ -301,7 +303,7 @@ impl Ctx<'_> {
             for heads in heads.chunks(limits::heads_per_notify(self.config.datagram_bytes)) {
                 // Only a member that had to pull an update forwards it, so hops need no count.
                 let (to, heads) = (peers[peer].addr, heads.to_vec());
-                let (class, body) = (Class::News, Replica::Notify { heads, hops: 1 });
+                let (class, body) = (Class::Update, Replica::Notify { heads, hops: 1 });
                 self.counters.notifies += 1;
                 self.out.push(ReplicaOutput::Send { class, to, body });
             }

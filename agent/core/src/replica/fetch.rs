@@ -105,7 +105,7 @@ impl Fetcher {
     /// Handles the store `digest` of a live `peer`. See [`Comparison::on_peer_digest`].
     pub(super) fn on_peer_digest(&mut self, ctx: &Ctx<'_>, peer: Peer, digest: u64) {
         if digest == ctx.store.digest() {
-            self.progress.on_level_with(peer.actor.node, |_| true);
+            self.progress.on_caught_up_with(peer.actor.node, |_| true);
             self.progress.on_reply(peer.actor.node, false);
         } else {
             (self.progress).on_other_digest(ctx.now, peer.actor.node, digest);
@@ -148,7 +148,7 @@ impl Fetcher {
     pub(super) fn start_initial_comparison(&mut self, ctx: &mut Ctx<'_>, peer: Peer) {
         let is_unanswered = |pull: &Pull| {
             pull.conn.is_none()
-                && ctx.now.saturating_duration_since(pull.sent) >= limits::ROUND_PATIENCE
+                && ctx.now.saturating_duration_since(pull.sent) >= limits::ROUND_TIMEOUT
         };
         if self.pulls.open.values().any(is_unanswered) {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
@@ -486,8 +486,8 @@ impl Fetcher {
             return self.abort_pull(ctx, id);
         }
         let peer = pull.peer;
-        let lives = ctx.find_live_peer(peer.actor.node) == Some(peer);
-        if lives && pull.tries < ctx.config.pull_tries && ctx.spare.allows(Class::Pull) {
+        let is_alive = ctx.find_live_peer(peer.actor.node) == Some(peer);
+        if is_alive && pull.tries < ctx.config.pull_tries && ctx.spare.allows(Class::Pull) {
             pull.tries += 1;
             pull.deadline = ctx.now + wait;
             return pull.send_datagram(ctx, id, self.answer_time.smoothed_rtt());
@@ -590,14 +590,14 @@ impl Fetcher {
     }
 
     /// Suspends replication from `actor`, whose delta up to sequence number `hi` was rejected for
-    /// the reason `what`.
-    fn suspend_actor(&mut self, ctx: &mut Ctx<'_>, actor: Actor, hi: u64, what: Implausible) {
-        match what {
+    /// the reason `violation`.
+    fn suspend_actor(&mut self, ctx: &mut Ctx<'_>, actor: Actor, hi: u64, violation: Implausible) {
+        match violation {
             Implausible::Term => ctx.counters.implausible += 1,
             Implausible::Foreign => ctx.counters.foreign += 1,
         }
         if self.suspensions.suspend(ctx.now, actor, hi) {
-            ctx.out.push(ReplicaOutput::Implausible(actor, what));
+            ctx.out.push(ReplicaOutput::Implausible(actor, violation));
         }
     }
 
@@ -642,7 +642,8 @@ impl Fetcher {
             ctx.rounds.on_mass_event(ctx.now, ctx.peers.len());
         }
         self.pulls.on_reply_applied(id, ctx.store);
-        (self.progress).on_level_with(pull.peer.actor.node, |actor| pull.requests_log_of(actor));
+        (self.progress)
+            .on_caught_up_with(pull.peer.actor.node, |actor| pull.requests_log_of(actor));
         if let Some(peer) = self.comparison.on_pull_finished(id) {
             let next = pull.cover.and_then(|cover| next_actor(cover.last));
             match next.filter(|&next| next < MAX_ACTOR) {

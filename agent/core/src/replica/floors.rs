@@ -12,7 +12,7 @@ use watchfire_wire::{Actor, NodeId};
 pub struct Floors {
     by_node: BTreeMap<NodeId, u64>,
     /// The nodes whose logs are rejected regardless of their epoch.
-    barred: BTreeSet<NodeId>,
+    blocked: BTreeSet<NodeId>,
 }
 
 impl Floors {
@@ -46,7 +46,7 @@ impl Floors {
     /// Returns whether the logs of `node` are rejected because an operator removed it from the POP.
     #[must_use]
     pub(crate) fn is_blocked(&self, node: NodeId) -> bool {
-        self.barred.contains(&node)
+        self.blocked.contains(&node)
     }
 
     /// Returns up to `at_most` floors of the nodes within `cover`, sorted by node ID.
@@ -81,11 +81,11 @@ impl Floors {
 
     pub(super) fn block_node(&mut self, node: NodeId) {
         self.by_node.remove(&node);
-        self.barred.insert(node);
+        self.blocked.insert(node);
     }
 
     pub(crate) fn unblock_node(&mut self, node: NodeId) {
-        self.barred.remove(&node);
+        self.blocked.remove(&node);
     }
 
     fn iter_range(&self, cover: Cover) -> impl Iterator<Item = Floor> {

@@ -105,7 +105,7 @@ impl Progress {
 
     /// Records that this node has everything that `peer` has of the logs that `is_covered` selects.
     /// Only the author or the announcer of a head can withdraw it, because another peer may lag too.
-    pub(super) fn on_level_with(&mut self, peer: NodeId, is_covered: impl Fn(Actor) -> bool) {
+    pub(super) fn on_caught_up_with(&mut self, peer: NodeId, is_covered: impl Fn(Actor) -> bool) {
         self.lags
             .retain(|&actor, lag| !(is_covered(actor) && [lag.source, actor.node].contains(&peer)));
     }
@@ -254,7 +254,7 @@ mod tests {
     fn only_the_author_or_the_announcer_withdraws_a_head() {
         for (peer, is_stalled) in [(1, false), (2, false), (3, true)] {
             let mut node = Lagging::new();
-            node.0.on_level_with(NodeId(peer), |_| true);
+            node.0.on_caught_up_with(NodeId(peer), |_| true);
             assert_eq!(node.wait(5, at(0)).is_some(), is_stalled, "{peer}");
         }
     }

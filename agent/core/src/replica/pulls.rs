@@ -385,7 +385,7 @@ impl Pulls {
         let is_coming = |pull: &Pull| {
             let slots = u32::try_from(pull.stage.slots).unwrap_or(u32::MAX);
             now.saturating_duration_since(pull.sent)
-                < limits::ROUND_PATIENCE + limits::ROUND_PATIENCE_PER_SLOT * slots
+                < limits::ROUND_TIMEOUT + limits::ROUND_TIMEOUT_PER_SLOT * slots
         };
         rounds().any(is_coming) || rounds().count() >= limits::PULLS
     }

@@ -43,7 +43,7 @@ impl SlotQuota {
     /// allows for a rollout, in which peers add checks before this node or remove them later.
     pub(super) fn max_foreign_slots(&self) -> usize {
         self.minimum
-            .max(limits::FOREIGN_TIMES * self.peak_configured)
+            .max(limits::FOREIGN_SLOTS_FACTOR * self.peak_configured)
     }
 
     /// Returns the greatest number of slots that a valid log can have on this node.
@@ -84,8 +84,8 @@ impl SlotQuota {
 
 /// Counts the slots that all actors of `node` have for checks that are not configured on this node.
 pub(super) fn count_foreign_slots(arena: &Arena, node: NodeId) -> usize {
-    let lives = arena.logs().iter_for_node(node);
-    lives.map(|log| log.foreign as usize).sum()
+    let instances = arena.logs().iter_for_node(node);
+    instances.map(|log| log.foreign as usize).sum()
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
     }
 
     fn check_id(n: u64) -> CheckId {
-        CheckId::of_canonical(&n.to_le_bytes())
+        CheckId::from_canonical_bytes(&n.to_le_bytes())
     }
 
     fn delta_for_checks(
@@ -182,12 +182,16 @@ mod tests {
         }
         assert_eq!(store.foreign_slot_count(NodeId(1)) as u64, share + 100);
         // The stored slots remain, but updates are rejected while the quota is exceeded.
-        let news = delta_for_checks(other, share + 100, 0..5, false);
-        assert_eq!(store.apply_delta(&news), Applied::Foreign, "over the quota");
+        let delta = delta_for_checks(other, share + 100, 0..5, false);
+        assert_eq!(
+            store.apply_delta(&delta),
+            Applied::Foreign,
+            "over the quota"
+        );
         for n in 0..100 {
             store.set_check_configured(check_id(n), true);
         }
-        assert_eq!(store.apply_delta(&news), Applied::New);
+        assert_eq!(store.apply_delta(&delta), Applied::New);
         store.raise_floor(NodeId(1), 2);
         assert_eq!((store.foreign_slot_count(NodeId(1)), store.len()), (0, 0));
         store.take_changed_checks();

@@ -12,7 +12,7 @@ use core::time::Duration;
 use watchfire_wire::{NodeId, Time};
 
 use super::output::Peer;
-use crate::limits::{ROUND_LEAST, ROUND_PER_DOUBLING, ROUNDS_UNANSWERED};
+use crate::limits::{ROUND_MIN, ROUND_PER_DOUBLING, ROUNDS_UNANSWERED};
 
 /// The number of anti-entropy rounds for which a mass event (many logs changing at once) counts as
 /// ongoing after it was last detected.
@@ -100,7 +100,7 @@ const fn rounds_to_reach_all(peers: usize) -> u32 {
 }
 
 fn round_duration(peers: usize) -> Duration {
-    (ROUND_PER_DOUBLING * rounds_to_reach_all(peers)).max(ROUND_LEAST)
+    (ROUND_PER_DOUBLING * rounds_to_reach_all(peers)).max(ROUND_MIN)
 }
 
 #[cfg(test)]
@@ -115,12 +115,12 @@ mod tests {
         let peers: Vec<Peer> = (0..members).filter(|&it| it != me).map(test_peer).collect();
         let mut rounds = PullRounds::new();
         rounds.on_mass_event(Time(begin_ms * 1_000), peers.len());
-        let asked = core::iter::from_fn(|| {
+        let requested = core::iter::from_fn(|| {
             let now = rounds.next_timeout();
             rounds.pop_ms = now.0 / 1_000;
             rounds.start_round(now, NodeId(me), &peers)
         });
-        asked.map(|it| it.actor.node.0 as usize).collect()
+        requested.map(|it| it.actor.node.0 as usize).collect()
     }
 
     #[test]
@@ -152,10 +152,10 @@ mod tests {
             for first in 1..=8 {
                 let begin_ms = round_duration(members - 1).as_millis() as u64 * first - 1;
                 let of = |me| peers_selected_by(me as u64, members as u64, begin_ms);
-                let asked: Vec<_> = (0..members).map(of).collect();
+                let requested: Vec<_> = (0..members).map(of).collect();
                 let mut has: Vec<_> = (0..members).map(|me| BTreeSet::from([me])).collect();
                 for round in 0..rounds_to_reach_all(members - 1) as usize {
-                    let peers = || asked.iter().map(|by_round| by_round[round]);
+                    let peers = || requested.iter().map(|by_round| by_round[round]);
                     assert_eq!(peers().collect::<BTreeSet<_>>().len(), members);
                     has = peers()
                         .zip(&has)

@@ -40,7 +40,7 @@ impl Store {
             me,
             arena: Arena::new(mutations),
             floors: Floors::default(),
-            quota: SlotQuota::with_minimum(limits::FOREIGN_LEAST),
+            quota: SlotQuota::with_minimum(limits::FOREIGN_SLOTS_MIN),
             own_seq_sent: 0,
             term_max: u64::MAX,
             mutations,

@@ -26,7 +26,7 @@ pub(super) fn test_peer(node: u64) -> Peer {
 }
 
 fn check_id(n: u64) -> CheckId {
-    CheckId::of_canonical(&n.to_le_bytes())
+    CheckId::from_canonical_bytes(&n.to_le_bytes())
 }
 
 fn test_value(n: u64) -> Value {
@@ -399,13 +399,13 @@ fn invalid_deltas_leave_the_store_unchanged() {
     gap.snapshot = false;
     gap.lo = 1;
     gap.slots.remove(0);
-    for (bad, why) in [
+    for (bad, reason) in [
         (reversed, Applied::Malformed),
         (beyond, Applied::Malformed),
         (gap, Applied::Gap),
     ] {
         let mut store = empty.clone();
-        assert_eq!(store.apply_delta(&bad), why);
+        assert_eq!(store.apply_delta(&bad), reason);
         assert_eq!(store.fingerprint(), empty.fingerprint());
     }
 }

@@ -92,7 +92,7 @@ struct Series {
     /// One bit for each of those seconds, which is set if an avoidance has confirmed its reports.
     confirmed: u32,
     /// The time before which the end of a pause triggers no probe.
-    rests_until: Time,
+    backoff_until: Time,
 }
 
 impl Series {
@@ -240,11 +240,14 @@ impl Backgrounds {
     /// Returns whether the end of a pause may trigger a probe of `check`, which has this `interval`, and
     /// records that probe.
     pub(crate) fn try_end_pause(&mut self, now: Time, check: CheckId, interval: Duration) -> bool {
-        if self.series_of(check).any(|series| now < series.rests_until) {
+        if self
+            .series_of(check)
+            .any(|series| now < series.backoff_until)
+        {
             return false;
         }
         self.series_of(check)
-            .for_each(|series| series.rests_until = now + interval.max(PAUSE));
+            .for_each(|series| series.backoff_until = now + interval.max(PAUSE));
         true
     }
 

@@ -39,12 +39,12 @@ pub(crate) fn send_view_if_different(outbox: &mut Outbox<'_>, addr: SocketAddr, 
 }
 
 /// Replies to a peer's view summary with the member records in the parts that differ. Also sends
-/// this node's own summary, unless the peer's summary was itself a reply (`is_answer`).
+/// this node's own summary, unless the peer's summary was itself a reply (`proves_reachability`).
 pub(crate) fn on_view_received(
     outbox: &mut Outbox<'_>,
     addr: SocketAddr,
     theirs: &ViewDigest,
-    is_answer: bool,
+    proves_reachability: bool,
 ) {
     let (me, ours) = (outbox.local.node(), outbox.members.view_digests());
     let members = outbox.members.iter();
@@ -79,7 +79,7 @@ pub(crate) fn on_view_received(
             rumors,
         });
     }
-    if !is_answer {
+    if !proves_reachability {
         send_view(outbox, addr, true);
     }
 }

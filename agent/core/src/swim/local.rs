@@ -120,21 +120,21 @@ impl LocalMember {
         &self,
         about: Actor,
         incarnation: u32,
-        news: &ArchivedMemberState,
+        claimed: &ArchivedMemberState,
         is_leaving: bool,
     ) -> Reaction {
         let ordering = compare_instances(about, self.actor);
         if about.boot == self.actor.boot {
             return match ordering {
                 Ordering::Equal => {
-                    self.reaction_for_current_instance(incarnation, news, is_leaving)
+                    self.reaction_for_current_instance(incarnation, claimed, is_leaving)
                 }
                 // The rumor is about an earlier epoch of this process.
                 Ordering::Less => Reaction::SendCorrection,
                 Ordering::Greater => Reaction::RaiseEpoch { above: about.epoch },
             };
         }
-        let is_alive = if let ArchivedMemberState::Alive(profile) = news {
+        let is_alive = if let ArchivedMemberState::Alive(profile) = claimed {
             let at = SocketAddr::from(&profile.addr);
             if at != self.profile.addr {
                 return Reaction::NameConflict { at };
@@ -157,11 +157,11 @@ impl LocalMember {
     fn reaction_for_current_instance(
         &self,
         incarnation: u32,
-        news: &ArchivedMemberState,
+        claimed: &ArchivedMemberState,
         is_leaving: bool,
     ) -> Reaction {
-        let is_suspicion = matches!(news, ArchivedMemberState::Suspect { .. });
-        match news {
+        let is_suspicion = matches!(claimed, ArchivedMemberState::Suspect { .. });
+        match claimed {
             // Only this node raises its incarnation. A rumor with a higher one must not be able to
             // override the node's own announcements.
             ArchivedMemberState::Alive(_) if incarnation > self.incarnation => {

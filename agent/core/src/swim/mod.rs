@@ -357,9 +357,14 @@ impl Membership {
     /// `now`.
     #[must_use]
     pub(crate) fn had_peer_contact_within(&self, now: Time, time: Duration) -> bool {
-        let heard =
+        let has_received =
             (self.living_count() > 0).then_some(self.router.detector.isolation.last_received());
-        let last = self.router.identity.joining.last_seed_reply().max(heard);
+        let last = self
+            .router
+            .identity
+            .joining
+            .last_seed_reply()
+            .max(has_received);
         last.is_some_and(|last| now.saturating_duration_since(last) < time)
     }
 

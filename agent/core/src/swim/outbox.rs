@@ -100,7 +100,7 @@ impl Outbox<'_> {
         let by = self.local.node();
         let is_local = self.members.suspicions().is_local(ping.target);
         let state_rumor = self.members.get(ping.target).and_then(|member| {
-            let news = match member.state {
+            let claimed = match member.state {
                 State::Suspect if !is_local => MemberState::Suspect { by },
                 State::Dead => MemberState::Dead { by },
                 State::Suspect | State::Alive | State::Left => return None,
@@ -108,7 +108,7 @@ impl Outbox<'_> {
             Some(Rumor {
                 about: member.actor,
                 incarnation: member.incarnation,
-                state: news,
+                state: claimed,
             })
         });
         let alive_rumor = ping.includes_alive_rumor.then(|| self.local.alive_rumor());

@@ -247,12 +247,12 @@ impl Router {
         sender: Sender,
         about: Actor,
         incarnation: u32,
-        news: &ArchivedMemberState,
+        claimed: &ArchivedMemberState,
         out: &mut Vec<Output>,
     ) {
         let is_accusation = about == self.local.actor()
             && matches!(
-                news,
+                claimed,
                 ArchivedMemberState::Suspect { .. } | ArchivedMemberState::Dead { .. }
             );
         if is_accusation
@@ -268,7 +268,7 @@ impl Router {
         let is_leaving = self.identity.presence != Presence::Active;
         match self
             .local
-            .reaction_to_rumor(about, incarnation, news, is_leaving)
+            .reaction_to_rumor(about, incarnation, claimed, is_leaving)
         {
             Reaction::Nothing => {}
             Reaction::SendCorrection => self.send_correction(now, known_addr, out),
@@ -655,12 +655,12 @@ impl Router {
             ArchivedSwim::Join {
                 nonce,
                 token,
-                asked,
+                found_no_conflict,
             } => {
                 let proof = AddressProof {
                     nonce: nonce.to_native(),
                     token: token.to_native(),
-                    found_no_conflict: *asked,
+                    found_no_conflict: *found_no_conflict,
                 };
                 let (admission, duplicates) = (&identity.admission, &mut identity.duplicates);
                 let newcomer =

@@ -85,7 +85,7 @@ struct NameState {
     ttl: Duration,
     /// The time since which the host name has failed to resolve or has had no address, or `None` if
     /// it resolves.
-    troubled_since: Option<Time>,
+    unresolved_since: Option<Time>,
 }
 
 impl Cache {
@@ -140,7 +140,7 @@ impl Cache {
                 known: initial(name),
                 questions: Vec::new(),
                 ttl: Duration::ZERO,
-                troubled_since: None,
+                unresolved_since: None,
             });
             state.tenant = Arc::clone(tenant);
         }
@@ -185,7 +185,7 @@ impl Cache {
             }
             // The addresses remain as a fallback, in case the next lookup fails.
             let known = &mut state.known;
-            (known.missing, known.failing, state.troubled_since) = (None, None, None);
+            (known.missing, known.failing, state.unresolved_since) = (None, None, None);
             if !std::mem::replace(&mut known.is_idle, true) {
                 self.changed.insert(name.clone());
             }
@@ -218,7 +218,7 @@ impl Cache {
             .questions
             .get(question)
             .and_then(|it| self.names.get(it.users.first()?));
-        let healthy_user = first_user.filter(|state| state.troubled_since.is_none());
+        let healthy_user = first_user.filter(|state| state.unresolved_since.is_none());
         let negative_ttl_min = healthy_user.map_or(Duration::ZERO, |state| state.ttl);
         let is_negative = match &answer {
             DnsAnswer::Records(records, _) => records.is_empty(),
@@ -353,10 +353,10 @@ impl NameState {
     /// querying that name.
     fn schedule_retry(&mut self, now: Time, times: ResolveConfig, all: &mut Questions) {
         if self.known.failing.is_none() && self.known.missing.is_none() {
-            self.troubled_since = None;
+            self.unresolved_since = None;
             return;
         }
-        let troubled_for = now.saturating_duration_since(*self.troubled_since.get_or_insert(now));
+        let troubled_for = now.saturating_duration_since(*self.unresolved_since.get_or_insert(now));
         let is_missing = self.known.missing.is_some();
         let delay = match self.demand {
             NameDemand::Fallback => troubled_for.max(RETRY_DELAY_MAX),

@@ -1,12 +1,8 @@
 //! Counts this agent's probes by their cause.
 
-use watchfire_core::counters::{Counter, MetricFamily};
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
-use watchfire_table::Storage;
 use watchfire_wire::ProbePurpose;
-
-use super::Host;
 
 /// The counts from `vote` to `schedule` in [`NAMES`]. The core and the probe threads count the others.
 #[derive(Debug, Default)]

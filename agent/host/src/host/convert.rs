@@ -75,7 +75,7 @@ pub(super) fn to_core_report(report: engine::Report) -> Option<Report> {
                     && phases.connect_us < Some(SYN_RETRANSMISSION_US)
             };
             let answer = match outcome {
-                Outcome::Fail(reason) if reason.is_answer() => Vote::Pass,
+                Outcome::Fail(reason) if reason.proves_reachability() => Vote::Pass,
                 Outcome::Fail(reason) if is_repeat && has_lost_nothing(reason) => Vote::Pass,
                 Outcome::NotMeasured(Unmeasured::NetUnreachable | Unmeasured::NetDown) => {
                     Vote::Fail

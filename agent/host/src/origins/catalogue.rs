@@ -429,15 +429,15 @@ impl Catalogue {
         // Each address combines its own checks first. `several` lists them address by address.
         let of_entries = entries.iter().map(|(_, checks)| match checks {
             OriginChecks::Several(checks) => match self.combine_check_verdicts(checks, from) {
-                CombinedVerdict::Decided(index, what) => (index, Some(what)),
+                CombinedVerdict::Decided(index, published) => (index, Some(published)),
                 CombinedVerdict::Pending => (0, None),
             },
             OriginChecks::One(_) => (0, None),
         });
         let (indices, verdicts): (Vec<_>, Vec<_>) = of_entries.unzip();
         match combine_verdicts(several.combine, &verdicts) {
-            CombinedVerdict::Decided(entry, what) => {
-                CombinedVerdict::Decided(entry * first.checks.len() + indices[entry], what)
+            CombinedVerdict::Decided(entry, published) => {
+                CombinedVerdict::Decided(entry * first.checks.len() + indices[entry], published)
             }
             CombinedVerdict::Pending => CombinedVerdict::Pending,
         }
@@ -458,7 +458,7 @@ impl Catalogue {
             match self.checks_of(member).filter(|it| it.ids() == ids)? {
                 OriginChecks::Several(checks) => {
                     match self.combined_verdict(member, checks, from) {
-                        CombinedVerdict::Decided(index, what) => Some((index, what)),
+                        CombinedVerdict::Decided(index, published) => Some((index, published)),
                         CombinedVerdict::Pending => None,
                     }
                 }
@@ -467,14 +467,14 @@ impl Catalogue {
         };
         let (mut indices, mut verdicts, mut offset) = (Vec::new(), Vec::new(), 0);
         for (member, ids) in group::members_with_checks(group) {
-            let (index, what) = verdict(member, ids).unzip();
+            let (index, published) = verdict(member, ids).unzip();
             indices.push(offset + index.unwrap_or(0));
-            verdicts.push(what);
+            verdicts.push(published);
             offset += ids.len();
         }
         match combine_verdicts(group.combine, &verdicts) {
-            CombinedVerdict::Decided(member, what) => {
-                CombinedVerdict::Decided(indices[member], what)
+            CombinedVerdict::Decided(member, published) => {
+                CombinedVerdict::Decided(indices[member], published)
             }
             CombinedVerdict::Pending => CombinedVerdict::Pending,
         }

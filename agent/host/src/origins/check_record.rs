@@ -149,7 +149,7 @@ impl CheckRecord {
     /// Returns the verdict of an origin that has only this check.
     pub(crate) fn verdict(&self) -> Verdict {
         match self.published {
-            Some(what) if !what.is_undecided() => what.verdict,
+            Some(published) if !published.is_undecided() => published.verdict,
             _ if self.refusal().is_some() => Verdict::Unknown,
             _ => self.spec.template().rule.initial(),
         }

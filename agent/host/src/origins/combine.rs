@@ -105,14 +105,14 @@ pub(crate) fn combine_verdicts(
 ) -> CombinedVerdict {
     let needed = combine.required_passes(verdicts.len());
     let (mut up, mut down, mut unmeasurable) = (Vec::new(), Vec::new(), Vec::new());
-    for (index, what) in verdicts.iter().enumerate() {
-        let Some(what) = what else { continue };
-        let degraded = what.reason == Reason::Degraded.cause();
-        let sort_key = (degraded, what.since_ms, index);
-        match what.verdict {
+    for (index, published) in verdicts.iter().enumerate() {
+        let Some(published) = published else { continue };
+        let degraded = published.reason == Reason::Degraded.cause();
+        let sort_key = (degraded, published.since_ms, index);
+        match published.verdict {
             Verdict::Up => up.push(sort_key),
-            Verdict::Down => down.push((false, what.since_ms, index)),
-            Verdict::Unknown if is_unmeasurable(what.reason) => unmeasurable.push(sort_key),
+            Verdict::Down => down.push((false, published.since_ms, index)),
+            Verdict::Unknown if is_unmeasurable(published.reason) => unmeasurable.push(sort_key),
             Verdict::Unknown => {}
         }
     }
@@ -122,9 +122,9 @@ pub(crate) fn combine_verdicts(
     let decides = |mut sort_keys: Vec<(bool, u64, usize)>, enough: usize| {
         sort_keys.sort_unstable();
         let index = sort_keys.get(enough.max(1) - 1).map(|(.., index)| *index);
-        let what = index.and_then(|index| Some((index, verdicts[index]?)));
-        what.map_or(CombinedVerdict::Pending, |(index, what)| {
-            CombinedVerdict::Decided(index, what)
+        let published = index.and_then(|index| Some((index, verdicts[index]?)));
+        published.map_or(CombinedVerdict::Pending, |(index, published)| {
+            CombinedVerdict::Decided(index, published)
         })
     };
     if up.len() >= needed {
@@ -220,13 +220,13 @@ mod tests {
         ] {
             let got = match combine_verdicts(combine, &parse_verdicts(symbols)) {
                 CombinedVerdict::Pending => "not yet".to_owned(),
-                CombinedVerdict::Decided(index, what) => {
-                    assert_eq!(what.since_ms, 100 + index as u64);
-                    let degraded = what.reason == Reason::Degraded.cause();
+                CombinedVerdict::Decided(index, published) => {
+                    assert_eq!(published.since_ms, 100 + index as u64);
+                    let degraded = published.reason == Reason::Degraded.cause();
                     let verdict = if degraded {
                         "degraded"
                     } else {
-                        what.verdict.as_str()
+                        published.verdict.as_str()
                     };
                     format!("{verdict} {index}")
                 }
@@ -246,7 +246,7 @@ mod tests {
                 let best = symbols.replace(['x', '.', '~'], "u");
                 let verdict_of =
                     |symbols: &str| match combine_verdicts(combine, &parse_verdicts(symbols)) {
-                        CombinedVerdict::Decided(_, what) => Some(what.verdict),
+                        CombinedVerdict::Decided(_, published) => Some(published.verdict),
                         CombinedVerdict::Pending => None,
                     };
                 let is_down = verdict_of(&symbols) == Some(Verdict::Down);

@@ -118,13 +118,13 @@ fn shortest_interval(spec: &CheckSpec) -> Duration {
 }
 
 /// Returns the probe interval of `spec`, lengthened as far as the destination rate limits in
-/// `crowds` require.
+/// `throttled` require.
 pub(crate) fn rate_limited_interval(
     spec: &CheckSpec,
     tenant: Tenant,
-    crowds: &ThrottledDestinations,
+    throttled: &ThrottledDestinations,
 ) -> Duration {
-    let gaps = probed_ips(spec).map(|addr| crowds.min_interval(addr, tenant));
+    let gaps = probed_ips(spec).map(|addr| throttled.min_interval(addr, tenant));
     gaps.fold(spec.interval, Duration::max)
 }
 
@@ -161,8 +161,8 @@ mod tests {
                 .checks
                 .insert(draft.id(), Arc::new(draft.build().unwrap()));
         }
-        let crowds = origins.destination_limits(&LIMITS);
-        let gap = |ip: [u8; 4]| crowds.min_interval(ip.into(), Tenant::NOBODY).as_secs();
+        let throttled = origins.destination_limits(&LIMITS);
+        let gap = |ip: [u8; 4]| throttled.min_interval(ip.into(), Tenant::NOBODY).as_secs();
         assert_eq!((gap(shared), gap([192, 0, 2, 2])), (9, 0));
     }
 
@@ -183,14 +183,14 @@ mod tests {
         }
         let modest = CheckDraft::tcp(([192, 0, 2, 1], 6).into()).build().unwrap();
         origins.checks.insert(modest.id(), Arc::new(modest.clone()));
-        let crowds = origins.destination_limits(&LIMITS);
+        let throttled = origins.destination_limits(&LIMITS);
         let addr = modest.target.ip();
-        let gap = |tenant| crowds.min_interval(addr, tenant);
+        let gap = |tenant| throttled.min_interval(addr, tenant);
         // The five fast checks share the remaining nine probes per second.
         assert_eq!(gap(Tenant::from_name("greedy")), Duration::from_millis(556));
         assert_eq!(gap(Tenant::NOBODY), Duration::ZERO);
         assert_eq!(
-            rate_limited_interval(&modest, Tenant::NOBODY, &crowds),
+            rate_limited_interval(&modest, Tenant::NOBODY, &throttled),
             modest.interval
         );
     }

@@ -22,11 +22,11 @@ pub fn build_group_checks<'a>(
     let labelled = members
         .into_iter()
         .flat_map(|(name, ids)| ids.iter().map(move |id| (*id, Arc::clone(name))));
-    let (checks, called): (Vec<_>, Vec<_>) = labelled.unzip();
+    let (checks, labels): (Vec<_>, Vec<_>) = labelled.unzip();
     OriginChecks::Several(Arc::new(CombinedChecks {
         combine: Combine::Any,
         checks: checks.into(),
-        check_names: called.into(),
+        check_names: labels.into(),
     }))
 }
 

@@ -194,7 +194,7 @@ mod tests {
     fn lookups_match_a_plain_map_after_any_changes() {
         let spec = CheckDraft::tcp(([192, 0, 2, 1], 80).into()).build();
         let spec = Arc::new(spec.unwrap());
-        let id = |number: usize| CheckId::of_canonical(&number.to_le_bytes());
+        let id = |number: usize| CheckId::from_canonical_bytes(&number.to_le_bytes());
         let mut rng = Rng::from_seed([1; 32]);
         let (mut records, mut expected) = (Records::default(), BTreeMap::new());
         for _ in 0..20_000 {

@@ -34,7 +34,9 @@ pub(super) const fn measured_verdict(shown: TableVerdict) -> Verdict {
 /// verdict.
 pub(super) fn entry_for_check(me: NodeId, record: &CheckRecord, wall_ms: u64) -> Entry {
     match record.published {
-        Some(what) if what.verdict == record.verdict() => return published_to_entry(what, false),
+        Some(published) if published.verdict == record.verdict() => {
+            return published_to_entry(published, false);
+        }
         _ => {}
     }
     let refused = record.refusal().map(|refusal| refusal.reason);

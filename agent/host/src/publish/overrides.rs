@@ -53,12 +53,12 @@ impl ActiveOverrides {
         let current = current.filter(|entry| entry.verdict != TableVerdict::Unknown);
         let has = |flag| current.is_some_and(|entry| entry.flags.contains(flag));
         let was_forced = has(Flags::FORCED);
-        if let Some(decision) = self.forced.get(name) {
+        if let Some(record) = self.forced.get(name) {
             if let Some(current) = current.filter(|_| self.frozen.is_some() && !was_forced) {
                 self.at_freeze_start.insert(Arc::clone(name), current);
             }
             self.masked.insert(Arc::clone(name), measured);
-            let mut entry = forced_entry(decision, measured);
+            let mut entry = forced_entry(record, measured);
             if entry.verdict == TableVerdict::Draining {
                 entry.reason = self.drain_reason(name, measured, current);
             }
@@ -117,17 +117,17 @@ impl ActiveOverrides {
         masked.or_else(|| current.filter(|entry| !entry.flags.contains(Flags::FORCED)))
     }
 
-    /// Sets the override of the origin `name`, or clears it if `what` is `None`.
-    pub(crate) fn set_override(&mut self, name: &Arc<str>, what: Option<Arc<Override>>) {
-        match what {
-            Some(decision) => self.forced.insert(Arc::clone(name), decision),
+    /// Sets the override of the origin `name`, or clears it if `record` is `None`.
+    pub(crate) fn set_override(&mut self, name: &Arc<str>, record: Option<Arc<Override>>) {
+        match record {
+            Some(record) => self.forced.insert(Arc::clone(name), record),
             None => self.forced.remove(name),
         };
     }
 
-    /// Starts or replaces the freeze, or ends it if `what` is `None`.
-    pub(crate) fn set_freeze(&mut self, what: Option<Arc<Override>>) {
-        match (&self.frozen, &what) {
+    /// Starts or replaces the freeze, or ends it if `record` is `None`.
+    pub(crate) fn set_freeze(&mut self, record: Option<Arc<Override>>) {
+        match (&self.frozen, &record) {
             (None, Some(freeze)) => {
                 let covered = self.forced.keys().filter_map(|name| {
                     let masked = self.masked.get(name)?;
@@ -138,7 +138,7 @@ impl ActiveOverrides {
             (_, None) => self.at_freeze_start.clear(),
             _ => {}
         }
-        self.frozen = what;
+        self.frozen = record;
     }
 
     /// Returns the origins whose probe-based entry is hidden by an override or the freeze.
@@ -173,14 +173,14 @@ pub(crate) const fn forced_verdict(op: Op) -> TableVerdict {
     }
 }
 
-fn forced_entry(decision: &Override, measured: Entry) -> Entry {
+fn forced_entry(record: &Override, measured: Entry) -> Entry {
     Entry {
-        verdict: forced_verdict(decision.op),
+        verdict: forced_verdict(record.op),
         flags: Flags::FORCED,
         reason: Unmeasured::Operator.cause(),
-        since_ms: decision.at_ms,
+        since_ms: record.at_ms,
         latency_us: measured.latency_us,
-        owner: Some(decision.id.by.node),
+        owner: Some(record.id.by.node),
     }
 }
 
@@ -199,7 +199,7 @@ fn entry_at_freeze_start(freeze: &Override, now: Entry) -> Entry {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use watchfire_core::overrides::DecisionId;
+    use watchfire_core::overrides::OverrideId;
     use watchfire_wire::{Actor, NodeId};
 
     use super::*;
@@ -211,12 +211,12 @@ pub(super) mod tests {
             boot: 1,
         };
         Arc::new(Override {
-            id: DecisionId { counter: 1, by },
+            id: OverrideId { counter: 1, by },
             op,
             at_ms: 9,
             until_ms: None,
-            who: "someone".into(),
-            why: "".into(),
+            author: "someone".into(),
+            reason: "".into(),
         })
     }
 

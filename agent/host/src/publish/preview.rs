@@ -13,7 +13,7 @@ use crate::origins::change::{OriginChange, Origins};
 /// Fails if the table cannot be created.
 pub fn preview_table(origins: &Origins) -> Result<HeapReader, TableError> {
     const NAME: &str = "preview";
-    let (node, home) = (NodeId::of_name(NAME), HeapStorage::new());
+    let (node, home) = (NodeId::from_name(NAME), HeapStorage::new());
     let (epoch, boot) = (1, 1);
     let options = WriterOptions::new(Actor { node, epoch, boot }, NAME);
     let mut publisher = Publisher::new(Writer::open_in(home.clone(), &options, 0)?, NAME);

@@ -55,7 +55,7 @@ pub struct Publisher<H: Storage> {
 impl<H: Storage> Publisher<H> {
     /// Creates a publisher that writes to `table` on behalf of the member called `name`.
     pub(crate) fn new(table: Writer<H>, name: &str) -> Self {
-        let me = NodeId::of_name(name);
+        let me = NodeId::from_name(name);
         let mut publisher = Self {
             writer: TableWriter::new(table),
             view: LocalView::default(),
@@ -145,9 +145,14 @@ impl<H: Storage> Publisher<H> {
         });
     }
 
-    /// Records `what` as the POP's verdict on the check `id`, and updates the entries of the
+    /// Records `published` as the POP's verdict on the check `id`, and updates the entries of the
     /// origins that use the check.
-    pub(crate) fn publish_verdict(&mut self, id: CheckId, what: Option<Published>, wall_ms: u64) {
+    pub(crate) fn publish_verdict(
+        &mut self,
+        id: CheckId,
+        published: Option<Published>,
+        wall_ms: u64,
+    ) {
         let me = self.me;
         let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
@@ -158,14 +163,14 @@ impl<H: Storage> Publisher<H> {
         {
             return;
         }
-        let before = std::mem::replace(&mut record.published, what);
+        let before = std::mem::replace(&mut record.published, published);
         // `Output::Published` shows a transition only if the check has a verdict before or after.
         let has_verdict =
             |it: Option<Published>| it.is_some_and(|it| it.verdict != Verdict::Unknown);
-        let is_observed = has_verdict(what) || (what.is_some() && has_verdict(before));
+        let is_observed = has_verdict(published) || (published.is_some() && has_verdict(before));
         // While the check is measured but undecided, keep any verdict that the table has from a
         // previous definition or a previous run.
-        let undecided = what.is_some_and(|what| what.is_undecided());
+        let undecided = published.is_some_and(|published| published.is_undecided());
         let entry = entry_for_check(me, record, wall_ms);
         let is_degraded = entry.flags.contains(Flags::DEGRADED);
         let lacks_path = is_degraded && has_guessed_path(record);
@@ -253,17 +258,17 @@ impl<H: Storage> Publisher<H> {
         }
     }
 
-    /// Sets the override of the origin `name` to `what`, or clears it, and rewrites the affected
+    /// Sets the override of the origin `name` to `record`, or clears it, and rewrites the affected
     /// entries. If `name` is [`POP`], starts or ends the freeze instead.
     pub(crate) fn apply_override(
         &mut self,
         name: &Arc<str>,
-        what: Option<Arc<Override>>,
+        record: Option<Arc<Override>>,
         wall_ms: u64,
     ) {
         if &**name != POP {
             self.inheriting.remove(name);
-            self.writer.overrides.set_override(name, what);
+            self.writer.overrides.set_override(name, record);
             let mut children = self.catalogue.group_members_and_entries(name);
             children.extend(self.catalogue.address_entries_of(name).cloned());
             self.inherit_override(name);
@@ -273,7 +278,7 @@ impl<H: Storage> Publisher<H> {
             }
             return;
         }
-        self.writer.set_freeze(what);
+        self.writer.set_freeze(record);
         let names: Vec<_> = self.catalogue.origin_names().cloned().collect();
         for name in names {
             self.rewrite_entry(&name, wall_ms);
@@ -362,20 +367,23 @@ impl<H: Storage> Publisher<H> {
             return;
         };
         let from = Viewpoint::Pop(self.me);
-        let CombinedVerdict::Decided(index, what) =
+        let CombinedVerdict::Decided(index, published) =
             self.catalogue.combined_verdict(name, &several, from)
         else {
             let not_yet = unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
             let kept = self.writer.entry_with_verdict(name);
             return self.write_entry(name, kept.unwrap_or(not_yet));
         };
-        self.write_entry(name, published_to_entry(what, false));
-        if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
+        self.write_entry(name, published_to_entry(published, false));
+        if let Some(from) = self
+            .catalogue
+            .replace_reported_verdict(name, published.verdict)
+        {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
                 check: several.checks[index],
                 from,
-                verdict: what,
+                verdict: published,
             });
         }
     }
@@ -388,11 +396,11 @@ impl<H: Storage> Publisher<H> {
         let is_new = before.is_none() && !self.writer.has_measured_verdict(name);
         // The current verdict stays, flagged as carried, until the new checks have a verdict. The
         // same applies to an entry that the table has from before a restart.
-        let decided = |it: &CheckRecord| it.published.filter(|what| !what.is_undecided());
+        let decided = |it: &CheckRecord| it.published.filter(|published| !published.is_undecided());
         let carried = match before {
             Some(OriginChecks::One(id)) => {
                 let published = self.catalogue.check_record(id).and_then(decided);
-                published.map(|what| published_to_entry(what, true))
+                published.map(|published| published_to_entry(published, true))
             }
             _ => None,
         };
@@ -421,7 +429,7 @@ impl<H: Storage> Publisher<H> {
             carried.filter(|entry| record.is_none_or(|it| waits(it) || stays_down(entry, it)));
         let known_verdict = record
             .and_then(|it| it.published)
-            .filter(|what| what.verdict != Verdict::Unknown);
+            .filter(|published| published.verdict != Verdict::Unknown);
         let entry = carried.unwrap_or_else(|| match record {
             Some(record) => entry_for_check(self.me, record, wall_ms),
             None => unknown_entry(self.me, Unmeasured::NotYet, wall_ms),
@@ -439,12 +447,12 @@ impl<H: Storage> Publisher<H> {
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so
         // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);
-        if let (Some(what), OriginChecks::One(check)) = (known, checks) {
+        if let (Some(published), OriginChecks::One(check)) = (known, checks) {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
                 check: *check,
                 from: Verdict::Unknown,
-                verdict: what,
+                verdict: published,
             });
         }
         if matches!(checks, OriginChecks::Several(_)) {
@@ -651,7 +659,7 @@ impl<H: Storage> Publisher<H> {
     fn derive_entry(&self, name: &str, shared: Entry) -> Shown {
         let mut shown = derive_entry(name, shared, &self.catalogue, &self.view, self.me);
         // While nothing is in doubt, every entry stays current.
-        if !self.view.has_doubts() && self.writer.table.are_all_current() {
+        if !self.view.has_outdated_entries() && self.writer.table.are_all_current() {
             shown.is_current = None;
         }
         shown

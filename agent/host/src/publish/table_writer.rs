@@ -210,9 +210,9 @@ impl<H: Storage> TableWriter<H> {
         });
     }
 
-    /// Starts the freeze, or ends it if `what` is `None`, and updates the POP state in the table.
-    pub(crate) fn set_freeze(&mut self, what: Option<Arc<Override>>) {
-        self.overrides.set_freeze(what);
+    /// Starts the freeze, or ends it if `record` is `None`, and updates the POP state in the table.
+    pub(crate) fn set_freeze(&mut self, record: Option<Arc<Override>>) {
+        self.overrides.set_freeze(record);
         self.set_braked_since(self.braked_ms);
         self.set_unreachable(self.unreachable);
     }

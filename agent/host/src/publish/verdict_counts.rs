@@ -48,7 +48,10 @@ impl VerdictCounts {
         } else {
             for record in catalogue.check_records() {
                 let names = record.single_check_origins();
-                if record.published.is_some_and(|what| !what.is_undecided()) {
+                if record
+                    .published
+                    .is_some_and(|published| !published.is_undecided())
+                {
                     *counts.counter_mut(record.verdict().into()) += names.len();
                 } else {
                     for name in names {
@@ -60,11 +63,11 @@ impl VerdictCounts {
                 *counts.counter_mut(counted(name)) += 1;
             }
         }
-        for (name, decision) in &writer.overrides.forced {
+        for (name, record) in &writer.overrides.forced {
             if !catalogue.contains_origin(name) {
                 continue;
             }
-            let (counted, shown) = (counted(name), forced_verdict(decision.op));
+            let (counted, shown) = (counted(name), forced_verdict(record.op));
             if !is_frozen {
                 *counts.counter_mut(counted) -= 1;
                 *counts.counter_mut(shown) += 1;
@@ -87,8 +90,8 @@ impl VerdictCounts {
         let is_frozen = writer.overrides.active_freeze().is_some();
         for name in names {
             let counted = verdict_without_override(catalogue, writer, me, name);
-            let decision = writer.overrides.forced.get(name);
-            let forced = decision.map(|decision| forced_verdict(decision.op));
+            let record = writer.overrides.forced.get(name);
+            let forced = record.map(|record| forced_verdict(record.op));
             let shown = if is_frozen {
                 let current = writer.table.get(name.as_bytes());
                 current.map_or(TableVerdict::Unknown, |entry| entry.verdict)
@@ -131,7 +134,7 @@ fn verdict_without_override<H: Storage>(
         }
         Some(OriginChecks::Several(several)) => {
             match catalogue.combined_verdict(name, several, Viewpoint::Pop(me)) {
-                CombinedVerdict::Decided(_, what) => what.verdict.into(),
+                CombinedVerdict::Decided(_, published) => published.verdict.into(),
                 CombinedVerdict::Pending => TableVerdict::Unknown,
             }
         }

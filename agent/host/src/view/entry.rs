@@ -107,18 +107,19 @@ fn is_unconfirmed(name: &str, view: &LocalView) -> bool {
             || EntryName::parse(name).is_some_and(|entry| origins.contains(entry.origin)))
 }
 
-/// Returns the table entry for the verdict `what`, which `is_carried` if it predates the check's definition.
-pub(crate) fn published_to_entry(what: Published, is_carried: bool) -> Entry {
+/// Returns the table entry for the verdict `published`, which `is_carried` if it predates the check's definition.
+pub(crate) fn published_to_entry(published: Published, is_carried: bool) -> Entry {
     let flag = |is_set, flag| if is_set { flag } else { Flags::NONE };
-    let is_degraded = what.verdict == Verdict::Up && what.reason == Reason::Degraded.cause();
+    let is_degraded =
+        published.verdict == Verdict::Up && published.reason == Reason::Degraded.cause();
     Entry {
-        verdict: what.verdict.into(),
+        verdict: published.verdict.into(),
         flags: flag(is_carried, Flags::CARRIED)
-            | flag(what.frozen, Flags::FROZEN)
+            | flag(published.frozen, Flags::FROZEN)
             | flag(is_degraded, Flags::DEGRADED),
-        reason: what.reason,
-        since_ms: what.since_ms,
-        latency_us: what.latency_us,
-        owner: Some(what.owner),
+        reason: published.reason,
+        since_ms: published.since_ms,
+        latency_us: published.latency_us,
+        owner: Some(published.owner),
     }
 }

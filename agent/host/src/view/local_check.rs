@@ -129,7 +129,7 @@ pub(crate) struct LocalCheck {
     /// The end of the last probe that passed or failed, or that keeps the check [unmeasured](State::Unmeasured).
     measured_at: Time,
     /// The time before which no error response causes a probe.
-    rests_until: Time,
+    backoff_until: Time,
     /// The delays for error responses and for failed connections.
     delays: [ReportDelay; 2],
     /// Whether a limit or this agent's delay has denied the check a result since it was last idle.
@@ -183,7 +183,7 @@ impl LocalCheck {
             due: Time::NEVER,
             reported_at: now,
             measured_at: now,
-            rests_until: Time::ZERO,
+            backoff_until: Time::ZERO,
             delays: [ReportDelay::default(); 2],
             is_throttled: false,
             streak: None,
@@ -449,7 +449,7 @@ impl LocalCheck {
         }
         // The margin gives the next failed connection precedence.
         let earlier = Time(now.0.saturating_sub(2 * BACKOFF_FIRST.as_micros() as u64));
-        now < self.rests_until
+        now < self.backoff_until
             || !responses.admits(now, finding.severity)
             || !connections.admits(earlier, finding.severity)
     }
@@ -468,7 +468,7 @@ impl LocalCheck {
     fn back_off(&mut self, now: Time, finding: Finding, gap: Duration) {
         self.state = State::Passing(finding);
         self.rest();
-        self.rests_until = now + BACKOFF_FIRST / 2;
+        self.backoff_until = now + BACKOFF_FIRST / 2;
         let delay = &mut self.delays[usize::from(finding.is_connect_failure)];
         delay.gap = delay.gap.max(gap);
         if finding == DISCARDED {

@@ -89,7 +89,7 @@ struct Counts {
     failing: usize,
     suspects: usize,
     /// The checks that are unverified, throttled or unmeasured.
-    doubtful: usize,
+    not_current: usize,
 }
 
 /// An entry in the view's queue of deadlines.
@@ -141,8 +141,8 @@ impl LocalView {
     }
 
     /// Returns whether the view has a reason why some entry is not current.
-    pub(crate) fn has_doubts(&self) -> bool {
-        self.counts.doubtful > 0 || !self.unconfirmed.is_empty()
+    pub(crate) fn has_outdated_entries(&self) -> bool {
+        self.counts.not_current > 0 || !self.unconfirmed.is_empty()
     }
 
     pub(crate) fn findings(&self, check: CheckId) -> Findings {
@@ -163,7 +163,7 @@ impl LocalView {
         });
         let [was_doubtful, is_doubtful] = [before, findings]
             .map(|state| state.is_unverified || state.is_throttled || state.unmeasured.is_some());
-        adjust_count(&mut self.counts.doubtful, was_doubtful, is_doubtful);
+        adjust_count(&mut self.counts.not_current, was_doubtful, is_doubtful);
     }
 
     /// Forgets which of `checks` are unverified, because they leave the POP core. Their entries stay as

@@ -77,7 +77,7 @@ impl Event {
     pub(crate) const fn of_outcome(source: Source, outcome: Outcome) -> Self {
         match outcome {
             Outcome::Pass => Self::Pass(source),
-            Outcome::Fail(reason) if reason.is_answer() => {
+            Outcome::Fail(reason) if reason.proves_reachability() => {
                 Self::Bad(source, AvoidanceCause::WrongAnswer)
             }
             Outcome::Fail(_) => Self::Bad(source, AvoidanceCause::NoResponse),
@@ -115,7 +115,7 @@ enum State {
     /// No bad probe is known, and a probe is running, which is overdue at the deadline.
     Probing(Source),
     /// A probe was bad, and only a report or another probe can change that.
-    Doubted(Episode),
+    Unconfirmed(Episode),
     /// A flaky origin is in its grace period, which ends at the deadline.
     Tolerated(Episode),
     /// The bad probe is too old, and a new one is running, which is overdue at the deadline.
@@ -145,7 +145,7 @@ impl State {
     const fn episode_mut(&mut self) -> Option<&mut Episode> {
         match self {
             Self::Passing | Self::Probing(_) => None,
-            Self::Doubted(episode)
+            Self::Unconfirmed(episode)
             | Self::Tolerated(episode)
             | Self::Refreshing(episode, _)
             | Self::Voting(episode, _)
@@ -256,7 +256,7 @@ impl Suspect {
             (Event::LocalProbeStarted, State::Passing) => {
                 self.wait_in(State::Probing(Source::Regular), now + self.limit);
             }
-            (Event::LocalProbeStarted, State::Doubted(episode)) => {
+            (Event::LocalProbeStarted, State::Unconfirmed(episode)) => {
                 self.wait_in(
                     State::Refreshing(episode, Source::Regular),
                     now + self.limit,
@@ -286,7 +286,7 @@ impl Suspect {
 
             (Event::Unmeasured, State::Probing(_)) => self.enter(State::Passing),
             (Event::Unmeasured, State::Refreshing(episode, _) | State::Repeating(episode)) => {
-                self.enter(State::Doubted(episode))
+                self.enter(State::Unconfirmed(episode))
             }
             (Event::Unmeasured, State::Avoided(avoidance)) if self.deadline == Time::NEVER => {
                 self.schedule_retry(now, avoidance)
@@ -360,7 +360,7 @@ impl Suspect {
     fn evaluate(&mut self, now: Time, episode: Episode, role: Role) -> Option<Action> {
         if !self.is_reported_from(now) {
             if episode.cause == AvoidanceCause::WrongAnswer && role.has_reports {
-                self.enter(State::Doubted(episode));
+                self.enter(State::Unconfirmed(episode));
                 return None;
             }
             if let History::Flaky(grace) = self.history
@@ -391,7 +391,7 @@ impl Suspect {
                 return Some(self.request_vote(now, episode, rank + 1));
             }
             (_, State::Widening(avoidance, _)) => self.schedule_retry(now, avoidance),
-            _ if !role.may_act_alone => self.enter(State::Doubted(episode)),
+            _ if !role.may_act_alone => self.enter(State::Unconfirmed(episode)),
             _ if episode.source == Source::Extra => self.avoid(now, episode, Scope::Server),
             _ => return Some(self.confirm(now, State::Repeating(episode))),
         }
@@ -403,7 +403,7 @@ impl Suspect {
         self.forgotten_at = self.forgotten_at.max(self.reported_until);
         let is_fresh = |probed_at| now.saturating_duration_since(probed_at) <= PROBE_FRESHNESS;
         match self.state {
-            State::Doubted(episode) | State::Tolerated(episode) => {
+            State::Unconfirmed(episode) | State::Tolerated(episode) => {
                 if episode.cause == AvoidanceCause::Overdue || is_fresh(episode.probed_at) {
                     self.evaluate(now, episode, role)
                 } else {
@@ -447,7 +447,7 @@ impl Suspect {
                     && now >= avoidance.since + avoidance.backoff.max(ANSWER_HOLD)
                     && !self.is_reported_from(now) =>
             {
-                self.end_avoidance(now, avoidance, State::Doubted(avoidance.episode));
+                self.end_avoidance(now, avoidance, State::Unconfirmed(avoidance.episode));
             }
             _ => {}
         }

@@ -65,9 +65,9 @@ fn a_record_and_its_timers_last_as_long_as_one_of_its_parts() {
         suspect.handle(Time::ZERO, suspect::Event::Cancel, role)
     });
     view.set_suspect(CHECK, None);
-    assert!(view.has_doubts() && view.records.len() == 1);
+    assert!(view.has_outdated_entries() && view.records.len() == 1);
     view.set_findings(CHECK, Findings::default());
-    assert!(!view.has_doubts() && view.records.is_empty());
+    assert!(!view.has_outdated_entries() && view.records.is_empty());
     assert_eq!(
         (view.next_timeout(), view.suspect_count()),
         (Time::NEVER, 0)

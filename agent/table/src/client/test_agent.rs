@@ -57,7 +57,7 @@ impl TestAgent {
     pub fn start(directory: &Path) -> io::Result<Self> {
         const YEAR_MS: u64 = 365 * 86_400_000;
         let actor = Actor {
-            node: NodeId::of_name("test"),
+            node: NodeId::from_name("test"),
             epoch: 1,
             boot: 1,
         };

@@ -228,7 +228,7 @@ fn more_owners_than_fit_are_compacted(storage: &impl Backend) {
     let last = NodeId(3 * OWNERS as u64);
     let length = view.owner_name(last, &mut name).expect("it was named");
     assert_eq!(&name[..length], format!("node-{}", last.0).as_bytes());
-    let length = view.owner_name(NodeId::of_name("n1"), &mut name);
+    let length = view.owner_name(NodeId::from_name("n1"), &mut name);
     assert_eq!(length.map(|length| &name[..length]), Some(&b"n1"[..]));
     assert_eq!(view.owner_name(NodeId(1), &mut name), None);
 }

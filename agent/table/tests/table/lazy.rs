@@ -21,7 +21,7 @@ fn every_origin_is_used_until_a_retry_opens_the_table() {
     assert_eq!(table.error(), missing);
 
     let agent = Actor {
-        node: NodeId::of_name("a"),
+        node: NodeId::from_name("a"),
         epoch: 1,
         boot: 1,
     };

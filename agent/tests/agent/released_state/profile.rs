@@ -51,7 +51,7 @@ fn join_member(protocol_max: u8) -> (Running, Receiver<(u8, u8)>) {
     let socket = UdpSocket::bind(SEED).unwrap();
     let alive = Rumor {
         about: Actor {
-            node: NodeId::of_name("edge-2"),
+            node: NodeId::from_name("edge-2"),
             epoch: 1,
             boot: 1,
         },

@@ -16,7 +16,7 @@ impl CheckSpec {
     /// Returns the check id, which is the hash of the [canonical encoding](Self::canonical).
     #[must_use]
     pub fn id(&self) -> CheckId {
-        CheckId::of_canonical(&self.canonical())
+        CheckId::from_canonical_bytes(&self.canonical())
     }
 
     /// Returns the [encoding of the draft](CheckDraft::canonical), with a prefix for each setting
@@ -49,7 +49,7 @@ impl CheckDraft {
     /// Returns the check id, which is the hash of the [canonical encoding](Self::canonical).
     #[must_use]
     pub fn id(&self) -> CheckId {
-        CheckId::of_canonical(&self.canonical())
+        CheckId::from_canonical_bytes(&self.canonical())
     }
 
     /// Returns the versioned, unambiguous encoding of the check. Every string has a length prefix

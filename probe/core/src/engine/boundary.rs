@@ -3,7 +3,7 @@
 use core::net::SocketAddr;
 use std::sync::Arc;
 
-use watchfire_wire::{First, Verdict};
+use watchfire_wire::{FirstProbe, Verdict};
 
 use crate::limits::CHECKS;
 use crate::schedule::Schedule;
@@ -102,7 +102,7 @@ pub struct Start {
     /// The state that the previous owner left, if any.
     pub inherited: Option<Inherited>,
     /// The time of the first probe.
-    pub first: First,
+    pub first: FirstProbe,
 }
 
 impl Default for Start {
@@ -112,7 +112,7 @@ impl Default for Start {
         Self {
             generation: 0,
             inherited: None,
-            first: First::PHASE,
+            first: FirstProbe::PHASE,
         }
     }
 }
@@ -132,7 +132,7 @@ pub struct Inherited {
 
 impl Inherited {
     /// The state of an address that a proxy already uses. One passed probe makes it Up. If that probe
-    /// has a [fixed time](watchfire_wire::First::At), the schedule continues from it, and not at the
+    /// has a [fixed time](watchfire_wire::FirstProbe::At), the schedule continues from it, and not at the
     /// check's phase.
     pub const NEW_ADDRESS: Self = Self {
         verdict: Verdict::Unknown,

@@ -261,7 +261,7 @@ impl RunningCheck {
             && reason != self.reason
             && (matches!(reason, Reason::ConnectTimeout | Reason::ConnectRefused)
                 || self.reason == Reason::ConnectRefused
-                || reason.is_answer() != self.reason.is_answer());
+                || reason.proves_reachability() != self.reason.proves_reachability());
         self.reason = reason;
         self.unmeasured_in_a_row = 0;
         self.flags.clear(CheckFlags::UNMEASURED);

@@ -119,7 +119,7 @@ impl Engine {
         };
         let mut entry = RunningCheck::new(id, spec, generation, health, caps, &self.user_agent);
         let has_own_phase = inherited == Some(Inherited::NEW_ADDRESS)
-            && matches!(first, watchfire_wire::First::At(_));
+            && matches!(first, watchfire_wire::FirstProbe::At(_));
         entry.flags.set_to(CheckFlags::OWN_PHASE, has_own_phase);
         let index = self.dispatcher.insert_check(entry)?;
         self.index.insert(id, index);

@@ -12,7 +12,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::{First, Time, Verdict};
+use watchfire_wire::{FirstProbe, Time, Verdict};
 
 use super::boundary::{NONE, Pacing};
 use super::entry::{CheckFlags, RunningCheck};
@@ -117,7 +117,7 @@ impl Timetable {
         &mut self,
         index: u32,
         entry: &mut RunningCheck,
-        first: First,
+        first: FirstProbe,
         now: Time,
     ) {
         self.per_1000_s += probes_per_1000_s(&entry.spec);
@@ -126,12 +126,12 @@ impl Timetable {
             return self.push_round_robin(index, entry, now);
         }
         let first = match first {
-            First::At(at) => First::At(self.to_schedule_time(at)),
-            First::Phase { .. } | First::AfterPhase(_) => first,
+            FirstProbe::At(at) => FirstProbe::At(self.to_schedule_time(at)),
+            FirstProbe::Phase { .. } | FirstProbe::AfterPhase(_) => first,
         };
         entry
             .flags
-            .set_to(CheckFlags::ON_PHASE, first == First::PHASE);
+            .set_to(CheckFlags::ON_PHASE, first == FirstProbe::PHASE);
         entry.due = (self.schedule).begin(
             entry.id,
             entry.spec.interval,

@@ -13,10 +13,9 @@ use std::collections::{HashMap, VecDeque};
 use watchfire_wire::{Cause, CheckId, Time, Verdict};
 
 use self::packed_probe::{PackedProbe, ProbeFacts};
+pub(crate) use self::redact::redact_head;
 use crate::limits::{FULLY_TRACED_CHECKS, TRACED_ANSWERS, TRACED_PASSES, TRACED_PROBES};
 use crate::outcome::{Outcome, Phases};
-
-pub(crate) use self::redact::redact_head;
 
 /// A finished probe, as the engine reports it for the history.
 #[derive(Debug)]
@@ -285,7 +284,7 @@ mod tests {
     use crate::limits::{TRACED_CHECKS, TRACED_TEXT_BYTES};
 
     fn check_id(n: u32) -> CheckId {
-        CheckId::of_canonical(&n.to_le_bytes())
+        CheckId::from_canonical_bytes(&n.to_le_bytes())
     }
 
     fn ended_probe(place: u32, check: CheckId, at_ms: u64, outcome: Outcome) -> EndedProbe {

@@ -138,7 +138,7 @@ fn sample_actor(node: u64) -> Actor {
 }
 
 fn sample_check_id(at: u32) -> CheckId {
-    CheckId::of_canonical(&at.to_le_bytes())
+    CheckId::from_canonical_bytes(&at.to_le_bytes())
 }
 
 const fn sample_slot_value() -> Value {

@@ -85,8 +85,10 @@ impl MutationsArgs {
 
 fn print_mutation_result(result: &mutate::MutationResult) {
     let name = result.mutation.as_str();
-    match (&result.seeds, &result.words) {
-        (Some(seeds), Some(words)) => eprintln!("{name:<26} found after {seeds} seeds: {words}"),
+    match (&result.seeds, &result.message) {
+        (Some(seeds), Some(message)) => {
+            eprintln!("{name:<26} found after {seeds} seeds: {message}")
+        }
         _ => eprintln!(
             "{name:<26} SURVIVED {} seeds",
             mutate::seed_limit(result.mutation)

@@ -42,7 +42,7 @@ impl RetentionArgs {
             let at_s = violation.at_us as f64 / 1e6;
             eprintln!(
                 "at {at_s:.3} s: {}: {}",
-                violation.invariant, violation.words
+                violation.invariant, violation.message
             );
         }
         if self.json {

@@ -204,7 +204,7 @@ pub(super) fn print_violation(
     eprintln!(
         "seed {seed} at {at_s:.3} s{node}: {}: {}\n  {}",
         violation.invariant,
-        violation.words,
+        violation.message,
         run::replay_command(options, seed)
     );
 }

@@ -11,7 +11,7 @@ use watchfire_probe_core::engine::{
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::schedule::Schedule;
 use watchfire_probe_core::thread_health::ThreadHealthTracker;
-use watchfire_wire::{CheckId, First, ProbeTag, Time};
+use watchfire_wire::{CheckId, FirstProbe, ProbeTag, Time};
 
 /// The longest time for which a probe thread sleeps. The value matches the production probe thread,
 /// as do `STUCK_AFTER` and `PUBLISH_EVERY`.
@@ -67,12 +67,12 @@ pub(crate) enum ThreadCommand {
         check: u32,
         generation: u32,
         inherit: Option<Inherited>,
-        first: First,
+        first: FirstProbe,
     },
     Stop(u32),
     ReportNextOutcome(u32),
     Expedite(u32),
-    Ask {
+    ProbeOnce {
         check: u32,
         tag: ProbeTag,
     },
@@ -181,7 +181,7 @@ impl ProbeThread {
             ThreadCommand::Stop(_) => self.engine.stop(id),
             ThreadCommand::ReportNextOutcome(_) => self.engine.report_next_outcome(id),
             ThreadCommand::Expedite(_) => self.engine.expedite(id, now),
-            ThreadCommand::Ask { check, tag } => {
+            ThreadCommand::ProbeOnce { check, tag } => {
                 *self.pending_opinions.entry(check).or_default() += 1;
                 let spec = &specs[check as usize];
                 self.engine.probe_once(id, spec, tag, Caps::default(), now);
@@ -235,7 +235,7 @@ impl ThreadCommand {
             | Self::Stop(check)
             | Self::ReportNextOutcome(check)
             | Self::Expedite(check)
-            | Self::Ask { check, .. } => check,
+            | Self::ProbeOnce { check, .. } => check,
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::faults::Fault;
 use crate::oracle::{forged_state, uplink};
 use crate::world::World;
 use crate::world::event::WorldEvent;
-use crate::world::liar::Liar;
+use crate::world::forger::Forger;
 
 /// The wall clock offset of an agent that restarts without its state. An hour is a multiple of
 /// every common check interval.
@@ -20,7 +20,8 @@ const CLOCK_SETBACK_MS: i64 = -3_600_000;
 
 /// Traces and executes `action` at the current virtual time.
 pub(crate) fn execute_action(world: &mut World, action: Action) {
-    if world.trace.is_enabled() && !matches!(action, Action::Mischief | Action::LieOn) {
+    if world.trace.is_enabled() && !matches!(action, Action::InjectDatagram | Action::SendForgeries)
+    {
         world
             .trace
             .write_line(world.now_us, None, format_args!("{action:?}"));
@@ -28,33 +29,41 @@ pub(crate) fn execute_action(world: &mut World, action: Action) {
     match action {
         Action::Boot { host } => command::start_agent(world, host),
         Action::BootAmnesic { host } => restart_without_state(world, host),
-        Action::Kill { host, why } => crash_agent(world, host, why),
+        Action::Kill { host, fault } => crash_agent(world, host, fault),
         Action::Leave { host } => {
             command::send_command(world, world.next_running_host(host), ProcessCommand::Leave)
         }
-        Action::Weigh { host, capacity } => set_capacity(world, host, capacity),
+        Action::SetCapacity { host, capacity } => set_capacity(world, host, capacity),
         Action::Drain { host, on } => set_draining(world, host, on),
-        Action::Stall { host, for_us, why } => pause_agent(world, host, for_us, why),
-        Action::Hold { host, for_us } => delay_traffic(world, host, for_us),
-        Action::Leap { host, by_us } => jump_clock(world, host, by_us),
+        Action::Stall {
+            host,
+            duration_us,
+            fault,
+        } => pause_agent(world, host, duration_us, fault),
+        Action::Hold { host, duration_us } => delay_traffic(world, host, duration_us),
+        Action::JumpClock { host, by_us } => jump_clock(world, host, by_us),
         Action::Cut { hosts, one_way } => start_partition(world, hosts, one_way),
         Action::Heal => end_partition(world),
         Action::Link(fault) => world.net.link_fault = fault,
-        Action::Give { host, checks, why } => {
-            world.fired.record(why);
+        Action::AddChecks {
+            host,
+            checks,
+            fault,
+        } => {
+            world.fired.record(fault);
             set_checks_configured(world, host, checks, true);
         }
-        Action::Take { host, checks } => set_checks_configured(world, host, checks, false),
+        Action::RemoveChecks { host, checks } => set_checks_configured(world, host, checks, false),
         Action::Origins {
             checks,
             health,
-            why,
-        } => set_origin_health(world, &checks, health, why),
+            fault,
+        } => set_origin_health(world, &checks, health, fault),
         Action::ProxyReports { host, checks } => proxies::report_failures(world, host, &checks),
         Action::Blind { host, on } => set_blind(world, host, on),
         Action::Block(pairs) => world.oracles.local.blocked = pairs.into_iter().collect(),
-        Action::JudgeLocalDowns => crate::oracle::local::check_tables(world),
-        Action::JudgeCutOff => crate::oracle::local::check_cut_off(world),
+        Action::VerifyLocalDowns => crate::oracle::local::check_tables(world),
+        Action::VerifyCutOff => crate::oracle::local::check_cut_off(world),
         Action::Uplink(uplink) => world.uplink = uplink,
         Action::WithoutUplink(hosts) => {
             let all = 0..world.hosts.len();
@@ -66,36 +75,36 @@ pub(crate) fn execute_action(world: &mut World, action: Action) {
                 dns.moved_us = Some(world.now_us);
             }
         }
-        Action::JudgeDowns => uplink::check_down_verdicts(world),
-        Action::JudgeReturn => uplink::check_recovery_probe_rate(world),
+        Action::VerifyDowns => uplink::check_down_verdicts(world),
+        Action::VerifyReturn => uplink::check_recovery_probe_rate(world),
         Action::Unmeasurable { host, on } => set_ports_exhausted(world, host, on),
         Action::NobodyMeasures(on) => set_ports_exhausted_on_all_hosts(world, on),
         Action::LosePulls(on) => set_pull_loss(world, on),
         Action::Delay { us } => world.net.impairment.delay_us = us,
-        Action::Sick { host, on: true } => make_prober_unhealthy(world, host),
-        Action::Sick { on: false, .. } => restore_probers(world),
+        Action::FailProbes { host, on: true } => make_prober_unhealthy(world, host),
+        Action::FailProbes { on: false, .. } => restore_probers(world),
         Action::Slow { hosts, times } => {
             for host in hosts {
                 world.hosts[host].slowness = times;
             }
         }
-        Action::Hog { for_us } => start_busy_loops(world, for_us),
+        Action::HogCpu { duration_us } => start_busy_loops(world, duration_us),
         Action::Reload { host, take, give } => reload_checks(world, host, take, give),
         Action::Load { on } => world.load.set_overloaded(world.now_us, on),
-        Action::Mischief => inject_junk_and_replays(world),
-        Action::Decide {
+        Action::InjectDatagram => inject_junk_and_replays(world),
+        Action::SubmitOverride {
             host,
             name,
             op,
-            for_ms,
-        } => operators::submit_override(world, host, name, op, for_ms),
+            duration_ms,
+        } => operators::submit_override(world, host, name, op, duration_ms),
         Action::WallOff { host, by_ms } => world.hosts[host].clock.set_wall_offset_ms(by_ms),
         Action::RestartAll => restart_all_agents(world),
-        Action::Lie { host } => start_liar(world, host),
-        Action::LieOn => forgery::broadcast_forged_state(world),
-        Action::EndLies { evict } => kill_or_evict_liar(world, evict),
-        Action::JudgeDead => forged_state::check_dead_liar_is_outranked(world),
-        Action::JudgeLies => remove_liar_and_check_state(world),
+        Action::StartForging { host } => start_liar(world, host),
+        Action::SendForgeries => forgery::broadcast_forged_state(world),
+        Action::StopForging { evict } => kill_or_evict_liar(world, evict),
+        Action::VerifyDeadForger => forged_state::check_dead_liar_is_outranked(world),
+        Action::VerifyNoForgedState => remove_liar_and_check_state(world),
         Action::Phase(phase) => phases::enter_phase(world, phase),
     }
 }
@@ -108,9 +117,9 @@ fn restart_without_state(world: &mut World, host: usize) {
     command::start_agent(world, host);
 }
 
-fn crash_agent(world: &mut World, host: usize, why: Fault) {
+fn crash_agent(world: &mut World, host: usize, fault: Fault) {
     if world.hosts[host].agent.is_some() {
-        world.fired.record(why);
+        world.fired.record(fault);
         phases::start_crash_measurement(world, host);
         process::kill_agent(world, host);
     }
@@ -148,22 +157,22 @@ fn set_draining(world: &mut World, host: usize, on: bool) {
     command::send_command(world, host, ProcessCommand::Drain(on));
 }
 
-fn pause_agent(world: &mut World, host: usize, for_us: u64, why: Fault) {
+fn pause_agent(world: &mut World, host: usize, duration_us: u64, fault: Fault) {
     let host = world.next_running_host(host);
     if world.hosts[host].agent.is_some() {
-        world.fired.record(why);
+        world.fired.record(fault);
         world.reset_coverage_deadlines(host);
-        let until_us = (world.now_us + for_us).max(world.hosts[host].stalled_until_us);
+        let until_us = (world.now_us + duration_us).max(world.hosts[host].stalled_until_us);
         world.hosts[host].stalled_until_us = until_us;
         world.queue.push(until_us, WorldEvent::Resume { host });
     }
 }
 
-fn delay_traffic(world: &mut World, host: usize, for_us: u64) {
+fn delay_traffic(world: &mut World, host: usize, duration_us: u64) {
     world.fired.record(Fault::Slow);
     world.reset_coverage_deadlines(host);
     let it = &mut world.hosts[host];
-    it.delayed_until_us = it.delayed_until_us.max(world.now_us + for_us);
+    it.delayed_until_us = it.delayed_until_us.max(world.now_us + duration_us);
 }
 
 fn start_partition(world: &mut World, mut hosts: Vec<usize>, one_way: bool) {
@@ -181,9 +190,14 @@ fn end_partition(world: &mut World) {
     world.healed_us = world.now_us;
 }
 
-fn set_origin_health(world: &mut World, checks: &[u32], health: OriginHealth, why: Option<Fault>) {
-    if let Some(why) = why {
-        world.fired.record(why);
+fn set_origin_health(
+    world: &mut World,
+    checks: &[u32],
+    health: OriginHealth,
+    fault: Option<Fault>,
+) {
+    if let Some(fault) = fault {
+        world.fired.record(fault);
     }
     for &check in checks {
         world.origins.set_health(world.now_us, check, health);
@@ -237,8 +251,8 @@ fn restore_probers(world: &mut World) {
     }
 }
 
-fn start_busy_loops(world: &mut World, for_us: u64) {
-    world.cpu.hogs_until_us = world.now_us + for_us;
+fn start_busy_loops(world: &mut World, duration_us: u64) {
+    world.cpu.hogs_until_us = world.now_us + duration_us;
     for hog in 0..world.options.hogs {
         world.wake_thread(2 * world.hosts.len() + hog);
     }
@@ -403,14 +417,16 @@ fn start_liar(world: &mut World, host: usize) {
         .unwrap_or(0);
     let keys = shared_keys(world.options.sealed);
     let rng = world.rng.fork(0x11a2);
-    world.liar = Some(Liar::new(host, actor, keys, rng, slots_before));
+    world.forger = Some(Forger::new(host, actor, keys, rng, slots_before));
 }
 
 /// Kills the malicious member, or evicts it if `evict` is set. An evicted member keeps sending.
 fn kill_or_evict_liar(world: &mut World, evict: bool) {
-    let Some(liar) = &mut world.liar else { return };
-    let host = liar.host;
-    liar.is_evicted = evict;
+    let Some(forger) = &mut world.forger else {
+        return;
+    };
+    let host = forger.host;
+    forger.is_evicted = evict;
     forgery::restart_grace_periods(world);
     if evict {
         operators::evict_member(world, host);
@@ -421,13 +437,13 @@ fn kill_or_evict_liar(world: &mut World, evict: bool) {
 
 /// Stops the malicious member, checks that its forged state is gone, and allows its name to rejoin.
 fn remove_liar_and_check_state(world: &mut World) {
-    let Some(liar) = world.liar.take() else {
+    let Some(forger) = world.forger.take() else {
         return;
     };
-    if world.is_current_instance(liar.host, liar.actor) {
-        process::kill_agent(world, liar.host);
+    if world.is_current_instance(forger.host, forger.actor) {
+        process::kill_agent(world, forger.host);
     }
-    forged_state::check_forged_state_is_gone(world, &liar);
-    operators::forget_member(world, liar.host);
+    forged_state::check_forged_state_is_gone(world, &forger);
+    operators::forget_member(world, forger.host);
     forgery::restart_grace_periods(world);
 }

@@ -60,8 +60,8 @@ pub(crate) fn start_agent(world: &mut World, host: usize) {
         sealed: world.options.sealed,
         brake: world.options.has_many_networks()
             && world.options.uplink != Some(Uplink::CalmWithoutBrake),
-        min_foreign_quota: (world.options.faults.contains(Fault::Liar))
-            .then_some(limits::FOREIGN_LEAST),
+        min_foreign_quota: (world.options.faults.contains(Fault::Forger))
+            .then_some(limits::FOREIGN_SLOTS_MIN),
         mutation: world.options.mutation,
     };
     let now = it.clock.monotonic_time(world.now_us);
@@ -182,7 +182,7 @@ fn apply_check_changes(world: &mut World, host: usize, add: &[u32], remove: &[u3
                     .host
                     .set_announced(now, template, Some(Box::default()));
             }
-            agent.host.configure_origins(now, &change)
+            agent.host.configure_origins(now, &change);
         });
     }
     let given: BTreeSet<usize> = add.iter().map(|&check| check as usize % names).collect();
@@ -208,6 +208,6 @@ fn apply_check_changes(world: &mut World, host: usize, add: &[u32], remove: &[u3
         ..OriginChange::default()
     };
     inputs::with_agent(world, host, |agent, now| {
-        agent.host.configure_origins(now, &change)
+        agent.host.configure_origins(now, &change);
     });
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 use watchfire_core::io::{ConnId, Input};
 
 use crate::cpu::{Task, gossip_task, probe_task};
-use crate::driver::cores;
-use crate::driver::{inputs, probe_thread, resolver};
+use crate::driver::{cores, inputs, probe_thread, resolver};
 use crate::limits;
 use crate::world::World;
 use crate::world::event::{ProcessEvent, WorldEvent};
@@ -34,9 +33,9 @@ pub(crate) fn dispatch_event(world: &mut World, event: WorldEvent) {
             None => inputs::deliver_datagram(world, host, from, &bytes, Duration::ZERO),
         },
         WorldEvent::Resume { host } => resume_process(world, host),
-        WorldEvent::Process { host, boots, what } => {
+        WorldEvent::Process { host, boots, input } => {
             if world.hosts[host].boots == boots {
-                handle_process_event(world, host, what);
+                handle_process_event(world, host, input);
             }
         }
         WorldEvent::Core { core } => cores::advance_core(world, core),
@@ -65,7 +64,7 @@ fn wake_thread(world: &mut World, task: Task) {
 const fn requires_running_process(event: &WorldEvent) -> bool {
     match event {
         WorldEvent::Resume { .. } => false,
-        WorldEvent::Process { what, .. } => !matches!(what, ProcessEvent::Socket { .. }),
+        WorldEvent::Process { input, .. } => !matches!(input, ProcessEvent::Socket { .. }),
         _ => true,
     }
 }
@@ -73,7 +72,7 @@ const fn requires_running_process(event: &WorldEvent) -> bool {
 const fn is_network_event(event: &WorldEvent) -> bool {
     match event {
         WorldEvent::Datagram { .. } => true,
-        WorldEvent::Process { what, .. } => matches!(what, ProcessEvent::Stream { .. }),
+        WorldEvent::Process { input, .. } => matches!(input, ProcessEvent::Stream { .. }),
         _ => false,
     }
 }
@@ -126,8 +125,8 @@ fn resume_process(world: &mut World, host: usize) {
     world.wake_thread(probe_task(host));
 }
 
-fn handle_process_event(world: &mut World, host: usize, what: ProcessEvent) {
-    match what {
+fn handle_process_event(world: &mut World, host: usize, input: ProcessEvent) {
+    match input {
         ProcessEvent::Stream { conn, frame } => handle_stream_event(world, host, conn, frame),
         ProcessEvent::Names => resolver::send_due_queries(world, host),
         ProcessEvent::Resolved(name) => resolver::complete_query(world, host, &name),

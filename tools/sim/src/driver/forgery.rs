@@ -7,31 +7,31 @@ use crate::endpoint::Endpoint;
 use crate::faults::Fault;
 use crate::world::World;
 use crate::world::event::WorldEvent;
+use crate::world::forger::Forger;
 use crate::world::host::SimHost;
-use crate::world::liar::Liar;
 
 /// Makes the malicious member forge new protocol state and send it to all running members.
 pub(crate) fn broadcast_forged_state(world: &mut World) {
-    let Some(mut liar) = world.liar.take() else {
+    let Some(mut forger) = world.forger.take() else {
         return;
     };
-    let lives = world.is_current_instance(liar.host, liar.actor);
-    if lives {
-        world.fired.record(Fault::Liar);
-        if !liar.is_evicted {
+    let is_alive = world.is_current_instance(forger.host, forger.actor);
+    if is_alive {
+        world.fired.record(Fault::Forger);
+        if !forger.is_evicted {
             restart_grace_periods(world);
         }
-        liar.forge_slots(world.wall_ms(liar.host), &world.catalog.ids);
-        let packets = liar.forge_messages(&world.hosts, world.catalog.check_id(0));
+        forger.forge_slots(world.wall_ms(forger.host), &world.catalog.ids);
+        let packets = forger.forge_messages(&world.hosts, world.catalog.check_id(0));
         for host in world.running_hosts().collect::<Vec<_>>() {
             // One of the messages claims that the probes of its sender fail.
             crate::oracle::reports::record_suspicion(world, host);
             for packet in &packets {
-                send_forged_message(world, &mut liar, host, packet);
+                send_forged_message(world, &mut forger, host, packet);
             }
         }
     }
-    world.liar = Some(liar);
+    world.forger = Some(forger);
 }
 
 /// Lets the malicious member answer an incoming replication message in place of the unmodified
@@ -45,42 +45,43 @@ pub(crate) fn intercept_request(
     let Endpoint::Host(asker) = from else {
         return false;
     };
-    let is_current = |liar: &Liar| liar.host == host && world.is_current_instance(host, liar.actor);
-    if !world.liar.as_ref().is_some_and(is_current) {
+    let is_current =
+        |forger: &Forger| forger.host == host && world.is_current_instance(host, forger.actor);
+    if !world.forger.as_ref().is_some_and(is_current) {
         return false;
     }
-    let Some(mut liar) = world.liar.take() else {
+    let Some(mut forger) = world.forger.take() else {
         return false;
     };
-    let (answered, answer) = liar.intercept_datagram(bytes);
+    let (answered, answer) = forger.intercept_datagram(bytes);
     for body in answer {
-        if let Some(bytes) = liar.seal_datagram(Body::Replica(body), Vec::new()) {
+        if let Some(bytes) = forger.seal_datagram(Body::Replica(body), Vec::new()) {
             transmit_datagram(world, host, asker, bytes);
         }
     }
-    world.liar = Some(liar);
+    world.forger = Some(forger);
     answered
 }
 
 /// Returns whether an outgoing datagram from `host` must be dropped. That is the case for the
 /// replication messages of the agent that the malicious member impersonates.
-pub(crate) fn is_suppressed_by_liar(world: &mut World, host: usize, bytes: &[u8]) -> bool {
+pub(crate) fn is_suppressed_by_forger(world: &mut World, host: usize, bytes: &[u8]) -> bool {
     world.is_liar(host)
         && world
-            .liar
+            .forger
             .as_mut()
             .is_some_and(|it| it.is_replication_message(bytes))
 }
 
-fn send_forged_message(world: &mut World, liar: &mut Liar, to: usize, body: &Body) {
-    if to == liar.host {
+fn send_forged_message(world: &mut World, forger: &mut Forger, to: usize, body: &Body) {
+    if to == forger.host {
         return;
     }
-    let others = world.running_hosts().filter(|&it| it != liar.host);
+    let others = world.running_hosts().filter(|&it| it != forger.host);
     let others: Vec<&SimHost> = others.map(|it| &world.hosts[it]).collect();
-    let rumors = liar.forge_rumors(&others);
-    if let Some(bytes) = liar.seal_datagram(body.clone(), rumors) {
-        transmit_datagram(world, liar.host, to, bytes);
+    let rumors = forger.forge_rumors(&others);
+    if let Some(bytes) = forger.seal_datagram(body.clone(), rumors) {
+        transmit_datagram(world, forger.host, to, bytes);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use watchfire_core::overrides::{DecisionRequest, Op, member_key};
+use watchfire_core::overrides::{Op, OverrideRequest, member_key};
 
 use crate::action::OVERRIDE_TARGETS;
 use crate::driver::inputs;
@@ -15,7 +15,7 @@ pub(crate) fn submit_override(
     host: usize,
     name: usize,
     op: Op,
-    for_ms: Option<u64>,
+    duration_ms: Option<u64>,
 ) {
     let host = world.next_running_host(host);
     let stalled = world.hosts[host].stalled_until_us > world.now_us;
@@ -23,12 +23,12 @@ pub(crate) fn submit_override(
         return;
     }
     let name = OVERRIDE_TARGETS[name];
-    let request = DecisionRequest {
+    let request = OverrideRequest {
         op,
         names: vec![name.into()],
-        for_ms,
-        who: "someone".into(),
-        why: String::new(),
+        duration_ms,
+        author: "someone".into(),
+        reason: String::new(),
     };
     let mut answer = None;
     inputs::with_agent(world, host, |agent, now| {
@@ -40,17 +40,16 @@ pub(crate) fn submit_override(
         });
         return;
     };
-    let decision = decided.decision;
-    world.write_trace(host, || format!("{name}: {decision:?}"));
+    let record = decided.record;
+    world.write_trace(host, || format!("{name}: {record:?}"));
     let made = &mut world.oracles.overrides;
-    let before = made.by_host.insert(host, decision.id);
+    let before = made.by_host.insert(host, record.id);
     let last = made.last.get(name);
-    if last.is_none_or(|(last, _)| decision.id > last.id) {
-        made.last
-            .insert(name, (Arc::clone(&decision), world.now_us));
+    if last.is_none_or(|(last, _)| record.id > last.id) {
+        made.last.insert(name, (Arc::clone(&record), world.now_us));
     }
-    if let Some(before) = before.filter(|before| before.counter >= decision.id.counter) {
-        let id = decision.id;
+    if let Some(before) = before.filter(|before| before.counter >= record.id.counter) {
+        let id = record.id;
         world.record_violation(Some(host), "overrides", || {
             format!("decided as {id:?}, which does not beat its own {before:?}")
         });
@@ -69,14 +68,14 @@ pub(crate) fn forget_member(world: &mut World, member: usize) {
 
 /// Submits the operator command `op`, which targets the host `member`, to the first running agent
 /// after that host in index order.
-fn submit_member_operation(world: &mut World, op: Op, member: usize, why: &str) {
+fn submit_member_operation(world: &mut World, op: Op, member: usize, reason: &str) {
     let at = world.next_running_host((member + 1) % world.hosts.len());
-    let request = DecisionRequest {
+    let request = OverrideRequest {
         op,
         names: vec![member_key(&world.hosts[member].name)],
-        for_ms: None,
-        who: "someone".into(),
-        why: why.into(),
+        duration_ms: None,
+        author: "someone".into(),
+        reason: reason.into(),
     };
     inputs::with_agent(world, at, |agent, now| {
         let decided = agent.host.submit_override(now, request);

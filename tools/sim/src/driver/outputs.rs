@@ -5,7 +5,7 @@ use watchfire_core::io::{Action, Published};
 use watchfire_host::{Output, ProbeCommand};
 use watchfire_probe_core::engine::Inherited;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::{CheckId, First, ProbePurpose, Verdict};
+use watchfire_wire::{CheckId, FirstProbe, ProbePurpose, Verdict};
 
 use crate::cpu::ThreadCommand;
 use crate::driver::{bulk, forgery, probing, process};
@@ -28,15 +28,15 @@ pub(crate) fn handle_output(world: &mut World, host: usize, mut output: Output) 
         Output::Probe(command) => execute_probe_command(world, host, command),
         Output::Published {
             check,
-            verdict: what,
-        } => record_published_verdict(world, host, check, what),
+            verdict: published,
+        } => record_published_verdict(world, host, check, published),
         // Each simulated origin has a single check.
         Output::Transition(_) => {}
         Output::Local(change) => local::on_change(world, host, change),
         Output::Event(event) => events::on_node_event(world, host, &event),
-        Output::TableProblem(trouble) => {
+        Output::TableProblem(problem) => {
             world.record_violation(Some(host), "tables", || {
-                format!("a table on the heap is in trouble: {trouble:?}")
+                format!("a table on the heap is in trouble: {problem:?}")
             });
         }
     }
@@ -115,7 +115,7 @@ fn execute_probe_command(world: &mut World, host: usize, command: ProbeCommand) 
             if !world.hosts[host].probed.contains(&check) {
                 probing::record_probe_address(world, host, check, &spec);
             }
-            probing::send_probe_command(world, host, ThreadCommand::Ask { check, tag });
+            probing::send_probe_command(world, host, ThreadCommand::ProbeOnce { check, tag });
         }
     }
 }
@@ -126,7 +126,7 @@ fn start_probing(
     id: CheckId,
     generation: u32,
     inherit: Option<Inherited>,
-    first: First,
+    first: FirstProbe,
 ) {
     let check = world.catalog.check_index(id);
     world.oracles.reasons_to_write += 1;
@@ -148,7 +148,7 @@ fn start_probing(
 }
 
 fn send_datagram(world: &mut World, host: usize, to: std::net::SocketAddr, bytes: Vec<u8>) {
-    if forgery::is_suppressed_by_liar(world, host, &bytes) {
+    if forgery::is_suppressed_by_forger(world, host, &bytes) {
         return;
     }
     if bytes.len() > DATAGRAM_BYTES {
@@ -195,18 +195,26 @@ fn send_datagram(world: &mut World, host: usize, to: std::net::SocketAddr, bytes
     }
 }
 
-fn record_published_verdict(world: &mut World, host: usize, id: CheckId, what: Option<Published>) {
+fn record_published_verdict(
+    world: &mut World,
+    host: usize,
+    id: CheckId,
+    published: Option<Published>,
+) {
     let check = world.catalog.check_index(id);
-    world.write_trace(host, || format!("publishes check {check}: {what:?}"));
+    world.write_trace(host, || format!("publishes check {check}: {published:?}"));
     let now_us = world.now_us;
-    let old = std::mem::replace(&mut world.hosts[host].table.verdicts[check as usize], what);
-    truth::check_verdict_survives_dns_changes(world, host, check, old, what);
+    let old = std::mem::replace(
+        &mut world.hosts[host].table.verdicts[check as usize],
+        published,
+    );
+    truth::check_verdict_survives_dns_changes(world, host, check, old, published);
     // The table keeps its verdict while a new prober is still undecided.
     let is_unknown = |shown: Published| shown.verdict == Verdict::Unknown && !shown.is_undecided();
-    if old.is_some_and(|old| old.verdict != Verdict::Unknown) && what.is_none_or(is_unknown) {
+    if old.is_some_and(|old| old.verdict != Verdict::Unknown) && published.is_none_or(is_unknown) {
         world.load.lost.insert(check);
     }
-    let Some(new) = what else { return };
+    let Some(new) = published else { return };
     if world.host_index(new.owner) == Some(host) {
         writes::check_write_has_outcome(world, host, check);
     }

@@ -15,7 +15,7 @@ pub(crate) fn enter_phase(world: &mut World, phase: Phase) {
     world.phase = phase;
     match phase {
         Phase::Settle => world.net.impairment = configured_impairment(world),
-        Phase::Calm => {
+        Phase::Recovery => {
             world.net.heal_partition();
             world.healed_us = world.now_us;
             // End the faults that remain from the fault phase.
@@ -39,7 +39,7 @@ pub(crate) fn enter_phase(world: &mut World, phase: Phase) {
             world.oracles.steady_since_us = world.now_us;
         }
         Phase::End => oracle::run_final_checks(world),
-        Phase::Turmoil | Phase::Single | Phase::Crash | Phase::Restart => {}
+        Phase::Faults | Phase::Single | Phase::Crash | Phase::Restart => {}
     }
 }
 
@@ -61,15 +61,20 @@ fn leave_phase(world: &mut World) {
         }
         Phase::Crash => {
             // The coverage oracle reports checks that no member has taken over.
-            let untold = |watch: &CrashWatch| {
-                (0..watch.untold.len())
-                    .filter(|&host| watch.untold[host])
+            let undetected = |watch: &CrashWatch| {
+                (0..watch.undetected.len())
+                    .filter(|&host| watch.undetected[host])
                     .collect()
             };
-            let untold: Vec<usize> = world.oracles.crash.as_ref().map(untold).unwrap_or_default();
-            if !untold.is_empty() {
-                world.record_violation(untold.first().copied(), "detection", || {
-                    format!("nodes {untold:?} have not learnt of a crash 14 s ago")
+            let undetected: Vec<usize> = world
+                .oracles
+                .crash
+                .as_ref()
+                .map(undetected)
+                .unwrap_or_default();
+            if !undetected.is_empty() {
+                world.record_violation(undetected.first().copied(), "detection", || {
+                    format!("nodes {undetected:?} have not learnt of a crash 14 s ago")
                 });
             }
             world.oracles.crash = None;
@@ -120,16 +125,16 @@ pub(crate) fn start_crash_measurement(world: &mut World, victim: usize) {
             orphans.insert(check, last_us);
         }
     }
-    let mut untold = vec![false; world.hosts.len()];
+    let mut undetected = vec![false; world.hosts.len()];
     for host in world.running_hosts().filter(|&host| host != victim) {
-        untold[host] = true;
+        undetected[host] = true;
     }
     let at_us = world.now_us;
     world.oracles.crash = Some(CrashWatch {
         at_us,
         victim,
-        untold,
-        first_told: false,
+        undetected,
+        first_detected: false,
         orphans,
     });
 }

@@ -149,12 +149,12 @@ fn execute_socket_action(world: &mut World, host: usize, action: SocketAction, s
     let operation = running_probe_thread(&mut world.hosts[host]).begin_operation(slot);
     if let Some((after_us, result)) = ends {
         let at_us = world.departure_time_us(host) + after_us;
-        let what = ProcessEvent::Socket {
+        let input = ProcessEvent::Socket {
             slot,
             operation,
             result,
         };
-        world.schedule_process_event(host, at_us, what);
+        world.schedule_process_event(host, at_us, input);
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) fn configure_named_origins(
         .set_names(&wanted, |name| resolver.addresses_by_check.resolution(name));
     let change = OriginChange::between((!first).then_some(&old), &resolver.origins);
     inputs::with_agent(world, host, |agent, now| {
-        agent.host.configure_origins(now, &change)
+        agent.host.configure_origins(now, &change);
     });
     send_due_queries(world, host);
 }
@@ -90,8 +90,8 @@ pub(crate) fn send_due_queries(world: &mut World, host: usize) {
     };
     while let Some(name) = resolver.names.poll_query(now) {
         let took_us = world.rng.range(1_000, 30_000);
-        let what = ProcessEvent::Resolved(name);
-        let event = WorldEvent::Process { host, boots, what };
+        let input = ProcessEvent::Resolved(name);
+        let event = WorldEvent::Process { host, boots, input };
         world.queue.push(world.now_us + took_us, event);
     }
     let due = resolver.names.next_timeout();
@@ -131,7 +131,7 @@ pub(crate) fn complete_query(world: &mut World, host: usize, question: &DnsQuest
 fn apply_address_change(world: &mut World, host: usize, change: OriginChange) {
     if world.options.mutation != Some(Mutation::NewAddressIsNewCheck) {
         return inputs::with_agent(world, host, |agent, now| {
-            agent.host.configure_origins(now, &change)
+            agent.host.configure_origins(now, &change);
         });
     }
     // The mutation treats the address as part of the check's identity.
@@ -154,10 +154,10 @@ fn apply_address_change(world: &mut World, host: usize, change: OriginChange) {
             ..OriginChange::default()
         };
         inputs::with_agent(world, host, |agent, now| {
-            agent.host.configure_origins(now, &gone)
+            agent.host.configure_origins(now, &gone);
         });
         inputs::with_agent(world, host, |agent, now| {
-            agent.host.configure_origins(now, &back)
+            agent.host.configure_origins(now, &back);
         });
     }
 }

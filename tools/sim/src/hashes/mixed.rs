@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use watchfire_core::overrides::{DecisionRequest, Op, POP};
+use watchfire_core::overrides::{Op, OverrideRequest, POP};
 use watchfire_host::group::{IMMEDIATE_CHECKS, build_group_checks};
 use watchfire_host::{
     Combine, CombinedChecks, Host, OriginChange, OriginChecks, Origins, Refusal, TriggerQuota,
@@ -125,7 +125,7 @@ impl Run {
         let change = OriginChange::between(self.world.script.origins.as_ref(), &new);
         self.world.script.origins = Some(new);
         for host in 0..NODES {
-            self.with_host(host, |agent, now| agent.configure_origins(now, &change));
+            self.with_host(host, |agent, now| _ = agent.configure_origins(now, &change));
         }
     }
 
@@ -217,14 +217,14 @@ impl Run {
                 actions::execute_action(&mut self.world, Action::Boot { host });
             }
             120 => {
-                let why = Fault::Crash;
-                actions::execute_action(&mut self.world, Action::Kill { host, why });
+                let fault = Fault::Crash;
+                actions::execute_action(&mut self.world, Action::Kill { host, fault });
             }
             126 => {
                 let stall = Action::Stall {
                     host,
-                    for_us: self.rng.below(4 * SECOND_US),
-                    why: Fault::Stall,
+                    duration_us: self.rng.below(4 * SECOND_US),
+                    fault: Fault::Stall,
                 };
                 actions::execute_action(&mut self.world, stall);
             }
@@ -233,12 +233,12 @@ impl Run {
     }
 
     fn submit_override(&mut self, host: usize, op: Op, name: &str) {
-        let request = DecisionRequest {
+        let request = OverrideRequest {
             op,
             names: vec![name.into()],
-            for_ms: Some(1_000 + self.rng.below(8_000)),
-            who: "someone".into(),
-            why: String::new(),
+            duration_ms: Some(1_000 + self.rng.below(8_000)),
+            author: "someone".into(),
+            reason: String::new(),
         };
         self.with_host(host, |agent, now| _ = agent.submit_override(now, request));
     }

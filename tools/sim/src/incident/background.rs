@@ -77,7 +77,7 @@ impl Incident {
 
 impl Origin {
     /// Returns the permanent trouble of this origin, if it has any.
-    pub(super) fn describe_trouble(&self) -> Option<String> {
+    pub(super) fn describe_problem(&self) -> Option<String> {
         match self.defect {
             Some(Defect::Dead(reach)) => Some(format!("is dead ({reach:?})")),
             Some(Defect::Flapping(reach, us)) => {
@@ -94,7 +94,7 @@ impl Site {
     pub(super) fn describe_background(&self) -> Option<String> {
         let all = self.origins.iter().enumerate();
         let broken = Vec::from_iter(all.filter_map(|(index, origin)| {
-            Some(format!("s{index} {}", origin.describe_trouble()?))
+            Some(format!("s{index} {}", origin.describe_problem()?))
         }));
         match broken.len() {
             0 => None,

@@ -104,7 +104,7 @@ pub(super) fn perform_step(world: &mut World, site: &Site, timeline: &Timeline, 
                     [&old, &new].map(|origins| world.script.select_origins(origins, host));
                 let change = OriginChange::between(Some(&old), &new);
                 inputs::with_agent(world, host, |agent, now| {
-                    agent.host.configure_origins(now, &change)
+                    agent.host.configure_origins(now, &change);
                 });
             }
         }

@@ -65,13 +65,13 @@ impl Timeline {
             match origin.defect {
                 None => {}
                 Some(Defect::Dead(reach)) => timeline.fail(&[index], u32::MAX, 0..u64::MAX, reach),
-                Some(Defect::Flapping(reach, for_us)) => {
-                    let first_us = begin_us + index as u64 * 7 * SECOND_US % for_us;
-                    for from_us in (first_us..timeline.end_us).step_by(2 * for_us as usize) {
+                Some(Defect::Flapping(reach, duration_us)) => {
+                    let first_us = begin_us + index as u64 * 7 * SECOND_US % duration_us;
+                    for from_us in (first_us..timeline.end_us).step_by(2 * duration_us as usize) {
                         timeline.fail(
                             &[index],
                             u32::MAX,
-                            from_us..timeline.end_us.min(from_us + for_us),
+                            from_us..timeline.end_us.min(from_us + duration_us),
                             reach,
                         );
                     }
@@ -122,18 +122,17 @@ impl Timeline {
             }
             Fault::Agents { servers, halt } => {
                 for &host in servers {
-                    let (why, for_us) = (faults::Fault::Crash, end_us - start_us);
                     self.act(
                         start_us,
                         match halt {
                             Halt::Stop => Action::Leave { host },
-                            Halt::Crash => Action::Kill { host, why },
-                            Halt::Freeze => Action::Stall { host, for_us, why },
+                            Halt::Crash => crash(host),
+                            Halt::Freeze => freeze(host, end_us - start_us),
                         },
                     );
                     if *halt != Halt::Freeze {
                         // A stop that is still handing over its checks is cut short.
-                        self.act(end_us, Action::Kill { host, why });
+                        self.act(end_us, crash(host));
                         self.act(end_us, Action::Boot { host });
                     }
                 }
@@ -145,8 +144,7 @@ impl Timeline {
             } => {
                 self.act(start_us, Action::Link(Some((host, link))));
                 if restarts {
-                    let why = faults::Fault::Crash;
-                    self.act(start_us, Action::Kill { host, why });
+                    self.act(start_us, crash(host));
                     self.act(start_us, Action::Boot { host });
                     self.halted_us = Some(start_us..start_us);
                 }
@@ -257,5 +255,18 @@ impl Timeline {
         !attempts_s
             .iter()
             .any(|after_s| reach_after(after_s).works())
+    }
+}
+
+const fn crash(host: usize) -> Action {
+    let fault = faults::Fault::Crash;
+    Action::Kill { host, fault }
+}
+
+const fn freeze(host: usize, duration_us: u64) -> Action {
+    Action::Stall {
+        host,
+        duration_us,
+        fault: faults::Fault::Crash,
     }
 }

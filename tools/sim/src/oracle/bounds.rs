@@ -68,8 +68,8 @@ fn expected_probe_count(world: &World) -> u64 {
         .filter(configured)
         .map(|check| {
             // A check whose origin has just changed state is probed at the fast interval.
-            let turned = world.origins.last_change_us(check as u32);
-            let in_doubt = turned > 0 && turned + world.options.interval_us > since_us;
+            let changed_us = world.origins.last_change_us(check as u32);
+            let in_doubt = changed_us > 0 && changed_us + world.options.interval_us > since_us;
             let step_us = if in_doubt {
                 fast_us
             } else {
@@ -152,7 +152,7 @@ fn check_probe_rate(world: &mut World) {
 /// need to discover the duplication.
 fn check_probers_per_check(world: &mut World) {
     let now_us = world.now_us;
-    let calm_us = world.healed_us + limits::CONVERGENCE_BOUND_US;
+    let steady_us = world.healed_us + limits::CONVERGENCE_BOUND_US;
     let mut probers = vec![0_u16; world.options.checks];
     for host in world.running_hosts() {
         let it = &world.hosts[host];
@@ -168,7 +168,7 @@ fn check_probers_per_check(world: &mut World) {
             }
         }
     }
-    let whole = world.net.is_fully_connected() && (world.healed_us == 0 || now_us > calm_us);
+    let whole = world.net.is_fully_connected() && (world.healed_us == 0 || now_us > steady_us);
     let mut worst = 0;
     for (check, &count) in probers.iter().enumerate() {
         if usize::from(count) <= limits::PROBERS_MAX || !whole {

@@ -8,16 +8,16 @@ use watchfire_wire::{CheckId, NodeId, Verdict};
 use crate::clock::SECOND_US;
 use crate::limits;
 use crate::world::World;
-use crate::world::liar::{FAR_FUTURE_MS, Liar};
+use crate::world::forger::{FAR_FUTURE_MS, Forger};
 
 /// Checks that no agent takes a verdict from the dead malicious member when it also has one from a
 /// live member.
 pub(crate) fn check_dead_liar_is_outranked(world: &mut World) {
-    let Some(liar) = &world.liar else { return };
-    let node = liar.actor.node;
+    let Some(forger) = &world.forger else { return };
+    let node = forger.actor.node;
     let wrong = world.running_hosts().find_map(|host| {
         let agent = world.hosts[host].agent.as_ref()?;
-        (host != liar.host).then_some((
+        (host != forger.host).then_some((
             host,
             find_check_won_by_dead_member(agent.node(), node, &world.catalog.ids)?,
         ))
@@ -29,16 +29,16 @@ pub(crate) fn check_dead_liar_is_outranked(world: &mut World) {
     }
 }
 
-/// Checks that no honest agent's state or table still contains forged data from `liar`.
-pub(crate) fn check_forged_state_is_gone(world: &mut World, liar: &Liar) {
+/// Checks that no honest agent's state or table still contains forged data from `forger`.
+pub(crate) fn check_forged_state_is_gone(world: &mut World, forger: &Forger) {
     let honest: Vec<usize> = world
         .running_hosts()
-        .filter(|&it| it != liar.host)
+        .filter(|&it| it != forger.host)
         .collect();
     let remains =
-        find_forged_state(world, liar, &honest).or_else(|| find_wrong_verdict(world, &honest));
+        find_forged_state(world, forger, &honest).or_else(|| find_wrong_verdict(world, &honest));
     if let Some((host, description)) = remains {
-        let strategy = liar.strategy;
+        let strategy = forger.strategy;
         world.record_violation(Some(host), "lies", || {
             format!(
                 "{} s after the liar's end ({strategy:?}): {description}",
@@ -50,10 +50,10 @@ pub(crate) fn check_forged_state_is_gone(world: &mut World, liar: &Liar) {
 
 /// Returns the first host in `honest` whose state still shows an effect of the attack, with a
 /// description.
-fn find_forged_state(world: &World, liar: &Liar, honest: &[usize]) -> Option<(usize, String)> {
+fn find_forged_state(world: &World, forger: &Forger, honest: &[usize]) -> Option<(usize, String)> {
     // The dead member's last slot for each check remains for a while, and so do the releases of the
     // members from which it took checks.
-    let most = liar.slots_before + liar.slots_before / 5 + 2 * world.catalog.ids.len();
+    let most = forger.slots_before + forger.slots_before / 5 + 2 * world.catalog.ids.len();
     honest.iter().find_map(|&host| {
         let agent = world.hosts[host].agent.as_ref()?;
         let node = agent.node();
@@ -102,7 +102,7 @@ fn max_term(node: &Node) -> u64 {
 
 /// Returns whether `node` considers the member `name` alive.
 fn is_member_alive(node: &Node, name: &str) -> bool {
-    let member = node.member(NodeId::of_name(name));
+    let member = node.member(NodeId::from_name(name));
     member.is_some_and(|member| member.state == State::Alive)
 }
 

@@ -1,8 +1,6 @@
 //! Checks the local verdicts: a table differs from the POP's verdict exactly for the origins that
 //! block its server, and the probes that find this stay within the Budget invariant.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use watchfire_host::LocalChange;
 use watchfire_table::TableVerdict;
 

@@ -28,13 +28,13 @@ pub(crate) fn on_death(world: &mut World, observer: usize, dead: Actor) {
     world.load.died += u64::from(is_running);
     if let Some(watch) = world.oracles.crash.as_mut().filter(|_| !is_running)
         && watch.victim == subject
-        && std::mem::take(&mut watch.untold[observer])
+        && std::mem::take(&mut watch.undetected[observer])
     {
         let took_ms = (world.now_us - watch.at_us) as f64 / 1e3;
-        if !std::mem::replace(&mut watch.first_told, true) {
+        if !std::mem::replace(&mut watch.first_detected, true) {
             world.measures.detect_first_ms.push(took_ms);
         }
-        if watch.untold.iter().all(|&untold| !untold) {
+        if watch.undetected.iter().all(|&undetected| !undetected) {
             world.measures.detect_all_ms.push(took_ms);
         }
     }

@@ -17,11 +17,11 @@ pub(crate) mod truth;
 pub(crate) mod uplink;
 pub(crate) mod writes;
 
+pub use state::Violation;
+
 use crate::action::Phase;
 use crate::limits;
 use crate::world::World;
-
-pub use state::Violation;
 
 /// Runs the invariant checks (oracles) that are repeated throughout a run.
 pub(crate) fn run_periodic_checks(world: &mut World) {
@@ -39,8 +39,8 @@ pub(crate) fn run_periodic_checks(world: &mut World) {
         convergence::check_equal_claims(world);
         convergence::check_equal_winners(world);
     }
-    let calm_us = world.now_us - world.oracles.steady_since_us;
-    if world.phase == Phase::Rest && calm_us > limits::CONVERGENCE_BOUND_US {
+    let steady_us = world.now_us - world.oracles.steady_since_us;
+    if world.phase == Phase::Rest && steady_us > limits::CONVERGENCE_BOUND_US {
         coverage::check_single_prober(world);
     }
 }

@@ -27,7 +27,7 @@ const GRACE_US: u64 = 12 * SECOND_US;
 pub(crate) fn check_overrides(world: &mut World) {
     let now_us = world.now_us;
     let since = |us: u64| now_us.saturating_sub(us);
-    let calm = world.phase != Phase::Turmoil
+    let calm = world.phase != Phase::Faults
         && since(world.oracles.steady_since_us) > GRACE_US
         && world.net.is_fully_connected()
         && since(world.healed_us) > GRACE_US;
@@ -36,14 +36,14 @@ pub(crate) fn check_overrides(world: &mut World) {
     }
     let pop_ms = WALL_START_MS.unsigned_abs() + now_us / 1_000;
     let mut wrong = None;
-    for (&name, (decision, at_us)) in &world.oracles.overrides.last {
-        let ends = decision
+    for (&name, (record, at_us)) in &world.oracles.overrides.last {
+        let ends = record
             .until_ms
             .filter(|end| end.abs_diff(pop_ms) < EXPIRY_TOLERANCE_MS);
         if since(*at_us) < PROPAGATION_US || ends.is_some() {
             continue;
         }
-        let expected = (!decision.is_inactive(Some(pop_ms))).then_some(decision);
+        let expected = (!record.is_inactive(Some(pop_ms))).then_some(record);
         for host in world.running_hosts() {
             let it = &world.hosts[host];
             let Some(agent) = it
@@ -90,7 +90,7 @@ fn compare_table_override(
     let shows = forced.map(|shown| shown.verdict);
     let shows_it = match expected {
         _ if shown.is_none() => true,
-        Some(decision) => shows == Some(forced_verdict(decision.op)),
+        Some(record) => shows == Some(forced_verdict(record.op)),
         None => shows.is_none(),
     };
     (format!("{shows:?}"), shows_it)

@@ -79,13 +79,13 @@ pub(crate) fn check_early_probe(world: &mut World, host: usize, check: u32) {
 pub(crate) fn record_result(world: &mut World, host: usize, report: &Report) {
     let is_response = match report.kind {
         ReportKind::Signal(signal) => {
-            matches!(signal.outcome, Some(Outcome::Fail(reason)) if reason.is_answer())
+            matches!(signal.outcome, Some(Outcome::Fail(reason)) if reason.proves_reachability())
         }
         ReportKind::Measured { reason, .. }
         | ReportKind::Opinion {
             outcome: Outcome::Fail(reason),
             ..
-        } => reason.is_answer(),
+        } => reason.proves_reachability(),
         ReportKind::Opinion { outcome, .. } => outcome == Outcome::Pass,
         ReportKind::Unmeasured { .. } => false,
         ReportKind::Certificate { .. } => true,
@@ -149,8 +149,8 @@ pub(crate) fn check_sent_datagram(world: &mut World, host: usize, bytes: &[u8]) 
     let process = process_of(world, host);
     let all = process.datagrams.consume(now_us, 1.0).map(|_| "datagrams");
     let reports = (process.report_datagrams).consume(now_us, f64::from(u8::from(is_report)));
-    if let Some(what) = all.or(reports.map(|_| "datagrams with reports")) {
-        world.record_violation(Some(host), "bounds", || format!("sent too many {what}"));
+    if let Some(kind) = all.or(reports.map(|_| "datagrams with reports")) {
+        world.record_violation(Some(host), "bounds", || format!("sent too many {kind}"));
     }
 }
 

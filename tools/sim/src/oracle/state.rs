@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use watchfire_core::overrides::{DecisionId, Override};
+use watchfire_core::overrides::{Override, OverrideId};
 use watchfire_wire::Actor;
 
 use super::gate::GateOracle;
-use crate::clock::SECOND_US;
 use crate::limits;
 use crate::load::TokenBucket;
 use crate::measure::{CrashWatch, SpreadWatch};
@@ -23,8 +22,8 @@ pub struct Violation {
     /// The name of the violated invariant.
     pub invariant: &'static str,
     /// A description of the violation.
-    #[doc(alias = "message")]
-    pub words: String,
+    #[serde(rename = "words")]
+    pub message: String,
 }
 
 /// The state of all oracles, which are the checks that detect invariant violations during a run.
@@ -34,7 +33,7 @@ pub(crate) struct Oracles {
     pub(crate) coverage: Coverage,
     pub(crate) gate: GateOracle,
     pub(crate) reports: ReportMemory,
-    pub(crate) local: super::local::LocalMemory,
+    pub(crate) local: LocalMemory,
     /// For each check, the last time at which its verdict changed in any table.
     pub(crate) changed_us: Vec<u64>,
     pub(crate) overrides: SubmittedOverrides,
@@ -78,7 +77,7 @@ impl Oracles {
             coverage: Coverage::new(options),
             gate: GateOracle::default(),
             reports: ReportMemory::default(),
-            local: super::local::LocalMemory::default(),
+            local: LocalMemory::default(),
             changed_us: vec![0; options.checks],
             overrides: SubmittedOverrides::default(),
             steady_since_us: 0,
@@ -109,7 +108,7 @@ impl Oracles {
         at_us: u64,
         node: Option<usize>,
         invariant: &'static str,
-        words: impl FnOnce() -> String,
+        message: impl FnOnce() -> String,
     ) {
         *self.broken.entry(invariant).or_default() += 1;
         if self.violations.len() < limits::VIOLATIONS_MAX {
@@ -117,7 +116,7 @@ impl Oracles {
                 at_us,
                 node,
                 invariant,
-                words: words(),
+                message: message(),
             });
         }
     }
@@ -206,7 +205,7 @@ pub(crate) struct SubmittedOverrides {
     /// For each target name, the override with the highest ID and the time of its submission.
     pub(crate) last: BTreeMap<&'static str, (Arc<Override>, u64)>,
     /// For each host, the ID of the last override that it accepted.
-    pub(crate) by_host: BTreeMap<usize, DecisionId>,
+    pub(crate) by_host: BTreeMap<usize, OverrideId>,
 }
 
 /// The origins that block single servers, and the history of the local probes.

@@ -117,7 +117,8 @@ pub(crate) fn check_verdict_survives_dns_changes(
     {
         return;
     }
-    let is_up = |what: Option<Published>| what.is_some_and(|it| it.verdict == Verdict::Up);
+    let is_up =
+        |published: Option<Published>| published.is_some_and(|it| it.verdict == Verdict::Up);
     if is_up(old) && !is_up(new) {
         world.record_violation(Some(host), "names", || {
             format!("check {check} was Up, its origin never failed, and now it is {new:?}")

@@ -210,7 +210,7 @@ impl<const N: usize> Pool<N> {
             }
             let changed = self.servers.map(|server| server.observe(integration.bug));
             if std::mem::replace(&mut inputs, changed) == changed {
-                return self.judge_outcome(event, &before, source);
+                return self.verify_outcome(event, &before, source);
             }
             occasion = Occasion::Elapsed(0);
         }
@@ -266,7 +266,7 @@ impl<const N: usize> Pool<N> {
     }
 
     /// Checks the properties that hold once the decisions have settled.
-    fn judge_outcome(
+    fn verify_outcome(
         &self,
         event: Event,
         before: &[Server; N],
@@ -298,12 +298,12 @@ impl<const N: usize> Pool<N> {
             }
         }
         if event == Event::Reload && source == Source::Converted {
-            return self.judge_reload(before);
+            return self.verify_reload(before);
         }
         Ok(())
     }
 
-    fn judge_reload(&self, before: &[Server; N]) -> Result<(), Property> {
+    fn verify_reload(&self, before: &[Server; N]) -> Result<(), Property> {
         let is_down = |server: &Server| {
             server.input.verdict == Some(false)
                 && server.input.forced.is_none()

@@ -2,7 +2,7 @@
 
 use watchfire_testkit::SeededRng;
 
-use super::liar;
+use super::forger;
 use crate::action::{Action, OriginHealth, Plan};
 use crate::clock::SECOND_US;
 use crate::faults::Fault;
@@ -58,8 +58,8 @@ impl FaultPlanner<'_> {
             Fault::Crash => self.schedule_crashes(),
             Fault::EpochReuse => {
                 let (down_us, up_us) = self.random_period(100_000, 6 * SECOND_US);
-                let why = Fault::Crash;
-                self.schedule_action(down_us, Action::Kill { host, why });
+                let fault = Fault::Crash;
+                self.schedule_action(down_us, Action::Kill { host, fault });
                 self.schedule_action(up_us, Action::BootAmnesic { host });
             }
             Fault::PopRestart => self.schedule_pop_restart(),
@@ -71,7 +71,7 @@ impl FaultPlanner<'_> {
                     let host = self.random_host();
                     let (at_us, _) = self.random_period(0, 1);
                     let by_us = self.rng.range(20_000, 20 * SECOND_US);
-                    self.schedule_action(at_us, Action::Leap { host, by_us });
+                    self.schedule_action(at_us, Action::JumpClock { host, by_us });
                 }
             }
             Fault::ConfigSkew => self.schedule_config_skew(),
@@ -84,14 +84,14 @@ impl FaultPlanner<'_> {
             }
             Fault::Blind => self.schedule_on_and_off(|on| Action::Blind { host, on }),
             Fault::Unmeasurable => self.schedule_on_and_off(|on| Action::Unmeasurable { host, on }),
-            Fault::ProberSick => self.schedule_on_and_off(|on| Action::Sick { host, on }),
+            Fault::ProberSick => self.schedule_on_and_off(|on| Action::FailProbes { host, on }),
             Fault::Drain => self.schedule_on_and_off(|on| Action::Drain { host, on }),
             Fault::Capacity => {
                 for _ in 0..6 {
                     let host = self.random_host();
                     let (at_us, _) = self.random_period(0, 1);
                     let capacity = [1, 20, 50, 100, 200, 400][self.rng.index(6)];
-                    self.schedule_action(at_us, Action::Weigh { host, capacity });
+                    self.schedule_action(at_us, Action::SetCapacity { host, capacity });
                 }
             }
             Fault::Leave => {
@@ -106,11 +106,11 @@ impl FaultPlanner<'_> {
             Fault::Replay | Fault::Junk => {
                 let times = (self.from_us..self.end_us).step_by(100_000);
                 self.plan
-                    .extend(times.map(|at_us| (at_us, Action::Mischief)));
+                    .extend(times.map(|at_us| (at_us, Action::InjectDatagram)));
             }
-            Fault::Liar => {
+            Fault::Forger => {
                 let lies =
-                    liar::plan_attack(self.options.nodes, self.rng, self.from_us, self.end_us);
+                    forger::plan_attack(self.options.nodes, self.rng, self.from_us, self.end_us);
                 self.plan.extend(lies);
             }
             // These faults last for the whole run or occur during startup.
@@ -130,8 +130,8 @@ impl FaultPlanner<'_> {
         for _ in 0..3 {
             let host = self.random_host();
             let (down_us, up_us) = self.random_period(200_000, 12 * SECOND_US);
-            let why = Fault::Crash;
-            self.schedule_action(down_us, Action::Kill { host, why });
+            let fault = Fault::Crash;
+            self.schedule_action(down_us, Action::Kill { host, fault });
             self.schedule_action(up_us, Action::Boot { host });
         }
     }
@@ -140,30 +140,44 @@ impl FaultPlanner<'_> {
         let (down_us, _) = self.random_period(8 * SECOND_US, 9 * SECOND_US);
         for host in 0..self.options.nodes {
             let jitter_us = self.rng.below(50_000);
-            let why = Fault::PopRestart;
-            self.schedule_action(down_us + jitter_us, Action::Kill { host, why });
+            let fault = Fault::PopRestart;
+            self.schedule_action(down_us + jitter_us, Action::Kill { host, fault });
             let up_us = down_us + self.rng.range(SECOND_US, 3 * SECOND_US);
             self.schedule_action(up_us, Action::Boot { host });
         }
     }
 
     fn schedule_stall(&mut self) {
-        let why = Fault::Stall;
+        let fault = Fault::Stall;
         let host = self.random_host();
         let (from_us, to_us) = self.random_period(500_000, 8 * SECOND_US);
         if self.rng.chance(0.5) {
             // Pause another host shortly before, for long enough that the first host suspects it.
             let host = self.random_host();
             let before_us = self.rng.range(500_000, 1_500_000);
-            let for_us = before_us + self.rng.below(500_000);
-            self.schedule_action(from_us - before_us, Action::Stall { host, for_us, why });
+            let duration_us = before_us + self.rng.below(500_000);
+            self.schedule_action(
+                from_us - before_us,
+                Action::Stall {
+                    host,
+                    duration_us,
+                    fault,
+                },
+            );
         }
-        let for_us = to_us - from_us;
-        self.schedule_action(from_us, Action::Stall { host, for_us, why });
+        let duration_us = to_us - from_us;
+        self.schedule_action(
+            from_us,
+            Action::Stall {
+                host,
+                duration_us,
+                fault,
+            },
+        );
     }
 
     fn schedule_slow_hosts(&mut self) {
-        let why = Fault::Slow;
+        let fault = Fault::Slow;
         let (from_us, to_us) = self.random_period(6 * SECOND_US, 12 * SECOND_US);
         let nodes = self.options.nodes;
         for host in self.rng.sample(nodes, 1 + nodes / 16) {
@@ -171,14 +185,18 @@ impl FaultPlanner<'_> {
             let whole = self.rng.chance(0.5);
             let mut at_us = from_us;
             while at_us < to_us {
-                let for_us = self.rng.range(300_000, 1_500_000);
+                let duration_us = self.rng.range(300_000, 1_500_000);
                 let action = if whole {
-                    Action::Stall { host, for_us, why }
+                    Action::Stall {
+                        host,
+                        duration_us,
+                        fault,
+                    }
                 } else {
-                    Action::Hold { host, for_us }
+                    Action::Hold { host, duration_us }
                 };
                 self.schedule_action(at_us, action);
-                at_us += for_us + self.rng.range(1_000, 200_000);
+                at_us += duration_us + self.rng.range(1_000, 200_000);
             }
         }
     }
@@ -209,16 +227,16 @@ impl FaultPlanner<'_> {
         } else {
             (self.from_us, middle_us)
         };
-        let for_us = self.rng.range(2 * SECOND_US, 20 * SECOND_US);
-        let from_us = self.rng.range(lo_us, hi_us - for_us);
+        let duration_us = self.rng.range(2 * SECOND_US, 20 * SECOND_US);
+        let from_us = self.rng.range(lo_us, hi_us - duration_us);
         let size = 1 + self.rng.index(self.options.nodes / 2);
         let hosts = self.rng.sample(self.options.nodes, size);
         self.schedule_action(from_us, Action::Cut { hosts, one_way });
-        self.schedule_action(from_us + for_us, Action::Heal);
+        self.schedule_action(from_us + duration_us, Action::Heal);
     }
 
     fn schedule_config_skew(&mut self) {
-        let why = Fault::ConfigSkew;
+        let fault = Fault::ConfigSkew;
         for host in self.rng.sample(self.options.nodes, 3) {
             let share = self.rng.unit();
             let checks = sample_checks(self.rng, self.options.checks, share);
@@ -227,17 +245,24 @@ impl FaultPlanner<'_> {
             // is back before any member suspects it, but without checks that it used to own.
             if self.rng.chance(0.5) {
                 let back_us = from_us + self.rng.range(50_000, 500_000);
-                self.schedule_action(from_us, Action::Kill { host, why });
+                self.schedule_action(from_us, Action::Kill { host, fault });
                 self.schedule_action(back_us, Action::Boot { host });
             }
             self.schedule_action(
                 from_us,
-                Action::Take {
+                Action::RemoveChecks {
                     host,
                     checks: checks.clone(),
                 },
             );
-            self.schedule_action(to_us, Action::Give { host, checks, why });
+            self.schedule_action(
+                to_us,
+                Action::AddChecks {
+                    host,
+                    checks,
+                    fault,
+                },
+            );
         }
     }
 
@@ -253,13 +278,13 @@ impl FaultPlanner<'_> {
         at_us: u64,
         checks: Vec<u32>,
         health: OriginHealth,
-        why: Fault,
+        fault: Fault,
     ) {
-        let why = Some(why);
+        let fault = Some(fault);
         let origins = Action::Origins {
             checks,
             health,
-            why,
+            fault,
         };
         self.schedule_action(at_us, origins);
     }
@@ -272,9 +297,9 @@ impl FaultPlanner<'_> {
     /// Returns the start and the end of a random period within the fault phase, with a length
     /// between `min_us` and `max_us`.
     fn random_period(&mut self, min_us: u64, max_us: u64) -> (u64, u64) {
-        let for_us = self.rng.range(min_us, max_us);
-        let from_us = self.rng.range(self.from_us, self.end_us - for_us);
-        (from_us, from_us + for_us)
+        let duration_us = self.rng.range(min_us, max_us);
+        let from_us = self.rng.range(self.from_us, self.end_us - duration_us);
+        (from_us, from_us + duration_us)
     }
 
     fn schedule_action(&mut self, at_us: u64, action: Action) {

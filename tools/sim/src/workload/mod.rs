@@ -4,12 +4,13 @@
 //! This module only schedules actions. The [driver](crate::driver) executes them.
 mod dns;
 mod fault_phase;
-mod liar;
+mod forger;
 mod outage_series;
 pub(crate) mod overrides;
 mod reports;
 mod uplink;
 
+use fault_phase::{FaultPlanner, sample_checks};
 use watchfire_testkit::SeededRng;
 
 use crate::action::{Action, OriginHealth, Phase, Plan};
@@ -17,8 +18,6 @@ use crate::clock::SECOND_US;
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::uplink::Uplink;
-
-use fault_phase::{FaultPlanner, sample_checks};
 
 /// The duration of the fault phase, in seconds.
 const FAULT_PHASE_S: u64 = 60;
@@ -30,7 +29,7 @@ pub(crate) fn plan_run(options: &Options, rng: &mut SeededRng) -> Plan {
     let mut at_us = plan_startup(options, rng, &mut plan);
     let settled_us = at_us;
     if options.faults.iter().any(Fault::is_scheduled_event) {
-        plan.push((at_us, Action::Phase(Phase::Turmoil)));
+        plan.push((at_us, Action::Phase(Phase::Faults)));
         let end_us = at_us + FAULT_PHASE_S * SECOND_US;
         FaultPlanner {
             options,
@@ -41,7 +40,7 @@ pub(crate) fn plan_run(options: &Options, rng: &mut SeededRng) -> Plan {
         }
         .schedule_faults();
         at_us = end_us;
-        plan.push((at_us, Action::Phase(Phase::Calm)));
+        plan.push((at_us, Action::Phase(Phase::Recovery)));
         at_us += 20 * SECOND_US;
     }
     if options.by_name {
@@ -80,15 +79,15 @@ fn plan_startup(options: &Options, rng: &mut SeededRng, plan: &mut Plan) -> u64 
             let late = sample_checks(rng, options.checks, 0.5);
             plan.push((
                 at_us,
-                Action::Take {
+                Action::RemoveChecks {
                     host,
                     checks: late.clone(),
                 },
             ));
-            let give = Action::Give {
+            let give = Action::AddChecks {
                 host,
                 checks: late,
-                why: Fault::LateConfig,
+                fault: Fault::LateConfig,
             };
             plan.push((at_us + rng.range(SECOND_US, 15 * SECOND_US), give));
         }
@@ -109,7 +108,7 @@ fn plan_standard_workload(options: &Options, rng: &mut SeededRng, from_us: u64, 
             Action::Origins {
                 checks,
                 health,
-                why: None,
+                fault: None,
             },
         ));
         at_us += 8 * interval_us;
@@ -122,7 +121,7 @@ fn plan_standard_workload(options: &Options, rng: &mut SeededRng, from_us: u64, 
             Action::Origins {
                 checks: half.clone(),
                 health,
-                why: None,
+                fault: None,
             },
         ));
         at_us += 10 * interval_us;
@@ -134,7 +133,7 @@ fn plan_standard_workload(options: &Options, rng: &mut SeededRng, from_us: u64, 
         crash_us,
         Action::Kill {
             host: victim,
-            why: Fault::Crash,
+            fault: Fault::Crash,
         },
     ));
     at_us += 15 * SECOND_US;
@@ -174,6 +173,6 @@ mod tests {
     #[test]
     fn a_run_without_faults_has_no_fault_phase() {
         let plan = plan_run(&Options::default(), &mut SeededRng::new(3));
-        assert!(!plan.contains(&(15 * SECOND_US, Action::Phase(Phase::Turmoil))));
+        assert!(!plan.contains(&(15 * SECOND_US, Action::Phase(Phase::Faults))));
     }
 }

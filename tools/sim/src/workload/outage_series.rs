@@ -79,16 +79,16 @@ fn plan_outage(
 ) -> u64 {
     let checked_us = at_us + max_time_to_down_us(options);
     let end_us = checked_us + rng.range(1, 2 * options.interval_us);
-    plan.push((checked_us, Action::JudgeDowns));
+    plan.push((checked_us, Action::VerifyDowns));
     let checks = choose_failing_checks(outage, options, rng);
     for (at_us, health) in [(at_us, OriginHealth::Hanging), (end_us, OriginHealth::Good)] {
-        let (checks, why) = (checks.clone(), None);
+        let (checks, fault) = (checks.clone(), None);
         plan.push((
             at_us,
             Action::Origins {
                 checks,
                 health,
-                why,
+                fault,
             },
         ));
     }
@@ -103,10 +103,10 @@ fn plan_outage(
         // The handovers briefly give each check two probers, so the probe rate is not checked.
         over_us += TAKE_BACK_US;
     } else {
-        plan.push((over_us, Action::JudgeReturn));
+        plan.push((over_us, Action::VerifyReturn));
     }
     over_us = over_us.max(end_us + 6 * options.interval_us);
-    plan.push((over_us, Action::JudgeDowns));
+    plan.push((over_us, Action::VerifyDowns));
     over_us
 }
 
@@ -139,11 +139,11 @@ fn plan_overrides_during_outage(
         if text != POP {
             overrides::plan_override(options, rng, at_us, name, plan);
         } else if rng.chance(FREEZES) {
-            let freeze = Action::Decide {
+            let freeze = Action::SubmitOverride {
                 host: rng.index(options.nodes),
                 name,
                 op: Op::Freeze,
-                for_ms: Some(rng.range(6_000, 15_000)),
+                duration_ms: Some(rng.range(6_000, 15_000)),
             };
             plan.push((at_us, freeze));
         }

@@ -58,17 +58,17 @@ pub(super) fn plan_override(
         [Op::Auto, Op::Up, Op::Down, Op::Drain][rng.index(4)]
     };
     let lasts_s = rng.range(3, 60);
-    let for_ms = (op != Op::Auto && rng.chance(0.5)).then_some(lasts_s * 1_000);
+    let duration_ms = (op != Op::Auto && rng.chance(0.5)).then_some(lasts_s * 1_000);
     let host = rng.index(options.nodes);
-    let action = Action::Decide {
+    let action = Action::SubmitOverride {
         host,
         name,
         op,
-        for_ms,
+        duration_ms,
     };
     plan.push((at_us, action));
     if rng.chance(0.3) {
-        let rival = Action::Decide {
+        let rival = Action::SubmitOverride {
             host: (host + 1) % options.nodes,
             name,
             op: if OVERRIDE_TARGETS[name] == POP {
@@ -76,7 +76,7 @@ pub(super) fn plan_override(
             } else {
                 Op::Down
             },
-            for_ms: None,
+            duration_ms: None,
         };
         plan.push((at_us, rival));
     }
@@ -84,16 +84,16 @@ pub(super) fn plan_override(
 
 /// Schedules a fixed set of three overrides at `at_us`.
 pub(super) fn plan_fixed_overrides(at_us: u64, plan: &mut Plan) {
-    for (name, op, for_ms) in [
+    for (name, op, duration_ms) in [
         (0, Op::Down, Some(3_600_000)),
         (1, Op::Drain, None),
         (3, Op::Freeze, None),
     ] {
-        let action = Action::Decide {
+        let action = Action::SubmitOverride {
             host: 0,
             name,
             op,
-            for_ms,
+            duration_ms,
         };
         plan.push((at_us, action));
     }

@@ -27,12 +27,12 @@ const SINGLE_DOWN_WITHIN_US: u64 = SECOND_US;
 const LOCAL_DOWN_WITHIN_US: u64 = 16 * SECOND_US;
 
 /// Appends the actions of the failure report scenario `reports` to `plan`. `settled_us` is the time
-/// by which the POP has formed, and `calm_us` is the time by which all injected faults have ended.
+/// by which the POP has formed, and `steady_us` is the time by which all injected faults have ended.
 pub(super) fn plan_report_scenario(
     options: &Options,
     reports: ReportOptions,
     rng: &mut SeededRng,
-    (settled_us, calm_us): (u64, u64),
+    (settled_us, steady_us): (u64, u64),
     plan: &mut Plan,
 ) {
     let mut planner = Planner {
@@ -42,7 +42,7 @@ pub(super) fn plan_report_scenario(
         plan,
     };
     // The handovers of a new POP take up to two intervals.
-    let from_us = calm_us + 2 * options.interval_us + planner.rng.below(options.interval_us);
+    let from_us = steady_us + 2 * options.interval_us + planner.rng.below(options.interval_us);
     let end_us = match reports.scenario {
         ReportScenario::Single | ReportScenario::SingleHttp => {
             planner.plan_single_failures(from_us)
@@ -84,7 +84,7 @@ impl Planner<'_> {
         for check in self.choose_checks(SINGLE_FAILURES) {
             let first_us = self.plan_reported_failure(&[check], at_us, 2 * SECOND_US);
             let down_us = first_us + SINGLE_DOWN_WITHIN_US;
-            self.plan.push((down_us, Action::JudgeDowns));
+            self.plan.push((down_us, Action::VerifyDowns));
             at_us = down_us + self.rng.range(SECOND_US, 5 * SECOND_US);
         }
         self.plan_recovery(at_us)
@@ -108,15 +108,15 @@ impl Planner<'_> {
         let end_us = judged_us + 10 * SECOND_US;
         self.plan.extend([
             (blocked_us, Action::Block(pairs)),
-            (down_us, Action::JudgeLocalDowns),
-            (down_us, Action::JudgeDowns),
-            (down_us, Action::JudgeCutOff),
+            (down_us, Action::VerifyLocalDowns),
+            (down_us, Action::VerifyDowns),
+            (down_us, Action::VerifyCutOff),
             (down_us + 1, Action::Block(Vec::new())),
-            (cut_us - 1, Action::JudgeLocalDowns),
+            (cut_us - 1, Action::VerifyLocalDowns),
             (cut_us, Action::Blind { host, on: true }),
-            (judged_us, Action::JudgeCutOff),
+            (judged_us, Action::VerifyCutOff),
             (judged_us + 1, Action::Blind { host, on: false }),
-            (end_us, Action::JudgeCutOff),
+            (end_us, Action::VerifyCutOff),
         ]);
         end_us + 2 * self.options.probe_period_us()
     }
@@ -126,7 +126,7 @@ impl Planner<'_> {
         // Reports must be faster than the schedule alone, even with a few lost messages.
         let within_us = max_time_to_down_us(self.options).min(20 * SECOND_US);
         let down_us = self.plan_reported_failure(&checks, at_us, within_us) + within_us;
-        self.plan.push((down_us, Action::JudgeDowns));
+        self.plan.push((down_us, Action::VerifyDowns));
         self.plan_recovery(down_us)
     }
 
@@ -150,7 +150,7 @@ impl Planner<'_> {
         let at_us = end_us + 3 * self.options.probe_period_us();
         let dead = self.choose_checks(1);
         let down_us = self.plan_reported_failure(&dead, at_us, SECOND_US) + SINGLE_DOWN_WITHIN_US;
-        self.plan.push((down_us, Action::JudgeDowns));
+        self.plan.push((down_us, Action::VerifyDowns));
         self.plan_recovery(down_us)
     }
 
@@ -174,11 +174,11 @@ impl Planner<'_> {
     }
 
     fn plan_origin_health(&mut self, checks: Vec<u32>, at_us: u64, health: OriginHealth) {
-        let why = None;
+        let fault = None;
         let action = Action::Origins {
             checks,
             health,
-            why,
+            fault,
         };
         self.plan.push((at_us, action));
     }

@@ -43,7 +43,7 @@ pub(super) fn plan_uplink_scenario(
         let dead = dead.filter(|&check| check >= uplink.reference_count());
         let checks: Vec<u32> = dead.collect();
         let down_us = at_us + max_time_to_down_us(options);
-        plan.push((down_us, Action::JudgeDowns));
+        plan.push((down_us, Action::VerifyDowns));
         let died_us = at_us;
         if matches!(uplink, Uplink::Half | Uplink::HalfUnknown) {
             at_us = down_us + SECOND_US;
@@ -53,11 +53,11 @@ pub(super) fn plan_uplink_scenario(
             (died_us, OriginHealth::Hanging),
             (at_us + lasts_us, OriginHealth::Good),
         ] {
-            let (checks, why) = (checks.clone(), None);
+            let (checks, fault) = (checks.clone(), None);
             let origins = Action::Origins {
                 checks,
                 health,
-                why,
+                fault,
             };
             plan.push((at_us, origins));
         }
@@ -66,13 +66,13 @@ pub(super) fn plan_uplink_scenario(
         plan.push((at_us + lasts_us / 4, Action::RestartAll));
     }
     at_us += lasts_us;
-    plan.push((at_us - 1, Action::JudgeDowns));
+    plan.push((at_us - 1, Action::VerifyDowns));
     plan.push((at_us, Action::Uplink(None)));
     at_us += 10 * SECOND_US;
     // After `HalfOfPop`, the blind nodes take their checks back, which briefly gives each check two
     // probers.
     if uplink != Uplink::HalfOfPop {
-        plan.push((at_us, Action::JudgeReturn));
+        plan.push((at_us, Action::VerifyReturn));
     }
     // After the recovery, a real failure must be detected as usual.
     let few: Vec<u32> = (uplink.reference_count()..options.checks as u32)
@@ -81,15 +81,15 @@ pub(super) fn plan_uplink_scenario(
     let down_us = max_time_to_down_us(options);
     at_us += 2 * options.interval_us;
     for (wait_us, health) in [(0, OriginHealth::Hanging), (down_us, OriginHealth::Good)] {
-        let (checks, why) = (few.clone(), None);
+        let (checks, fault) = (few.clone(), None);
         let origins = Action::Origins {
             checks,
             health,
-            why,
+            fault,
         };
         plan.push((at_us + wait_us, origins));
     }
-    plan.push((at_us + down_us - 1, Action::JudgeDowns));
+    plan.push((at_us + down_us - 1, Action::VerifyDowns));
     at_us += down_us + 6 * options.interval_us;
     plan.push((at_us, Action::Phase(Phase::Rest)));
     at_us += 20 * SECOND_US;

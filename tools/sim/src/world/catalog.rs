@@ -77,7 +77,7 @@ impl Catalog {
 
 /// Returns the ID of the check with the index `check`.
 pub fn check_id(check: u32) -> CheckId {
-    CheckId::of_canonical(format!("origin-{check}").as_bytes())
+    CheckId::from_canonical_bytes(format!("origin-{check}").as_bytes())
 }
 
 /// Builds the definition of every check from `options`.

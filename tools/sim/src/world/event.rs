@@ -24,7 +24,7 @@ pub(crate) enum WorldEvent {
     Process {
         host: usize,
         boots: u32,
-        what: ProcessEvent,
+        input: ProcessEvent,
     },
     /// The thread on `core` has finished a work item or used up its time slice.
     Core { core: usize },

@@ -77,8 +77,8 @@ impl Garbler {
         if self.known.len() < KNOWN {
             self.known.push(value);
         } else {
-            let place = self.rng.random_below(KNOWN);
-            self.known[place] = value;
+            let index = self.rng.random_below(KNOWN);
+            self.known[index] = value;
         }
     }
 }

@@ -8,10 +8,10 @@ pub(crate) mod addresses;
 pub(crate) mod catalog;
 pub(crate) mod dns;
 pub(crate) mod event;
+pub(crate) mod forger;
 pub(crate) mod garbler;
 pub(crate) mod hasher;
 pub(crate) mod host;
-pub(crate) mod liar;
 pub(crate) mod net;
 pub(crate) mod origin;
 pub(crate) mod reach;
@@ -40,9 +40,9 @@ use crate::uplink::Uplink;
 use crate::world::catalog::Catalog;
 use crate::world::dns::Dns;
 use crate::world::event::{ProcessEvent, WorldEvent};
+use crate::world::forger::Forger;
 use crate::world::hasher::SmallHasher;
 use crate::world::host::SimHost;
-use crate::world::liar::Liar;
 use crate::world::net::Net;
 use crate::world::origin::SimOrigins;
 use crate::world::script::Script;
@@ -75,7 +75,7 @@ pub(crate) struct World {
     pub(crate) without_uplink: Vec<bool>,
     pub(crate) cpu: Processors,
     /// The malicious member, while one is active.
-    pub(crate) liar: Option<Liar>,
+    pub(crate) forger: Option<Forger>,
     /// The simulated DNS, if origins are addressed by name.
     pub(crate) dns: Option<Dns>,
     pub(crate) script: Script,
@@ -100,7 +100,7 @@ impl World {
             queue: EventQueue::default(),
             by_node: hosts
                 .iter()
-                .map(|h| NodeId::of_name(&h.name))
+                .map(|h| NodeId::from_name(&h.name))
                 .zip(0..)
                 .collect(),
             net,
@@ -116,7 +116,7 @@ impl World {
             load: LoadMonitor::new(&options),
             uplink: None,
             without_uplink: (0..options.nodes).map(|host| host % 2 == 0).collect(),
-            liar: None,
+            forger: None,
             dns: options.by_name.then(|| Dns::new(&options)),
             script: Script::default(),
             outputs: Vec::new(),
@@ -169,8 +169,8 @@ impl World {
 
     /// Returns whether the agent that is running on `host` is the malicious member.
     pub(crate) fn is_liar(&self, host: usize) -> bool {
-        let liar = self.liar.as_ref().filter(|liar| liar.host == host);
-        liar.is_some_and(|liar| self.is_current_instance(host, liar.actor))
+        let forger = self.forger.as_ref().filter(|forger| forger.host == host);
+        forger.is_some_and(|forger| self.is_current_instance(host, forger.actor))
     }
 
     /// Returns the latest time at which an agent started, or a pause, a traffic delay or a
@@ -243,10 +243,10 @@ impl World {
     }
 
     /// Schedules an event at `at_us` for the process that is currently running on `host`.
-    pub(crate) fn schedule_process_event(&mut self, host: usize, at_us: u64, what: ProcessEvent) {
+    pub(crate) fn schedule_process_event(&mut self, host: usize, at_us: u64, input: ProcessEvent) {
         let boots = self.hosts[host].boots;
         self.queue
-            .push(at_us, WorldEvent::Process { host, boots, what });
+            .push(at_us, WorldEvent::Process { host, boots, input });
     }
 
     /// Returns the departure time of a packet that `host` sends now. It allows for the CPU time of

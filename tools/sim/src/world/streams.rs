@@ -36,7 +36,7 @@ impl StreamEnd {
         WorldEvent::Process {
             host: self.host,
             boots: self.boots,
-            what: ProcessEvent::Stream { conn, frame },
+            input: ProcessEvent::Stream { conn, frame },
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) use self::streak::Streak;
 pub(crate) use self::stretch::ProbeLoad;
 pub use self::stretch::Stretch;
 pub(crate) use self::witnesses::family_of;
-use self::witnesses::{Standing, Witnesses};
+use self::witnesses::{WitnessStatus, Witnesses};
 use super::config::OwnershipConfig;
 use crate::compact::{self, CheckIndex, Interner};
 use crate::io::{Carried, CheckMeta, Published};
@@ -248,7 +248,7 @@ impl Checks {
     }
 
     pub(crate) fn set_meta(&mut self, ix: CheckIx, meta: CheckMeta) {
-        let before = Standing::of(&self[ix]);
+        let before = WitnessStatus::of(&self[ix]);
         let shared = Meta::new(meta, &mut self.metas);
         self.change_role(ix, |check| check.meta = shared);
         self[ix].update_rare_state(|rare| rare.carried = meta.carried);
@@ -262,7 +262,7 @@ impl Checks {
     /// Removes the check at `ix` and frees its index. Probing must already have stopped.
     pub(crate) fn remove(&mut self, ix: CheckIx) {
         let check = &mut self.all[ix as usize];
-        let before = Standing::of(check);
+        let before = WitnessStatus::of(check);
         self.by_id.remove(check.id, ix);
         check.configured = false;
         if check.published.take().is_none() {
@@ -275,36 +275,36 @@ impl Checks {
     }
 
     /// Records the published verdict of the check at `ix`. Returns `true` if it has changed.
-    pub(crate) fn set_published(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
+    pub(crate) fn set_published(&mut self, ix: CheckIx, published: Option<Published>) -> bool {
         let check = &mut self.all[ix as usize];
-        let before = Standing::of(check);
-        if what.is_some() {
+        let before = WitnessStatus::of(check);
+        if published.is_some() {
             check.update_rare_state(|rare| rare.outdated = None);
         }
-        if what.is_some_and(|what| what.verdict != Verdict::Unknown) {
+        if published.is_some_and(|published| published.verdict != Verdict::Unknown) {
             // From here on, the check's own slots record since when the verdict has held.
             check.update_rare_state(|rare| rare.carried = None);
         } else if let Some(before) = check.published
             && before.verdict != Verdict::Unknown
-            && what.is_some_and(|what| what.is_undecided())
+            && published.is_some_and(|published| published.is_undecided())
         {
             // A second prober has overwritten the verdict with its first result, but the table
             // keeps that verdict.
             let (verdict, since_ms) = (before.verdict, before.since_ms);
             check.update_rare_state(|rare| rare.carried = Some(Carried { verdict, since_ms }));
         }
-        if check.published == what {
+        if check.published == published {
             self.witnesses.update(Some(before), check);
             return false;
         }
         if check.published.is_none() {
             self.unpublished -= 1;
-        } else if what.is_none() {
+        } else if published.is_none() {
             self.unpublished += 1;
         }
-        check.published = what;
+        check.published = published;
         check.was_down |= check.is_down();
-        check.was_up |= what.is_some_and(|what| what.verdict == Verdict::Up);
+        check.was_up |= published.is_some_and(|published| published.verdict == Verdict::Up);
         self.witnesses.update(Some(before), check);
         true
     }

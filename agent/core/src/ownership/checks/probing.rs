@@ -19,7 +19,7 @@ pub(crate) struct Probing {
     /// The basis on which probing started, until this node ranks first. It is the probes' cause.
     pub(crate) started_as: Basis,
     /// The time up to which probes have been charged to the rate limit for backup or shadow probes.
-    pub(crate) paid_until: Time,
+    pub(crate) charged_until: Time,
     /// The earliest time to write a slot that only repeats the verdict of a crashed owner.
     pub(crate) repeat_at: Time,
 
@@ -136,11 +136,11 @@ pub(crate) struct Measured {
 }
 
 impl Probing {
-    pub(crate) fn new(basis: Basis, paid_until: Time, outcome_due: Time) -> Self {
+    pub(crate) fn new(basis: Basis, charged_until: Time, outcome_due: Time) -> Self {
         Self {
             basis,
             started_as: basis,
-            paid_until,
+            charged_until,
             repeat_at: Time::ZERO,
             next: NextResult {
                 request: Request::Due(outcome_due),

@@ -116,7 +116,7 @@ pub(crate) struct RareState {
     /// The time since which no member has measured the check, while its verdict is still current.
     pub(crate) ownerless_at: Option<Time>,
     /// The time at which the table stops showing a verdict that the winning slot lacks.
-    pub(crate) kept_until: Option<Time>,
+    pub(crate) retained_until: Option<Time>,
     /// The author and sequence number of a winning slot that contradicts the table's verdict, and
     /// that may date from a partition.
     pub(crate) disputed: Option<(NodeId, u64)>,
@@ -136,7 +136,7 @@ impl RareState {
         outdated: None,
         abandoned_at: None,
         ownerless_at: None,
-        kept_until: None,
+        retained_until: None,
         disputed: None,
         hung_at: None,
     };
@@ -239,13 +239,13 @@ impl Check {
     /// neither can result from a delay on this node.
     pub(crate) fn has_definite_failure(&self) -> bool {
         let reason = self.measured().and_then(|it| it.reason.reason());
-        reason.is_some_and(|it| it.is_answer() || it == Reason::ConnectRefused)
+        reason.is_some_and(|it| it.proves_reachability() || it == Reason::ConnectRefused)
     }
 
     /// Returns whether the last probe got an error response, which proves that the path works.
     pub(crate) fn has_error_response(&self) -> bool {
         let reason = self.measured().and_then(|it| it.reason.reason());
-        reason.is_some_and(|it| it.is_answer() && !it.depends_on_verifier())
+        reason.is_some_and(|it| it.proves_reachability() && !it.depends_on_verifier())
     }
 
     pub(crate) fn new(id: CheckId, ix: CheckIx, meta: Meta, now: Time) -> Self {
@@ -357,7 +357,7 @@ impl Check {
     }
 
     /// Returns whether the origin is expected to respond.
-    pub(crate) fn can_testify(&self) -> bool {
+    pub(crate) fn is_expected_to_respond(&self) -> bool {
         let should_respond = self.published.is_none_or(|shown| match shown.verdict {
             Verdict::Up => shown.reason != Reason::Silent.cause(),
             verdict => verdict != Verdict::Down && shown.is_undecided(),

@@ -2,10 +2,8 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{Cause, Time, Verdict};
+use watchfire_wire::{Cause, Time};
 
-use super::{Check, Checks};
-use crate::limits::PATH_UNRELIABLE_FOR;
 use crate::ownership::failure::{Failures, Symptom};
 
 /// Consecutive probes that failed without a response.

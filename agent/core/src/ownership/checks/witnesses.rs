@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use watchfire_wire::{Reason, Verdict};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Check, CheckIx};
@@ -73,18 +72,18 @@ impl NetworkIndex {
 
 /// The properties of a check that determine its entry in [`Witnesses`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct WitnessStatus {
     network: u64,
     has_passed: bool,
-    can_testify: bool,
+    is_expected_to_respond: bool,
 }
 
-impl Standing {
+impl WitnessStatus {
     pub(super) fn of(check: &Check) -> Self {
         Self {
             network: check.meta.network,
             has_passed: check.configured && check.has_passed() && !check.meta.reference,
-            can_testify: check.can_testify(),
+            is_expected_to_respond: check.is_expected_to_respond(),
         }
     }
 }
@@ -110,8 +109,8 @@ impl Witnesses {
     }
 
     /// Updates the entry of `check`, which was `before` or is new.
-    pub(super) fn update(&mut self, before: Option<Standing>, check: &Check) {
-        let after = Standing::of(check);
+    pub(super) fn update(&mut self, before: Option<WitnessStatus>, check: &Check) {
+        let after = WitnessStatus::of(check);
         if before == Some(after) {
             return;
         }
@@ -123,8 +122,8 @@ impl Witnesses {
         self.edit(after, |index, network| index.insert(network, check.ix));
     }
 
-    fn edit(&mut self, standing: Standing, edit: impl FnOnce(&mut NetworkIndex, u32)) {
-        if standing.can_testify {
+    fn edit(&mut self, standing: WitnessStatus, edit: impl FnOnce(&mut NetworkIndex, u32)) {
+        if standing.is_expected_to_respond {
             let indexes = if standing.has_passed {
                 &mut self.passed
             } else {

@@ -6,16 +6,10 @@
 use std::collections::BTreeSet;
 
 use watchfire_wire::timing::TokenBucket;
-use watchfire_wire::{CheckId, Time, Verdict};
+use watchfire_wire::{CheckId, Time};
 
-use super::Ownership;
-use super::reconcile::Reconciler;
-use crate::io::Event;
 use crate::limits::NEW_ADDRESSES_PER_S;
-use crate::ownership::checks::{Check, CheckIx, Presence};
-use crate::ownership::context::Ctx;
-use crate::ownership::placement::slot_view::{SlotView, is_lone_down};
-use crate::replica::AuthoredSlot;
+use crate::ownership::checks::Presence;
 
 #[derive(Clone, Debug)]
 pub(super) struct AnnouncedChecks {

@@ -30,7 +30,7 @@ use super::placement::ranks::Ranks;
 use super::placement::roster::{AWAITED_PROBE_MAX, Roster};
 use super::placement::shedding::LoadShedder;
 use super::placement::slot_view::declining_members;
-use super::second_opinion::responder::{Intake, Responder};
+use super::second_opinion::responder::{Responder, VoteAdmission};
 use super::second_opinion::rounds::RoundResult;
 use super::second_opinion::tally::Confirmation;
 use super::second_opinion::{SecondOpinions, VoterPool};
@@ -445,7 +445,7 @@ impl Ownership {
         let linger = ctx.config.opinion_bound;
         let responder = &mut self.responder;
         match responder.on_vote_request(ctx.now, from, question, able, linger) {
-            Intake::Probe(request_id) => {
+            VoteAdmission::Probe(request_id) => {
                 if question.is_prompt() {
                     self.opinions
                         .prompt
@@ -455,8 +455,8 @@ impl Ownership {
                 let tag = ProbePurpose::Vote.tag(request_id);
                 ctx.out.push_back(Output::ProbeOnce { check, tag });
             }
-            Intake::Refused => ctx.counters.opinions_refused += 1,
-            Intake::Known => {}
+            VoteAdmission::Refused => ctx.counters.opinions_refused += 1,
+            VoteAdmission::Known => {}
         }
     }
 
@@ -718,7 +718,7 @@ impl Ownership {
             self.paths.states[family],
             self.brake.since[family],
         );
-        let limit = if self.paths.is_all_dark(family) {
+        let limit = if self.paths.is_fully_unreachable(family) {
             config.hold_dark
         } else {
             config.hold
@@ -735,7 +735,7 @@ impl Ownership {
             None
         } else if self.paths.reaches_only_references(family) {
             Some(BrakeReleaseReason::References)
-        } else if self.paths.has_failure_ratio(family, config.share_to_let_go) {
+        } else if self.paths.has_failure_ratio(family, config.release_share) {
             Some(BrakeReleaseReason::Split)
         } else {
             Some(BrakeReleaseReason::Passing)
@@ -750,11 +750,11 @@ impl Ownership {
         family: usize,
         release: Option<BrakeReleaseReason>,
     ) {
-        if let Some(why) = release
+        if let Some(reason) = release
             && self.brake.since[family].take().is_some()
             && self.brake.since[1 - family].is_none()
         {
-            ctx.emit_event(Event::Released(why));
+            ctx.emit_event(Event::Released(reason));
         }
         let failing: Vec<CheckIx> = self
             .failing_checks(|of| of == family)
@@ -834,7 +834,7 @@ impl Ownership {
     }
 }
 
-/// Carries early avoidance between members: the prompt votes, and the flag in the owner's slot. The
+/// Early avoidance between members: the prompt votes, and the flag in the owner's slot. The
 /// driver decides when an origin is avoided.
 impl Ownership {
     /// See [`Node::request_prompt_vote`](crate::node::Node::request_prompt_vote).
@@ -876,14 +876,14 @@ impl Ownership {
         }
     }
 
-    pub(crate) fn sound_paths(&self, now: Time) -> [bool; 2] {
-        [0, 1].map(|family| !self.paths.is_troubled(now, family))
+    pub(crate) fn healthy_paths(&self, now: Time) -> [bool; 2] {
+        [0, 1].map(|family| !self.paths.is_impaired(now, family))
     }
 
     /// Returns whether a slow probe of `check` from this node would be the origin's fault.
     fn can_vote_promptly(&self, now: Time, check: CheckId) -> bool {
         self.find_check(check).is_some_and(|check| {
-            !check.meta.unresolved && !self.paths.is_troubled(now, family_of(check.meta.network))
+            !check.meta.unresolved && !self.paths.is_impaired(now, family_of(check.meta.network))
         })
     }
 

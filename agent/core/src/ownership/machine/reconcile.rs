@@ -11,8 +11,8 @@ use super::timers::Timers;
 use super::voter_pool;
 use crate::io::{Event, Inherit, Output, Published, Report, ReportKind};
 use crate::limits::{
-    BRIEF_HOLD, DOWN_REVIEW_INTERVALS, DOWN_REVIEW_MIN, LATE_HOLD, OWNERLESS_GRACE, PEERS_CALLED,
-    UNCONFIRMED_WAIT,
+    BRIEF_HOLD, DOWN_REVIEW_INTERVALS, DOWN_REVIEW_MIN, LATE_HOLD, OWNERLESS_GRACE,
+    UNCONFIRMED_WAIT, VOTERS_CONTACTED,
 };
 use crate::mutations::Mutation;
 use crate::ownership::avoided::AvoidedChecks;
@@ -24,7 +24,7 @@ use crate::ownership::checks::{
 use crate::ownership::context::Ctx;
 use crate::ownership::failure::Symptom;
 use crate::ownership::path::{Obstacle, PathState, Paths, family_of};
-use crate::ownership::placement::assignments::{Assignments, FirstProbe, Release};
+use crate::ownership::placement::assignments::{Assignments, Release, StartTiming};
 use crate::ownership::placement::check_view::CheckView;
 use crate::ownership::placement::roster::Roster;
 use crate::ownership::placement::rules::{RoleChange, decide_role};
@@ -138,7 +138,7 @@ impl Reconciler<'_, '_> {
             probing.next.request = Request::Due(due);
         }
         // A backup's start pays for its first probe, however long that takes, and for one more.
-        probing.paid_until = probing.paid_until.min(now + interval);
+        probing.charged_until = probing.charged_until.min(now + interval);
         match report.kind {
             ReportKind::Measured {
                 verdict,
@@ -706,7 +706,7 @@ impl Reconciler<'_, '_> {
         check.generation = check.generation.wrapping_add(1);
         let shown = check.published.map(|shown| shown.verdict);
         let first =
-            (self.assignments).schedule_first_probe(self.ctx, check, FirstProbe::Within(window));
+            (self.assignments).schedule_first_probe(self.ctx, check, StartTiming::Within(window));
         self.ctx.out.push_back(Output::Start {
             check: check.id,
             generation: check.generation,
@@ -780,7 +780,7 @@ impl Reconciler<'_, '_> {
         let has_bad_path =
             self.paths.states[family].is_dead() || self.brake.engaged_families()[family];
         match reason.reason() {
-            Some(reason) if reason.is_answer() => reason.depends_on_verifier(),
+            Some(reason) if reason.proves_reachability() => reason.depends_on_verifier(),
             Some(Reason::ConnectRefused) => has_bad_path,
             _ => has_bad_path || self.ctx.load.late,
         }
@@ -821,13 +821,13 @@ impl Reconciler<'_, '_> {
         }
         // The verdict expires once no member has probed the check for the grace period.
         let effective = effective.filter(|_| expires_at.is_none_or(|until| until > now));
-        let what = effective.map(to_published);
-        let what = self.keep_verdict_until_result(ix, what);
+        let published = effective.map(to_published);
+        let published = self.keep_verdict_until_result(ix, published);
         let is_current = self.evaluate_currency(ix, effective);
         if !is_current {
             self.set_current(ix, false);
         }
-        self.publish_if_changed(ix, what);
+        self.publish_if_changed(ix, published);
         self.set_current(ix, is_current);
         let is_flagged =
             effective.is_some_and(|shown| shown.slot.is_avoided() && self.is_measuring(shown));
@@ -855,11 +855,11 @@ impl Reconciler<'_, '_> {
                 && next.reason != Unmeasured::Nobody.cause()
                 && self.roster.ranks.eligible_count() > 1
         });
-        let kept_until = without_result.and_then(|next| {
+        let retained_until = without_result.and_then(|next| {
             let is_delayed = self.ctx.load.late
                 || self.roster.is_pop_overloaded(now)
                 || next.reason == Unmeasured::Late.cause();
-            match check.rare_state().kept_until {
+            match check.rare_state().retained_until {
                 Some(until) if now < until => Some(until),
                 Some(_) if !is_delayed => None,
                 _ => {
@@ -868,27 +868,30 @@ impl Reconciler<'_, '_> {
                 }
             }
         });
-        if check.rare_state().kept_until != kept_until {
-            check.update_rare_state(|rare| rare.kept_until = kept_until);
+        if check.rare_state().retained_until != retained_until {
+            check.update_rare_state(|rare| rare.retained_until = retained_until);
         }
-        let Some(until) = kept_until else {
+        let Some(until) = retained_until else {
             return new;
         };
         self.timers.advance_deadline(now, ix, until);
         check.published
     }
 
-    /// Publishes the verdict `what` for the check at `ix`, if it has changed. Flags it as frozen if
+    /// Publishes the verdict `published` for the check at `ix`, if it has changed. Flags it as frozen if
     /// its owner is unable to probe or has engaged the brake.
-    pub(super) fn publish_if_changed(&mut self, ix: CheckIx, mut what: Option<Published>) {
+    pub(super) fn publish_if_changed(&mut self, ix: CheckIx, mut published: Option<Published>) {
         let check = &self.checks[ix];
         let (id, family) = (check.id, family_of(check.meta.network));
-        if let Some(what) = &mut what {
-            let owner = self.roster.members.get(what.owner);
-            what.frozen = owner.is_some_and(|owner| owner.is_frozen(family));
+        if let Some(published) = &mut published {
+            let owner = self.roster.members.get(published.owner);
+            published.frozen = owner.is_some_and(|owner| owner.is_frozen(family));
         }
-        if self.checks.set_published(ix, what) {
-            self.ctx.out.push_back(Output::Publish { check: id, what });
+        if self.checks.set_published(ix, published) {
+            self.ctx.out.push_back(Output::Publish {
+                check: id,
+                verdict: published,
+            });
         }
     }
 
@@ -962,7 +965,7 @@ impl Reconciler<'_, '_> {
         // An overloaded POP starts no shadow, and declares a member dead only much later.
         let up = shows.filter(|shown| shown.slot.value.verdict == Verdict::Up);
         let silent_since = up.and_then(|shown| self.roster.members.silent_since(shown.actor.node));
-        let is_kept = self.checks[ix].rare_state().kept_until.is_some();
+        let is_kept = self.checks[ix].rare_state().retained_until.is_some();
         let owned = shows.filter(|&shown| self.is_measuring(shown) && !is_kept);
         let owned =
             owned.filter(|&shown| silent_since.is_none() || shown.slot.is_marked_not_current());
@@ -1265,7 +1268,7 @@ impl Reconciler<'_, '_> {
         };
         match opinion.answer {
             Vote::Pass => self.on_overruled(ix, 1),
-            Vote::Abstain if review.voter + 1 < PEERS_CALLED => {
+            Vote::Abstain if review.voter + 1 < VOTERS_CONTACTED => {
                 self.request_review_vote(ix, review.voter + 1);
             }
             _ => {}

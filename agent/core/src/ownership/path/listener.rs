@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use watchfire_wire::{CheckId, Time};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::panel::{Witness, discount_common_trouble};
+use super::panel::{Witness, discount_common_failure};
 use super::{Failures, Symptom, family_of};
 use crate::io::Output;
 use crate::limits::{PATH_FIRST_PROBES, PATH_INSIDE_PERCENT, PATH_LISTENED, PATH_REPEATS};
@@ -82,14 +82,15 @@ impl Listener {
         if checks.reference_checks().any(is_in_family) {
             return;
         }
-        let is_candidate =
-            |check: &&Check| is_in_family(check) && check.has_passed() && check.can_testify();
+        let is_candidate = |check: &&Check| {
+            is_in_family(check) && check.has_passed() && check.is_expected_to_respond()
+        };
         let own = checks
             .sample_probed_checks()
             .filter(is_candidate)
             .filter(|check| check.ix != subject.ix);
         let mut own = Vec::from_iter(own.map(|check| Witness::of(check, ctx)));
-        discount_common_trouble(&mut own);
+        discount_common_failure(&mut own);
         own.retain(|witness| !witness.is_unreliable);
         own.sort_by_cached_key(|witness| {
             xxh3_64_with_seed(&witness.network.to_le_bytes(), ctx.local_id().0)

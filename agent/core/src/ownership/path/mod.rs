@@ -60,7 +60,7 @@ pub enum PathState {
     /// Practically no origin responds, or no reference address does.
     Dead {
         /// Whether the origins are silent, and not only the reference addresses.
-        is_dark: bool,
+        is_unreachable: bool,
         /// Whether another member reaches an origin that is silent here.
         is_cut_off: bool,
     },
@@ -75,8 +75,14 @@ impl PathState {
 
     /// Returns whether the path reaches practically no origin.
     #[must_use]
-    pub const fn is_dark(self) -> bool {
-        matches!(self, Self::Dead { is_dark: true, .. })
+    pub const fn is_unreachable(self) -> bool {
+        matches!(
+            self,
+            Self::Dead {
+                is_unreachable: true,
+                ..
+            }
+        )
     }
 
     /// Returns whether a failure says nothing about its origin.
@@ -215,7 +221,7 @@ impl Paths {
     }
 
     /// Returns whether the path of `family` is dead, or a recent test has found silence or packet loss.
-    pub(crate) fn is_troubled(&self, now: Time, family: usize) -> bool {
+    pub(crate) fn is_impaired(&self, now: Time, family: usize) -> bool {
         let is_recent = self.samplers[family]
             .tested_at
             .is_some_and(|at| now.saturating_duration_since(at) < UNCONFIRMED_WAIT);
@@ -269,11 +275,11 @@ impl Paths {
     }
 
     /// Returns whether the path of `family` is dark, and the other family is no alternative.
-    pub(crate) fn is_all_dark(&self, family: usize) -> bool {
+    pub(crate) fn is_fully_unreachable(&self, family: usize) -> bool {
         let has_other =
             |silence: &sampler::FailedPathTest| silence.panel.other.origins >= PATH_ORIGINS_MIN;
-        self.states[family].is_dark()
-            && (self.states[1 - family].is_dark()
+        self.states[family].is_unreachable()
+            && (self.states[1 - family].is_unreachable()
                 || !self.samplers[family]
                     .silence
                     .as_ref()
@@ -282,7 +288,7 @@ impl Paths {
 
     /// Returns whether this node reaches nothing, while other members do.
     pub(crate) fn is_blind(&self) -> bool {
-        (0..2).any(|family| self.states[family].is_cut_off() && self.is_all_dark(family))
+        (0..2).any(|family| self.states[family].is_cut_off() && self.is_fully_unreachable(family))
     }
 
     /// Returns whether at least `share` thousandths of the probes in the last test of `family` failed.
@@ -301,12 +307,12 @@ impl Paths {
     fn evaluate(&self, family: usize, config: &BrakeConfig) -> PathState {
         let (sampler, before) = (&self.samplers[family], self.states[family]);
         if let Some(silence) = &sampler.silence {
-            let is_cut_off = silence.cut_off_until.is_some() && silence.is_dark;
+            let is_cut_off = silence.cut_off_until.is_some() && silence.is_unreachable;
             if !is_cut_off && !self.suggests_outage(family, config) {
                 return PathState::Unknown;
             }
             return PathState::Dead {
-                is_dark: silence.is_dark,
+                is_unreachable: silence.is_unreachable,
                 is_cut_off,
             };
         }
@@ -314,9 +320,9 @@ impl Paths {
         match (&sampler.test, sampler.tested_at) {
             (Some(test), _) if lost > 0 => {
                 let share = match before.is_holding() {
-                    true => config.share_to_let_go,
-                    false if test.failure_counts().1 >= config.many => config.share,
-                    false => config.share_of_few,
+                    true => config.release_share,
+                    false if test.failure_counts().1 >= config.large_sample => config.share,
+                    false => config.small_sample_share,
                 };
                 let is_heavy = match sampler.is_running() {
                     true => before.is_holding(),
@@ -364,5 +370,6 @@ impl Paths {
 
 /// Returns whether `population` is too diverse to fail all at once.
 const fn is_wide(population: Population, config: &BrakeConfig) -> bool {
-    population.origins as u64 >= config.few && population.networks >= config.networks as usize
+    population.origins as u64 >= config.min_origins
+        && population.networks >= config.networks as usize
 }

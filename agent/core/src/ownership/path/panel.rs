@@ -74,9 +74,9 @@ impl Panel {
             .mutations
             .is_enabled(Mutation::ReportsBiasTheBrake)
         {
-            let failing = checks
-                .silently_failing_checks()
-                .filter(|check| check.can_testify() && family_of(check.meta.network) == family);
+            let failing = checks.silently_failing_checks().filter(|check| {
+                check.is_expected_to_respond() && family_of(check.meta.network) == family
+            });
             sample = failing.map(|check| check.ix).collect();
         }
         let mut ranked = Vec::from_iter(sample.into_iter().map(|ix| {
@@ -108,7 +108,7 @@ impl Panel {
             .flat_map(|turn| networks.iter().filter_map(move |network| network.get(turn)))
             .map(|&(_, _, ix)| Witness::of(&checks[ix], ctx));
         witnesses.extend(drawn.take(PATH_PANEL - references));
-        discount_common_trouble(&mut witnesses);
+        discount_common_failure(&mut witnesses);
         Self {
             witnesses,
             references,
@@ -141,7 +141,7 @@ fn is_unreliable(check: &Check, ctx: &Ctx<'_>) -> bool {
 }
 
 /// Treats all `witnesses` as reliable if most have failed recently, because the rest is then no fair sample.
-pub(super) fn discount_common_trouble(witnesses: &mut [Witness]) {
+pub(super) fn discount_common_failure(witnesses: &mut [Witness]) {
     if 2 * witnesses
         .iter()
         .filter(|witness| witness.is_unreliable)

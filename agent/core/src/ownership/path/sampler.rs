@@ -11,7 +11,7 @@ use super::panel::{Panel, Walk};
 use super::test::{Finding, Test};
 use crate::io::Output;
 use crate::limits::{
-    PATH_FINDING_LASTS, PATH_GAP, PATH_GAP_MAX, PATH_INSIDE_PERCENT, PATH_ORIGINS_MIN, PATH_PANEL,
+    PATH_FINDING_TTL, PATH_GAP, PATH_GAP_MAX, PATH_INSIDE_PERCENT, PATH_ORIGINS_MIN, PATH_PANEL,
     PATH_REPEATS, PATH_WALK_MAX, PATH_WATCH_GAP,
 };
 use crate::ownership::checks::Checks;
@@ -25,7 +25,7 @@ const FIRST_VOTES: usize = 3;
 pub(super) struct FailedPathTest {
     pub(super) panel: Panel,
     /// Whether the origins were silent, and not only the reference addresses.
-    pub(super) is_dark: bool,
+    pub(super) is_unreachable: bool,
     /// The time until which the result holds, unless the path is dead.
     pub(super) expires_at: Time,
     /// The time until which another member is known to reach an origin that is silent here.
@@ -163,7 +163,7 @@ impl Sampler {
         if !test.record_result(index, result) || test.finding != Some(Finding::Silent) {
             return;
         }
-        let lasts = PATH_FINDING_LASTS + 2 * test.panel.witnesses[index].timeout;
+        let lasts = PATH_FINDING_TTL + 2 * test.panel.witnesses[index].timeout;
         let is_disputed = self
             .confirming
             .take_if(|witness| *witness == index)
@@ -222,7 +222,7 @@ impl Sampler {
         if test.has_repeats || test.finding == Some(Finding::Silent) {
             self.repeated_at = self.tested_at;
             let lost = test.lost.max(self.loss.map_or(0, |(lost, _)| lost / 2));
-            self.loss = (lost > 0).then(|| (lost, now + PATH_FINDING_LASTS));
+            self.loss = (lost > 0).then(|| (lost, now + PATH_FINDING_TTL));
         }
         if !is_silent {
             // A silent test has not ruled out packet loss.
@@ -233,8 +233,8 @@ impl Sampler {
         }
         self.silence = Some(FailedPathTest {
             panel: test.panel.clone(),
-            is_dark: !test.reaches_origins(),
-            expires_at: now + PATH_FINDING_LASTS,
+            is_unreachable: !test.reaches_origins(),
+            expires_at: now + PATH_FINDING_TTL,
             cut_off_until: self
                 .silence
                 .as_ref()

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{CheckId, First, NodeId, Time, Verdict};
+use watchfire_wire::{CheckId, FirstProbe, NodeId, Time, Verdict};
 
 use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output, Report, ReportKind};
@@ -31,7 +31,7 @@ pub(crate) struct Assignments {
 
 /// The timing of the first probe after this node starts to probe a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FirstProbe {
+pub(crate) enum StartTiming {
     /// The first probe runs at the check's regularly scheduled time.
     AtPhase,
     /// The first probe runs shortly before the scheduled time, so the previous owner can skip its
@@ -75,7 +75,7 @@ impl Assignments {
         check: &mut Check,
         slots: &SlotView,
         basis: Basis,
-        timing: FirstProbe,
+        timing: StartTiming,
     ) {
         let now = ctx.now;
         let meta = *check.meta;
@@ -94,8 +94,8 @@ impl Assignments {
         };
         self.budgets.charge_probes(now, basis, cost);
         let latest = match first {
-            First::At(first) => first,
-            First::Phase { .. } | First::AfterPhase(_) => now + meta.interval,
+            FirstProbe::At(first) => first,
+            FirstProbe::Phase { .. } | FirstProbe::AfterPhase(_) => now + meta.interval,
         };
         let outcome_due = latest + meta.timeout + ctx.config.outcome_slack;
         check.role = Role::Probing(Box::new(Probing::new(basis, now + paid_for, outcome_due)));
@@ -132,7 +132,7 @@ impl Assignments {
         };
         let before = core::mem::replace(&mut probing.basis, basis);
         if pays {
-            probing.paid_until = now + interval;
+            probing.charged_until = now + interval;
             self.budgets.charge_probes(now, basis, 1);
         }
         self.budgets
@@ -151,7 +151,7 @@ impl Assignments {
         };
         self.send_stop(ctx, check, basis);
         ctx.counters.starts += 1;
-        self.start_probing(ctx, check, slots, basis, FirstProbe::AtPhase);
+        self.start_probing(ctx, check, slots, basis, StartTiming::AtPhase);
     }
 
     /// Stops probing `check`, and marks this node's verdict record as released for the next owner.
@@ -225,20 +225,20 @@ impl Assignments {
         &mut self,
         ctx: &Ctx<'_>,
         check: &Check,
-        timing: FirstProbe,
-    ) -> First {
+        timing: StartTiming,
+    ) -> FirstProbe {
         let interval = check.meta.interval;
         match timing {
-            FirstProbe::AtPhase => First::PHASE,
-            FirstProbe::BeforePhase => First::Phase {
+            StartTiming::AtPhase => FirstProbe::PHASE,
+            StartTiming::BeforePhase => FirstProbe::Phase {
                 ahead: (interval / 10).min(ctx.config.handover_lead),
             },
-            FirstProbe::Within(window) if window < interval => {
-                First::At(ctx.now + offset_in_window(window, check.id.prefix()))
+            StartTiming::Within(window) if window < interval => {
+                FirstProbe::At(ctx.now + offset_in_window(window, check.id.prefix()))
             }
-            FirstProbe::Within(_) => First::PHASE,
-            FirstProbe::CatchUp => {
-                First::At(self.schedule_catch_up(ctx, interval, check.id.prefix()))
+            StartTiming::Within(_) => FirstProbe::PHASE,
+            StartTiming::CatchUp => {
+                FirstProbe::At(self.schedule_catch_up(ctx, interval, check.id.prefix()))
             }
         }
     }
@@ -262,7 +262,7 @@ impl Assignments {
 /// Returns the state from which a check's new owner continues: the verdict in `slots`, and the
 /// number of consecutive results that contradicted it. A catch-up probe replaces the last of those,
 /// because two results from one interval would change the verdict too early.
-fn inherited_state(slots: &SlotView, timing: FirstProbe) -> Option<Inherit> {
+fn inherited_state(slots: &SlotView, timing: StartTiming) -> Option<Inherit> {
     if slots.lone_down.is_some() {
         // The author has counted `fall` failures, so one probe decides.
         return Some(Inherit {
@@ -277,7 +277,7 @@ fn inherited_state(slots: &SlotView, timing: FirstProbe) -> Option<Inherit> {
     (value.verdict != Verdict::Unknown && !is_expired).then_some(Inherit {
         verdict: value.verdict,
         contrary: (authored.slot.handed_over_contrary())
-            .saturating_sub(u8::from(timing == FirstProbe::CatchUp)),
+            .saturating_sub(u8::from(timing == StartTiming::CatchUp)),
     })
 }
 

@@ -6,7 +6,7 @@ use core::time::Duration;
 use watchfire_wire::message::replica::Hold;
 use watchfire_wire::{NodeId, Time, Verdict};
 
-use super::assignments::{Assignments, FirstProbe};
+use super::assignments::{Assignments, StartTiming};
 use super::hrw;
 use super::roster::{NEW_ADDRESS_STEP, RELEASED_ADDRESS_STEP, Roster};
 use super::rules::{Announced, Evidence, Facts};
@@ -71,7 +71,7 @@ impl<'a> CheckView<'a> {
             }
         );
         let cut_off = self.roster.is_cut_off(self.late);
-        let (afforded_at, start_afforded_at) = if cut_off {
+        let (allowed_at, start_allowed_at) = if cut_off {
             (now, now)
         } else {
             assignments.budgets.next_affordable_times(now, suspected)
@@ -96,9 +96,9 @@ impl<'a> CheckView<'a> {
             settled_at: self.settled_at(),
             // Rendezvous hashing loads all members alike, so the first rank is as slow as this node.
             first_probe_delay: self.checks.load.stretch.apply(self.first_probe_delay()),
-            rank_delay: check.meta.timeout + self.config.patience,
-            afforded_at,
-            start_afforded_at,
+            rank_delay: check.meta.timeout + self.config.backup_wait,
+            allowed_at,
+            start_allowed_at,
             interval: check.meta.interval,
             mutations: self.config.mutations,
             announced: check.is_announced().then(|| self.announced_facts(evidence)),
@@ -126,7 +126,7 @@ impl<'a> CheckView<'a> {
         }
         if self.check.rare_state().backoff.is_active(self.now) {
             // This node takes the check back early only if no other member turns out to have it.
-            return Announced::StartsAfter(self.unhurried_start(self.roster.last_tier() + 1));
+            return Announced::StartsAfter(self.staggered_start(self.roster.last_tier() + 1));
         }
         let above = ranks.count_ranked_above(self.check.ix, *me, usize::MAX, |node| {
             self.is_candidate(node)
@@ -143,14 +143,14 @@ impl<'a> CheckView<'a> {
             _ if self.slots.lone_down.is_some() => NEW_ADDRESS_STEP * tier,
             None if self.check.presence == Presence::Urgent => NEW_ADDRESS_STEP * tier,
             Some(last) if is_prompt && is_handed_over(last) => RELEASED_ADDRESS_STEP * tier,
-            _ => self.unhurried_start(tier),
+            _ => self.staggered_start(tier),
         })
     }
 
     /// Returns the delay of `tier` that leaves each earlier tier the time for a whole probe.
-    fn unhurried_start(&self, tier: u32) -> Duration {
+    fn staggered_start(&self, tier: u32) -> Duration {
         self.checks.load.stretch.apply(self.first_probe_delay())
-            + (self.check.meta.timeout + self.config.patience) * tier
+            + (self.check.meta.timeout + self.config.backup_wait) * tier
     }
 
     /// Returns whether another eligible member could take over the check.
@@ -188,22 +188,22 @@ impl<'a> CheckView<'a> {
     }
 
     /// Returns the timing of the first probe if this node starts probing in the role `basis`.
-    pub(crate) fn first_probe_timing(&self, basis: Basis, overlap: bool) -> FirstProbe {
+    pub(crate) fn first_probe_timing(&self, basis: Basis, overlap: bool) -> StartTiming {
         let interval = self.check.meta.interval;
         match (&self.slots.winner, basis) {
-            (_, Basis::Backup | Basis::Shadow) => FirstProbe::CatchUp,
-            _ if self.slots.lone_down.is_some() => FirstProbe::CatchUp,
+            (_, Basis::Backup | Basis::Shadow) => StartTiming::CatchUp,
+            _ if self.slots.lone_down.is_some() => StartTiming::CatchUp,
             (None, Basis::Owner) if self.check.rare_state().carried.is_some() => {
-                FirstProbe::AtPhase
+                StartTiming::AtPhase
             }
             (None, Basis::Owner) if self.check.presence == Presence::Urgent => {
-                FirstProbe::Within(Duration::ZERO)
+                StartTiming::Within(Duration::ZERO)
             }
             (None, Basis::Owner) => {
-                FirstProbe::Within(self.checks.spread_window(interval, self.config))
+                StartTiming::Within(self.checks.spread_window(interval, self.config))
             }
-            (Some(_), Basis::Owner) if overlap && !self.slots.is_weak() => FirstProbe::BeforePhase,
-            (Some(_), Basis::Owner) => FirstProbe::CatchUp,
+            (Some(_), Basis::Owner) if overlap && !self.slots.is_weak() => StartTiming::BeforePhase,
+            (Some(_), Basis::Owner) => StartTiming::CatchUp,
         }
     }
 
@@ -310,7 +310,7 @@ impl<'a> CheckView<'a> {
         let meta = &self.check.meta;
         // In an overloaded POP, the first candidate may learn of a new check seconds later than
         // this node, and its slot takes as long to arrive.
-        let behind = self.config.strained * u32::from(self.roster.is_pop_overloaded(self.now));
+        let behind = self.config.overload_hold * u32::from(self.roster.is_pop_overloaded(self.now));
         match &self.slots.winner {
             None if self.check.rare_state().carried.is_some() => meta.interval + behind,
             None => self.checks.spread_window(meta.interval, self.config) + behind,

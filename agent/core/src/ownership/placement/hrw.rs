@@ -97,7 +97,7 @@ mod tests {
             let hash = !(0x9e37_79b9_7f4a_7c15_u64 >> shift);
             assert!(neg_log2(hash) >= !hash >> 32, "{hash:x}");
         }
-        let check = CheckId::of_canonical(b"any");
+        let check = CheckId::from_canonical_bytes(b"any");
         for node in (0..100_000).map(NodeId) {
             let score = score(node, 100, check);
             assert_eq!(score_at_least(score, node, 100, check), Some(score));
@@ -124,27 +124,27 @@ mod tests {
     #[test]
     fn scores_match_the_values_fixed_by_the_protocol() {
         // If two machines computed different scores, both or neither might own a check.
-        let check = CheckId::of_canonical(b"tcp 192.0.2.1:80");
+        let check = CheckId::from_canonical_bytes(b"tcp 192.0.2.1:80");
         let scores: Vec<u64> = [1, 100, 65_535]
-            .map(|capacity| score(NodeId::of_name("edge-1"), capacity, check))
+            .map(|capacity| score(NodeId::from_name("edge-1"), capacity, check))
             .to_vec();
         assert_eq!(
             scores,
             [139_720, 13_972_071, 9_156_597_121],
             "the score of a node is part of the protocol"
         );
-        assert_eq!(score(NodeId::of_name("edge-1"), 0, check), 0);
+        assert_eq!(score(NodeId::from_name("edge-1"), 0, check), 0);
     }
 
     #[test]
     fn shares_follow_capacities() {
         let nodes: Vec<(NodeId, u16)> = (1..=8)
-            .map(|n| (NodeId::of_name(&format!("edge-{n}")), n * 100))
+            .map(|n| (NodeId::from_name(&format!("edge-{n}")), n * 100))
             .collect();
         let mut owned = [0_u32; 8];
         let checks = 60_000;
         for n in 0..checks {
-            let check = CheckId::of_canonical(&u32::to_le_bytes(n));
+            let check = CheckId::from_canonical_bytes(&u32::to_le_bytes(n));
             let best = (0..8)
                 .max_by_key(|&at| (score(nodes[at].0, nodes[at].1, check), nodes[at].0))
                 .unwrap();

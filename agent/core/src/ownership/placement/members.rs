@@ -298,7 +298,7 @@ impl Candidates {
         }
         let unhealthy = self.views.iter().filter(|(_, it)| it.living && !it.healthy);
         if unhealthy.count() > (self.living / 2).clamp(1, UNHEALTHY_PROBERS) {
-            self.common_until = now + config.common_trouble;
+            self.common_until = now + config.common_failure_hold;
         }
         Some(changes)
     }
@@ -322,8 +322,8 @@ impl Candidates {
         if before == view {
             return before;
         }
-        let lives = |view: Option<Candidacy>| usize::from(view.is_some_and(|view| view.living));
-        self.living = self.living + lives(view) - lives(before);
+        let is_alive = |view: Option<Candidacy>| usize::from(view.is_some_and(|view| view.living));
+        self.living = self.living + is_alive(view) - is_alive(before);
         if view.is_some_and(|view| view.suspect) {
             self.suspects.entry(node).or_insert(at);
             self.silence_due = self.silence_due.min(at + OWNERLESS_GRACE);

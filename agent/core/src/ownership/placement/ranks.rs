@@ -400,7 +400,7 @@ mod tests {
         let mut rng = Rng::from_seed([3; 32]);
         let mut ranks = Ranks::default();
         let checks: Vec<CheckId> = (0..200_u32)
-            .map(|n| CheckId::of_canonical(&n.to_le_bytes()))
+            .map(|n| CheckId::from_canonical_bytes(&n.to_le_bytes()))
             .collect();
         for (at, &check) in checks.iter().enumerate() {
             ranks.insert(to_check_index(at), check);

@@ -36,7 +36,7 @@ pub(crate) struct Roster {
     pub(crate) ranks: Ranks,
     pub(crate) holdings: Holdings,
     /// The start and the end of the latest period in which the POP counts as overloaded.
-    strained: (Time, Time),
+    overload_period: (Time, Time),
     /// The time before which this node starts probing no check. After a POP-wide probing problem,
     /// all members recover at once, and each would claim every check until it learns that the
     /// others have recovered.
@@ -61,7 +61,7 @@ impl Roster {
             members: Candidates::new(),
             ranks: Ranks::default(),
             holdings: Holdings::new(HoldingsConfig::default(), me),
-            strained: (Time::ZERO, Time::ZERO),
+            overload_period: (Time::ZERO, Time::ZERO),
             resume_at: Time::ZERO,
         }
     }
@@ -246,26 +246,26 @@ impl Roster {
     /// Marks the POP as overloaded if this node is late or many members are suspect.
     pub(crate) fn record_overload(&mut self, ctx: &Ctx<'_>) {
         if ctx.load.late || 8 * self.members.suspect_count() > self.members.live_count() {
-            if self.strained.1 <= ctx.now {
-                self.strained.0 = ctx.load.behind_since;
+            if self.overload_period.1 <= ctx.now {
+                self.overload_period.0 = ctx.load.behind_since;
             }
-            self.strained.1 = ctx.now + ctx.config.strained;
+            self.overload_period.1 = ctx.now + ctx.config.overload_hold;
         }
     }
 
     /// Returns whether the POP counts as overloaded, so that updates propagate slowly.
     pub(crate) fn is_pop_overloaded(&self, now: Time) -> bool {
-        now < self.strained.1
+        now < self.overload_period.1
     }
 
     /// Returns the time until which all members are assumed to have a check that this node added at
     /// the time `added`.
     pub(super) fn grace_deadline(&self, now: Time, added: Time, config: &OwnershipConfig) -> Time {
-        let (from, until) = self.strained;
+        let (from, until) = self.overload_period;
         let in_time = added + config.propagation_grace;
         // An overload does not extend a grace period that ended before the overload began.
         if from < in_time && until > now {
-            added + config.strained_grace()
+            added + config.overload_grace()
         } else {
             in_time
         }
@@ -303,7 +303,7 @@ impl Roster {
     /// Returns the time in which any other holder takes over `check` from a draining owner.
     pub(crate) fn longest_handover(&self, check: &Check, config: &OwnershipConfig) -> Duration {
         let first_probe = config.catch_up_window() + check.meta.timeout.min(AWAITED_PROBE_MAX);
-        RELEASED_ADDRESS_STEP * self.last_tier() + first_probe + config.patience
+        RELEASED_ADDRESS_STEP * self.last_tier() + first_probe + config.backup_wait
     }
 
     /// Returns whether `node` may have `check`. A new check is assumed to be on all members, because

@@ -32,7 +32,7 @@ impl LoadShedder {
         at.map_or(Time::NEVER, |at| at.max(self.give_up_at))
     }
 
-    /// Returns whether this node has been overloaded for `config.late_long` without interruption.
+    /// Returns whether this node has been overloaded for `config.shed_after` without interruption.
     pub(crate) fn is_persistent(&self, now: Time, load: Load, config: &OwnershipConfig) -> bool {
         self.persistent_from(now, load, config)
             .is_some_and(|at| at <= now)
@@ -71,9 +71,9 @@ impl LoadShedder {
     /// Returns the time from which the current overload counts as persistent, or `None` without
     /// overload. The stored time is only a lower bound, because it may be from an earlier overload.
     fn persistent_from(&self, now: Time, load: Load, config: &OwnershipConfig) -> Option<Time> {
-        let noted = self.persistent_from.unwrap_or(now + config.late_long);
+        let noted = self.persistent_from.unwrap_or(now + config.shed_after);
         load.late
-            .then(|| noted.max(load.behind_since + config.late_long))
+            .then(|| noted.max(load.behind_since + config.shed_after))
     }
 
     /// Returns whether this node may give up a check now.

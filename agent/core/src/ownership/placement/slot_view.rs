@@ -76,8 +76,8 @@ fn select_slots(
     store: &Store,
     roster: &Roster,
 ) -> (Option<AuthoredSlot>, Option<AuthoredSlot>) {
-    let lives = |actor| roster.members.is_live_instance(actor);
-    let slot = store.effective_slot(check.id, lives);
+    let is_alive = |actor| roster.members.is_live_instance(actor);
+    let slot = store.effective_slot(check.id, is_alive);
     match slot.filter(|authored| !check.is_outdated(authored)) {
         Some(winner) if winner.actor.node != roster.me && is_lone_down(check, winner) => {
             (replace_lone_down(check, store, winner), Some(winner))

@@ -218,8 +218,8 @@ mod tests {
                 fresh: true,
                 is_retry: false,
             };
-            let what = format!("{measured:?}, {pop_verdict:?}, {written:?}");
-            assert_eq!(decide_write(&measured, &known), expected, "{what}");
+            let case = format!("{measured:?}, {pop_verdict:?}, {written:?}");
+            assert_eq!(decide_write(&measured, &known), expected, "{case}");
             let used = WriteFacts {
                 fresh: false,
                 ..known
@@ -230,7 +230,7 @@ mod tests {
             } else {
                 expected
             };
-            assert_eq!(decide_write(&measured, &used), later, "{what}, used");
+            assert_eq!(decide_write(&measured, &used), later, "{case}, used");
             let retry = WriteFacts {
                 is_retry: true,
                 ..known
@@ -239,7 +239,7 @@ mod tests {
                 (Up, WriteDecision::Down) => WriteDecision::Decline,
                 _ => expected,
             };
-            assert_eq!(decide_write(&measured, &retry), retried, "{what}, retry");
+            assert_eq!(decide_write(&measured, &retry), retried, "{case}, retry");
         }
     }
 }

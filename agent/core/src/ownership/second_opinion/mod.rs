@@ -91,7 +91,7 @@ impl SecondOpinions {
         checks: &Checks,
     ) -> Option<(u8, u8)> {
         let round = self.rounds.early.remove(&ix)?;
-        let is_recent = ctx.now.saturating_duration_since(round.asked_at)
+        let is_recent = ctx.now.saturating_duration_since(round.requested_at)
             <= ctx.config.opinion_deadline(checks[ix].meta.timeout, true);
         // If all voters abstain on an announced address, the result is a lone Down.
         let is_decisive = round.complete && (round.agreed > 0 || checks[ix].is_announced());
@@ -174,7 +174,7 @@ impl SecondOpinions {
         let members = &pool.roster.members;
         // Gossip that arrived just after the request is no evidence about the time since then.
         let isolated_after =
-            (ctx.now.saturating_duration_since(round.asked_at) / 2).max(ctx.config.patience);
+            (ctx.now.saturating_duration_since(round.requested_at) / 2).max(ctx.config.backup_wait);
         // A member that has just joined is not counted yet.
         let is_alone = members.live_count() <= 1;
         let contact = if is_alone && members.next_timeout() == Time::NEVER {
@@ -244,10 +244,10 @@ impl VoterPool<'_> {
     /// Calls `act` with a `RoundEnv` that selects voters among the other members that could own a
     /// check.
     fn with_round_env<T>(&self, ctx: &Ctx<'_>, act: impl FnOnce(RoundEnv<'_>) -> T) -> T {
-        let peers = |ix: CheckIx, asked: &dyn Fn(NodeId) -> bool, room: usize| {
+        let peers = |ix: CheckIx, requested: &dyn Fn(NodeId) -> bool, room: usize| {
             let check = &self.checks[ix];
             let declined = declining_members(check, ctx.store, self.roster);
-            let is_excluded = |node| declined.contains(&node) || asked(node);
+            let is_excluded = |node| declined.contains(&node) || requested(node);
             self.roster
                 .select_voters(check, ctx.store, &is_excluded, room)
         };

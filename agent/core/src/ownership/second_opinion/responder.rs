@@ -31,13 +31,13 @@ pub(crate) struct Responder {
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     /// The requester and its request number.
-    asker: (Actor, u64),
+    requester: (Actor, u64),
     check: CheckId,
 }
 
 /// The result of handling a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Intake {
+pub(crate) enum VoteAdmission {
     /// The request was accepted, and its check must be probed once with this probe ID.
     Probe(u64),
     /// The request is a duplicate or has expired, so it needs no probe.
@@ -80,7 +80,7 @@ impl Responder {
         question: ProbeRequest,
         able: bool,
         linger: Duration,
-    ) -> Intake {
+    ) -> VoteAdmission {
         let ProbeRequest {
             request_id, check, ..
         } = question;
@@ -88,25 +88,25 @@ impl Responder {
             Some(Some(answer)) => {
                 let answer = *answer;
                 self.queue_reply(from, request_id, check, answer);
-                return Intake::Known;
+                return VoteAdmission::Known;
             }
-            Some(None) => return Intake::Known,
-            None if self.is_expired(from, request_id) => return Intake::Known,
+            Some(None) => return VoteAdmission::Known,
+            None if self.is_expired(from, request_id) => return VoteAdmission::Known,
             None => {}
         }
         let full = self.known.len() >= limits::OPINIONS;
         if !able || full || !self.rate.try_acquire(now) {
             self.queue_reply(from, request_id, check, Vote::Abstain);
-            return Intake::Refused;
+            return VoteAdmission::Refused;
         }
         self.next += 1;
-        let (id, asker) = (self.next, (from, request_id));
+        let (id, requester) = (self.next, (from, request_id));
         // The number may expire only when no request with a lower number can be in transit.
         let until = now + question.wait() + linger;
-        self.known.insert(asker, None);
+        self.known.insert(requester, None);
         self.by_time.insert((id, from, request_id), until);
-        self.pending.insert(id, Pending { asker, check });
-        Intake::Probe(id)
+        self.pending.insert(id, Pending { requester, check });
+        VoteAdmission::Probe(id)
     }
 
     /// Returns the check of the pending probe `id`.
@@ -117,11 +117,11 @@ impl Responder {
     /// Records the result of the probe `id`, and queues the reply. Returns `false` if the request
     /// has expired.
     pub(crate) fn on_probe_result(&mut self, id: u64, answer: Vote) -> bool {
-        let Some(Pending { asker, check }) = self.pending.remove(&id) else {
+        let Some(Pending { requester, check }) = self.pending.remove(&id) else {
             return false;
         };
-        self.known.insert(asker, Some(answer));
-        self.queue_reply(asker.0, asker.1, check, answer);
+        self.known.insert(requester, Some(answer));
+        self.queue_reply(requester.0, requester.1, check, answer);
         true
     }
 
@@ -134,35 +134,35 @@ impl Responder {
         core::mem::take(&mut self.answers)
     }
 
-    /// Returns whether more than [`limits::ASKERS`] requesters are remembered.
+    /// Returns whether more than [`limits::REQUESTERS`] requesters are remembered.
     pub(crate) fn has_too_many_requesters(&self) -> bool {
-        self.expired.len() > limits::ASKERS
+        self.expired.len() > limits::REQUESTERS
     }
 
     /// Removes the requests that have expired by `now`.
     pub(crate) fn tick(&mut self, now: Time) {
-        while let Some((id, asker, request_id)) = self.by_time.pop_due(now) {
+        while let Some((id, requester, request_id)) = self.by_time.pop_due(now) {
             self.pending.remove(&id);
-            self.known.remove(&(asker, request_id));
-            self.mark_expired(asker, request_id);
+            self.known.remove(&(requester, request_id));
+            self.mark_expired(requester, request_id);
         }
     }
 
-    /// Returns whether `request_id` is at most the highest expired request number of `asker`.
-    fn is_expired(&self, asker: Actor, request_id: u64) -> bool {
-        let expired = self.expired.get(&asker.node);
-        expired.is_some_and(|&(actor, last)| actor == asker && request_id <= last)
+    /// Returns whether `request_id` is at most the highest expired request number of `requester`.
+    fn is_expired(&self, requester: Actor, request_id: u64) -> bool {
+        let expired = self.expired.get(&requester.node);
+        expired.is_some_and(|&(actor, last)| actor == requester && request_id <= last)
     }
 
-    fn mark_expired(&mut self, asker: Actor, request_id: u64) {
+    fn mark_expired(&mut self, requester: Actor, request_id: u64) {
         let expired = self
             .expired
-            .entry(asker.node)
-            .or_insert((asker, request_id));
-        if expired.0 == asker {
+            .entry(requester.node)
+            .or_insert((requester, request_id));
+        if expired.0 == requester {
             expired.1 = expired.1.max(request_id);
         } else {
-            *expired = (asker, request_id);
+            *expired = (requester, request_id);
         }
     }
 
@@ -201,7 +201,7 @@ mod tests {
         for at_ms in [0, 100, 300, 499, 600, 5_000] {
             let now = Time::from_millis(at_ms);
             responder.tick(now);
-            if let Intake::Probe(id) =
+            if let VoteAdmission::Probe(id) =
                 responder.on_vote_request(now, actor(2), vote_request(7), true, LINGER)
             {
                 probes.push(at_ms);
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(answered, [0, 100, 300, 499, 600], "an answer may be lost");
         let now = Time::from_millis(6_000);
         let taken = responder.on_vote_request(now, actor(2), vote_request(8), true, LINGER);
-        std::assert_matches!(taken, Intake::Probe(_));
+        std::assert_matches!(taken, VoteAdmission::Probe(_));
     }
 
     #[test]
@@ -223,7 +223,7 @@ mod tests {
         let mut responder = Responder::default();
         let now = Time::from_millis(1_000);
         let taken = responder.on_vote_request(now, actor(2), vote_request(1), false, LINGER);
-        assert_eq!(taken, Intake::Refused);
+        assert_eq!(taken, VoteAdmission::Refused);
         let answers = responder.take_replies();
         assert_eq!(answers[&actor(2)][0].answer, Vote::Abstain);
         let probes = (2..5_000)
@@ -235,7 +235,7 @@ mod tests {
                     true,
                     LINGER,
                 );
-                matches!(taken, Intake::Probe(_))
+                matches!(taken, VoteAdmission::Probe(_))
             })
             .count();
         assert_eq!(probes, limits::OPINIONS_BURST as usize);

@@ -26,9 +26,9 @@ pub(crate) struct OpinionRounds {
     rounds: BTreeMap<CheckIx, Round>,
     /// The results of the rounds that ended before this node's deciding probe.
     pub(crate) early: BTreeMap<CheckIx, RoundResult>,
-    by_ask: BTreeMap<u64, CheckIx>,
+    by_request: BTreeMap<u64, CheckIx>,
     by_time: Deadlines<CheckIx>,
-    next_ask: u64,
+    last_request_id: u64,
     rate: TokenBucket,
     /// The time until which rounds have the longer deadline, because a vote has missed its round.
     congested_until: Time,
@@ -69,7 +69,7 @@ pub(crate) struct RoundResult {
     pub(crate) dissented: u8,
     /// Whether all requested peers replied.
     pub(super) complete: bool,
-    pub(super) asked_at: Time,
+    pub(super) requested_at: Time,
     /// The time at which votes on this failure were first requested, possibly in an earlier round.
     pub(crate) since: Time,
     /// The requested peers, each with its vote if it replied.
@@ -86,7 +86,7 @@ impl RoundResult {
             agreed: 0,
             dissented: 0,
             complete: true,
-            asked_at: now,
+            requested_at: now,
             since: now,
             skip: 0,
             votes: Vec::new(),
@@ -113,18 +113,18 @@ pub(crate) type Peers<'a> = &'a dyn Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) 
 struct Round {
     subject: Subject,
     /// The requested peers, each with its vote if it has replied.
-    peers: SmallVec<(NodeId, Option<Vote>), { limits::PEERS_ASKED }>,
+    peers: SmallVec<(NodeId, Option<Vote>), { limits::VOTERS }>,
     /// The request number sent to each of `peers`. A peer ignores numbers up to the highest one
     /// that it has seen expire, so a peer that is added late in a long round needs a new number.
-    asks: SmallVec<u64, { limits::PEERS_ASKED }>,
-    asked_at: Time,
+    request_ids: SmallVec<u64, { limits::VOTERS }>,
+    requested_at: Time,
     ends: Time,
     due: Time,
 }
 
 impl Round {
-    fn count_votes(&self, what: Vote) -> usize {
-        let given = self.peers.iter().filter(|(_, given)| *given == Some(what));
+    fn count_votes(&self, vote: Vote) -> usize {
+        let given = self.peers.iter().filter(|(_, given)| *given == Some(vote));
         given.count()
     }
 
@@ -139,13 +139,13 @@ impl Round {
     }
 
     fn to_result(&self) -> RoundResult {
-        let count = |what| u8::try_from(self.count_votes(what)).unwrap_or(u8::MAX);
+        let count = |vote| u8::try_from(self.count_votes(vote)).unwrap_or(u8::MAX);
         RoundResult {
             ix: self.subject.ix,
             agreed: count(Vote::Fail),
             dissented: count(Vote::Pass),
             complete: !self.awaits_votes(),
-            asked_at: self.asked_at,
+            requested_at: self.requested_at,
             since: self.subject.since,
             skip: self.subject.skip + self.peers.iter().filter(|it| it.1.is_none()).count(),
             votes: self.peers.to_vec(),
@@ -163,10 +163,10 @@ impl OpinionRounds {
         Self {
             rounds: BTreeMap::new(),
             early: BTreeMap::new(),
-            by_ask: BTreeMap::new(),
+            by_request: BTreeMap::new(),
             by_time: Deadlines::default(),
-            next_ask: first,
-            rate: TokenBucket::new(limits::QUESTIONS_PER_S, limits::QUESTIONS_BURST),
+            last_request_id: first,
+            rate: TokenBucket::new(limits::VOTE_REQUESTS_PER_S, limits::VOTE_REQUESTS_BURST),
             questions: BTreeMap::new(),
             congested_until: Time::ZERO,
         }
@@ -176,10 +176,10 @@ impl OpinionRounds {
         self.by_time.next()
     }
 
-    /// Sets the limit on requests to `per_s`, or to [`limits::QUESTIONS_PER_S`] if that is higher.
+    /// Sets the limit on requests to `per_s`, or to [`limits::VOTE_REQUESTS_PER_S`] if that is higher.
     pub(crate) fn raise_rate_limit(&mut self, per_s: u32) {
         self.rate
-            .scale_to_rate(per_s.max(limits::QUESTIONS_PER_S).into());
+            .scale_to_rate(per_s.max(limits::VOTE_REQUESTS_PER_S).into());
     }
 
     /// Queues a request to `peer` that belongs to no round and is not repeated. `build` creates the
@@ -189,12 +189,12 @@ impl OpinionRounds {
         peer: NodeId,
         build: impl FnOnce(u64) -> ProbeRequest,
     ) -> u64 {
-        self.next_ask += 1;
+        self.last_request_id += 1;
         self.questions
             .entry(peer)
             .or_default()
-            .push(build(self.next_ask));
-        self.next_ask
+            .push(build(self.last_request_id));
+        self.last_request_id
     }
 
     /// Starts collecting peers' votes on `subject`, unless a round for it is already in progress.
@@ -232,7 +232,7 @@ impl OpinionRounds {
         from: NodeId,
         opinion: Opinion,
     ) -> Option<RoundResult> {
-        let Some(&ix) = self.by_ask.get(&opinion.request_id) else {
+        let Some(&ix) = self.by_request.get(&opinion.request_id) else {
             if opinion.answer == Vote::Fail {
                 self.congested_until = env.now + env.config.opinion_bound;
             }
@@ -280,7 +280,7 @@ impl OpinionRounds {
             }
             if self.rounds.len() >= BATCHED_ROUNDS || now < self.congested_until {
                 let deadline = config.opinion_deadline(round.subject.timeout, true);
-                round.ends = round.ends.max(round.asked_at + deadline);
+                round.ends = round.ends.max(round.requested_at + deadline);
             }
             if round.ends <= now || !round.awaits_votes() {
                 over.push(round.to_result());
@@ -288,7 +288,7 @@ impl OpinionRounds {
             }
             // A hanging probe yields a vote only when it times out. Back off until then, because in
             // a mass failure the retries would take bandwidth from slot replication.
-            let asked_for = now.saturating_duration_since(round.asked_at);
+            let asked_for = now.saturating_duration_since(round.requested_at);
             let most = config.opinion_repeat * MAX_RETRY_FACTOR;
             let wait = asked_for.clamp(config.opinion_repeat, most);
             round.due = round.ends.min(now + wait);
@@ -310,9 +310,9 @@ impl OpinionRounds {
     fn new_round(now: Time, subject: Subject, lasts: Duration, config: &OwnershipConfig) -> Round {
         Round {
             subject,
-            asks: SmallVec::new(),
+            request_ids: SmallVec::new(),
             peers: SmallVec::new(),
-            asked_at: now,
+            requested_at: now,
             ends: now + lasts,
             due: now + config.opinion_repeat.min(lasts),
         }
@@ -320,8 +320,8 @@ impl OpinionRounds {
 
     fn remove_round(&mut self, ix: CheckIx) -> Option<Round> {
         let round = self.rounds.remove(&ix)?;
-        for request_id in &round.asks {
-            self.by_ask.remove(request_id);
+        for request_id in &round.request_ids {
+            self.by_request.remove(request_id);
         }
         self.by_time.reschedule(ix, round.due, Time::NEVER);
         Some(round)
@@ -329,8 +329,8 @@ impl OpinionRounds {
 
     fn insert_round(&mut self, round: Round) {
         let ix = round.subject.ix;
-        self.by_ask
-            .extend(round.asks.iter().map(|&request_id| (request_id, ix)));
+        self.by_request
+            .extend(round.request_ids.iter().map(|&request_id| (request_id, ix)));
         self.by_time.insert(ix, round.due);
         self.rounds.insert(ix, round);
     }
@@ -344,14 +344,14 @@ impl OpinionRounds {
             peers,
             late,
         } = env;
-        let wanted = config.opinions.min(limits::PEERS_ASKED) + usize::from(round.is_tied());
+        let wanted = config.opinions.min(limits::VOTERS) + usize::from(round.is_tied());
         let before = round.peers.len();
         let silent = round.count_votes(Vote::Abstain);
         let room = wanted
             .saturating_sub(before - silent)
-            .min(limits::PEERS_CALLED - before);
-        let asked = |node| round.peers.iter().any(|&(peer, _)| peer == node);
-        let mut found = peers(round.subject.ix, &asked, round.subject.skip + room);
+            .min(limits::VOTERS_CONTACTED - before);
+        let requested = |node| round.peers.iter().any(|&(peer, _)| peer == node);
+        let mut found = peers(round.subject.ix, &requested, round.subject.skip + room);
         if found.len() <= round.subject.skip {
             round.subject.skip = 0;
         }
@@ -370,14 +370,16 @@ impl OpinionRounds {
             return true;
         }
         if before == 0 {
-            round.asked_at = now;
+            round.requested_at = now;
         }
-        self.next_ask += 1;
-        round.asks.resize(round.peers.len(), self.next_ask);
+        self.last_request_id += 1;
+        round
+            .request_ids
+            .resize(round.peers.len(), self.last_request_id);
         let timeout = round.subject.timeout;
         let late = late || self.rounds.len() >= BATCHED_ROUNDS;
         round.ends = (now + config.opinion_deadline(timeout, late))
-            .min(round.asked_at + config.round_deadline(timeout));
+            .min(round.requested_at + config.round_deadline(timeout));
         let times = if late { MAX_RETRY_FACTOR } else { 1 };
         round.due = (now + config.opinion_repeat * times).min(round.ends);
         self.queue_requests(now, round, before);
@@ -411,7 +413,7 @@ impl OpinionRounds {
 
     /// Queues a request to each peer of `round` that has not replied, starting at index `from`.
     fn queue_requests(&mut self, now: Time, round: &Round, from: usize) {
-        for (&(peer, given), &request_id) in round.peers.iter().zip(&round.asks).skip(from) {
+        for (&(peer, given), &request_id) in round.peers.iter().zip(&round.request_ids).skip(from) {
             if given.is_none() {
                 let question = ProbeRequest::new(
                     request_id,
@@ -440,9 +442,9 @@ mod tests {
     };
 
     fn peer_selector(of: u64) -> impl Fn(CheckIx, &dyn Fn(NodeId) -> bool, usize) -> Vec<NodeId> {
-        move |_, asked, room| {
+        move |_, requested, room| {
             let all = (1..=of).map(NodeId);
-            all.filter(|&node| !asked(node)).take(room).collect()
+            all.filter(|&node| !requested(node)).take(room).collect()
         }
     }
 
@@ -461,7 +463,7 @@ mod tests {
 
     fn latest_reply(rounds: &OpinionRounds, answer: Vote) -> Opinion {
         Opinion {
-            request_id: rounds.next_ask,
+            request_id: rounds.last_request_id,
             check: SUBJECT.check,
             answer,
         }
@@ -477,11 +479,11 @@ mod tests {
             let opinion = latest_reply(rounds, answer);
             let result =
                 rounds.on_vote_received(round_env(now, &config, &peers), NodeId(node), opinion);
-            let asked: Vec<u64> = rounds.take_requests().keys().map(|node| node.0).collect();
-            (result, asked)
+            let requested: Vec<u64> = rounds.take_requests().keys().map(|node| node.0).collect();
+            (result, requested)
         };
-        let asked = rounds.start_round(round_env(now, &config, &peers), SUBJECT);
-        assert_eq!(asked, RoundStart::Running { new: true });
+        let requested = rounds.start_round(round_env(now, &config, &peers), SUBJECT);
+        assert_eq!(requested, RoundStart::Running { new: true });
         let first: Vec<u64> = rounds.take_requests().keys().map(|node| node.0).collect();
         assert_eq!(first, [1, 2]);
         assert_eq!(take_vote(&mut rounds, 1, Vote::Abstain), (None, vec![3]));
@@ -528,7 +530,7 @@ mod tests {
             latest_reply(&rounds, Vote::Fail),
         );
         rounds.start_round(at(1), Subject { ix: 8, ..SUBJECT });
-        let short_round = rounds.next_ask;
+        let short_round = rounds.last_request_id;
         assert_eq!(rounds.on_vote_received(at(5), NodeId(1), pass), None);
         assert_eq!(rounds.on_vote_received(at(10_000), NodeId(2), fail), None);
         let question = rounds.take_requests()[&NodeId(3)][0];
@@ -555,7 +557,7 @@ mod tests {
             );
         }
         let questions: usize = rounds.take_requests().values().map(Vec::len).sum();
-        assert_eq!(questions, limits::QUESTIONS_BURST as usize);
+        assert_eq!(questions, limits::VOTE_REQUESTS_BURST as usize);
         let mut over = 0;
         let mut questions = 0;
         while rounds.next_timeout() <= Time::from_millis(8_000) {
@@ -567,7 +569,7 @@ mod tests {
         assert_eq!(over, 10_000);
         // Each request is resent a few times within its timeout of half a second.
         assert!(
-            questions < 8 * limits::QUESTIONS_BURST as usize,
+            questions < 8 * limits::VOTE_REQUESTS_BURST as usize,
             "{questions}"
         );
     }

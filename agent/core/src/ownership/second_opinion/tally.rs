@@ -14,7 +14,7 @@ pub(crate) struct Tally {
     /// The time at which a peer last voted that an origin passes, even if its round had ended.
     pub(crate) pass_voted_at: Option<Time>,
     /// The time until which Down verdicts wait even if this node has lost all of its peers.
-    doubts_until: Time,
+    suspended_until: Time,
 }
 
 /// This node's contact with the other members.
@@ -80,7 +80,7 @@ impl Tally {
             Contact::Normal => !round.complete || is_contradicted || is_total,
             Contact::Isolated => !has_response,
             // The fault that delayed this node's verdicts may also have made its peers seem dead.
-            Contact::Alone => !has_response && (now < self.doubts_until || is_contradicted),
+            Contact::Alone => !has_response && (now < self.suspended_until || is_contradicted),
         };
         // While this node's own route is in doubt, one voter's lost probe must not decide.
         let has_votes = round.agreed
@@ -89,7 +89,7 @@ impl Tally {
             return Confirmation::Confirmed((round.agreed, round.dissented));
         }
         if contact != Contact::Alone {
-            self.doubts_until = now + wait;
+            self.suspended_until = now + wait;
         }
         Confirmation::Held
     }

@@ -64,7 +64,7 @@ fn healthy_member(node: u64, checks: u64) -> Candidacy {
 }
 
 fn check_id(n: u32) -> CheckId {
-    CheckId::of_canonical(&n.to_le_bytes())
+    CheckId::from_canonical_bytes(&n.to_le_bytes())
 }
 
 /// Answers the first queued vote request to each peer with an abstention.
@@ -365,8 +365,7 @@ fn frozen_flags_are_published_in_batches_and_skip_removed_checks() {
     });
     bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &theirs));
     let frozen = |out: &VecDeque<Output>| {
-        let is_frozen =
-            |it: &&Output| matches!(it, Output::Publish { what: Some(what), .. } if what.frozen);
+        let is_frozen = |it: &&Output| matches!(it, Output::Publish { verdict: Some(published), .. } if published.frozen);
         out.iter().filter(is_frozen).count()
     };
     let mut peer = healthy_member(2, bench.advertised_hash());

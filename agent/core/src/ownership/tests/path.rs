@@ -1,9 +1,10 @@
 //! Tests of the path, and their effect on Down verdicts.
 
+use watchfire_wire::message::replica::FailureShare;
+
 use super::*;
 use crate::io::{BrakeReleaseReason, Event};
 use crate::limits::{PATH_GAP, UNCONFIRMED_WAIT};
-use watchfire_wire::message::replica::FailureShare;
 
 const SECOND: Duration = Duration::from_secs(1);
 const IPV6: u64 = 1 << 63;
@@ -46,7 +47,7 @@ impl Bench {
 
     fn releases(&self) -> Vec<BrakeReleaseReason> {
         let reason = |output: &Output| match output {
-            Output::Event(Event::Released(why)) => Some(*why),
+            Output::Event(Event::Released(reason)) => Some(*reason),
             _ => None,
         };
         self.out.iter().filter_map(reason).collect()
@@ -149,7 +150,7 @@ fn a_reference_address_that_responds_proves_the_path() {
 #[test]
 fn a_recovery_discards_the_held_failures_and_a_partial_one_confirms_them() {
     let partial = |network, _| if network > 6 { Vote::Pass } else { Vote::Fail };
-    for (respond, why, is_down) in [
+    for (respond, reason, is_down) in [
         (
             (|_, _| Vote::Pass) as Respond,
             BrakeReleaseReason::Passing,
@@ -161,7 +162,10 @@ fn a_recovery_discards_the_held_failures_and_a_partial_one_confirms_them() {
         bench.fail_first_check(SILENT);
         bench.respond = respond;
         bench.advance(PATH_GAP + SECOND);
-        assert_eq!((bench.releases(), bench.is_down(0)), (vec![why], is_down));
+        assert_eq!(
+            (bench.releases(), bench.is_down(0)),
+            (vec![reason], is_down)
+        );
     }
 }
 

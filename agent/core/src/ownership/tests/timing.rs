@@ -1,6 +1,6 @@
 //! Tests the timing rules that no oracle of the simulator observes.
 
-use watchfire_wire::First;
+use watchfire_wire::FirstProbe;
 
 use super::*;
 use crate::fixtures::up_slot;
@@ -35,7 +35,7 @@ impl Bench {
     }
 
     /// Removes all outputs, and returns the time of the first probe of each started check.
-    fn take_first_probes(&mut self) -> Vec<First> {
+    fn take_first_probes(&mut self) -> Vec<FirstProbe> {
         let first = |output| match output {
             Output::Start { first, .. } => Some(first),
             _ => None,
@@ -47,7 +47,7 @@ impl Bench {
     fn take_first_delays(&mut self) -> Vec<Duration> {
         let (now, firsts) = (self.now, self.take_first_probes());
         let delay = |first| match first {
-            First::At(at) => at.saturating_duration_since(now),
+            FirstProbe::At(at) => at.saturating_duration_since(now),
             other => panic!("{other:?}"),
         };
         let mut delays: Vec<_> = firsts.into_iter().map(delay).collect();
@@ -86,7 +86,7 @@ fn a_handover_waits_for_joins_and_probes_before_the_phase() {
     assert_eq!(bench.seconds_until(|it| it.counters.starts > 0), 0);
     assert_eq!(
         bench.take_first_probes()[0],
-        First::Phase { ahead: SECOND / 10 }
+        FirstProbe::Phase { ahead: SECOND / 10 }
     );
 }
 
@@ -126,7 +126,7 @@ fn first_probes_of_new_checks_are_spread() {
     }
     let (verdict, since_ms) = (Verdict::Up, 0);
     let mut redefined = start(1, Some(Carried { verdict, since_ms }));
-    assert_eq!(redefined.take_first_probes(), [First::PHASE]);
+    assert_eq!(redefined.take_first_probes(), [FirstProbe::PHASE]);
 }
 
 #[test]

@@ -49,7 +49,7 @@ struct Round {
     deadline: Time,
     next_try: Time,
     /// All members that were asked to ping the target on this node's behalf in this round.
-    relays_asked: SmallVec<NodeId, 8>,
+    requested_relays: SmallVec<NodeId, 8>,
     /// The number of relays in the first batch of indirect pings. Only their nacks are expected.
     expected_nacks: usize,
     nacked: SmallVec<NodeId, 8>,
@@ -132,7 +132,7 @@ impl Rounds {
             started_at: now,
             deadline: now + length,
             next_try: now,
-            relays_asked: SmallVec::new(),
+            requested_relays: SmallVec::new(),
             expected_nacks: 0,
             nacked: SmallVec::new(),
             had_grace_period: false,
@@ -204,7 +204,7 @@ impl Rounds {
         let ended = self.current.take_if(|round| {
             round.pings.first_seq == seq
                 && round.pings.target.node == target
-                && round.relays_asked.contains(&relay.node)
+                && round.requested_relays.contains(&relay.node)
         });
         ended.is_some()
     }
@@ -214,7 +214,7 @@ impl Rounds {
     pub(crate) fn on_nack_received(&mut self, relay: Actor, seq: u32) {
         if let Some(round) = &mut self.current
             && round.pings.first_seq == seq
-            && round.relays_asked[..round.expected_nacks].contains(&relay.node)
+            && round.requested_relays[..round.expected_nacks].contains(&relay.node)
             && !round.nacked.contains(&relay.node)
         {
             round.nacked.push(relay.node);
@@ -264,9 +264,9 @@ impl Round {
         // and the second wave starts with it unless the send budget is running low.
         let first_wave = tries == 3;
         let is_last_chance = tries == TRIES && outbox.ctx.shared.allowance.is_nearly_full();
-        let second_wave = !self.relays_asked.is_empty()
+        let second_wave = !self.requested_relays.is_empty()
             && (now.saturating_duration_since(self.started_at) * 2 >= window || is_last_chance)
-            && self.relays_asked.len() == self.expected_nacks;
+            && self.requested_relays.len() == self.expected_nacks;
         outbox.send_ping(Ping {
             class: if tries == 1 {
                 Class::Vital
@@ -284,7 +284,7 @@ impl Round {
     }
 
     fn send_ping_requests(&mut self, outbox: &mut Outbox<'_>) {
-        let mut except = self.relays_asked.to_vec();
+        let mut except = self.requested_relays.to_vec();
         except.push(self.pings.target.node);
         let shared = &mut *outbox.ctx.shared;
         let relays =
@@ -300,7 +300,7 @@ impl Round {
             target: self.pings.target.node,
             window_us: u32::try_from(window_us).unwrap_or(u32::MAX),
         };
-        let first_wave = self.relays_asked.is_empty();
+        let first_wave = self.requested_relays.is_empty();
         for relay in relays {
             let Some(addr) = outbox.members.get(relay).map(|member| member.addr) else {
                 continue;
@@ -310,7 +310,7 @@ impl Round {
                 break;
             }
             outbox.ctx.shared.counters.ping_reqs += 1;
-            self.relays_asked.push(relay);
+            self.requested_relays.push(relay);
             self.expected_nacks += usize::from(first_wave);
         }
     }

@@ -62,7 +62,7 @@ impl Push {
     ) {
         let shared = &mut *ctx.shared;
         self.next = ctx.now + push_interval(shared.allowance);
-        if !shared.allowance.allows(Class::News) {
+        if !shared.allowance.allows(Class::Update) {
             shared.counters.pushes_withheld += 1;
             return;
         }
@@ -76,13 +76,13 @@ impl Push {
                 let Some(member) = members.get(target) else {
                     continue;
                 };
-                if !shared.allowance.try_spend(Class::News) {
+                if !shared.allowance.try_spend(Class::Update) {
                     shared.counters.pushes_withheld += 1;
                     return;
                 }
                 shared.counters.pushes += 1;
                 ctx.out.push(Output::Send {
-                    class: Class::News,
+                    class: Class::Update,
                     to: member.addr,
                     body: Body::Gossip,
                     rumors: rumors.clone(),

@@ -162,7 +162,7 @@ impl JoiningNode<'_> {
         let shared = &mut *outbox.ctx.shared;
         shared.rng.shuffle(&mut rumors);
         rumors.insert(0, outbox.local.alive_rumor());
-        let share = shared.allowance.available_datagrams(Class::News) / WELCOME_SHARE;
+        let share = shared.allowance.available_datagrams(Class::Update) / WELCOME_SHARE;
         let max_datagrams = share.clamp(1, WELCOME_DATAGRAMS);
         for rumors in pack_rumors(rumors, shared.rumor_capacity_bytes())
             .into_iter()

@@ -210,7 +210,7 @@ impl Joining {
             body: Body::Join {
                 nonce,
                 token,
-                asked: self.found_no_conflict,
+                found_no_conflict: self.found_no_conflict,
             },
             rumors: vec![outbox.local.alive_rumor()],
         });

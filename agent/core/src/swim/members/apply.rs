@@ -335,7 +335,7 @@ fn new_suspicion(members: &Members, ctx: &Ctx<'_>, by: NodeId) -> Suspicion {
 fn validate_profile(about: Actor, profile: &ArchivedProfile) -> Option<Profile> {
     let name = profile.name.as_str();
     let fits = name.len() <= NODE_NAME_BYTES && profile.keys.len() <= KEYS;
-    if !fits || NodeId::of_name(name) != about.node {
+    if !fits || NodeId::from_name(name) != about.node {
         return None;
     }
     rkyv::api::low::deserialize::<Profile, Failure>(profile).ok()

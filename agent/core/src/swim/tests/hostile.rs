@@ -58,7 +58,7 @@ fn a_non_member_gets_only_a_token_no_larger_than_its_request() {
     let mut world = World::new_converged(3, 1);
     let ping = Body::Ping {
         seq: 1,
-        to: NodeId::of_name("n0"),
+        to: NodeId::from_name("n0"),
         digest: 0,
         view: 0,
     };
@@ -69,7 +69,7 @@ fn a_non_member_gets_only_a_token_no_larger_than_its_request() {
     let forged = Body::Join {
         nonce: 5,
         token: 6,
-        asked: true,
+        found_no_conflict: true,
     };
     for body in [ping, view, forged, Body::Gossip, Body::Roster] {
         let sent = inject_and_collect_replies(
@@ -103,7 +103,7 @@ fn a_join_token_is_valid_only_for_its_address() {
         let join = Body::Join {
             nonce: 5,
             token: token.to_native(),
-            asked: false,
+            found_no_conflict: false,
         };
         let alive = Rumor {
             about: non_member_actor(),

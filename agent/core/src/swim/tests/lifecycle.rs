@@ -177,7 +177,7 @@ fn a_forgotten_member_rejoins_above_its_epoch_floor() {
     world.run_for(Duration::from_secs(3));
     world.crash_node(4);
     world.run_for(Duration::from_secs(30));
-    let node = NodeId::of_name("n4");
+    let node = NodeId::from_name("n4");
     assert!(world.membership(0).member(node).is_none());
     world.start_node(4, 999);
     world.run_until_converged(Duration::from_secs(3));
@@ -355,7 +355,7 @@ fn a_profile_change_reaches_all_members_quickly() {
         swim.set_profile(now, changed.clone(), out)
     });
     world.run_for(Duration::from_secs(1));
-    let node = NodeId::of_name("n3");
+    let node = NodeId::from_name("n3");
     for other in world.running_nodes().into_iter().filter(|&n| n != 3) {
         assert!(
             world

@@ -225,7 +225,7 @@ fn frequent_short_stalls_cause_no_false_deaths() {
         world.run_for(Duration::from_millis(100));
     }
     assert_eq!(stalls, 600);
-    let healthy = |actor: NodeId| (3..32).any(|n| NodeId::of_name(&format!("n{n}")) == actor);
+    let healthy = |actor: NodeId| (3..32).any(|n| NodeId::from_name(&format!("n{n}")) == actor);
     let died = world.find_outputs(|o| matches!(o, Output::Died(actor) if healthy(actor.node)));
     assert!(died.is_empty(), "{} healthy members died", died.len());
 }

@@ -14,7 +14,7 @@ use crate::swim::{Membership, Output, State, SwimConfig};
 
 fn local_actor() -> Actor {
     Actor {
-        node: NodeId::of_name("me"),
+        node: NodeId::from_name("me"),
         epoch: 5,
         boot: 5,
     }
@@ -39,7 +39,7 @@ fn arb_rumor() -> impl Strategy<Value = Rumor> {
     (names, 1..4_u64, 0..2_u64, 0..4_u32, 0..8_u8).prop_map(
         |(name, epoch, boot, incarnation, kind)| Rumor {
             about: Actor {
-                node: NodeId::of_name(name),
+                node: NodeId::from_name(name),
                 epoch,
                 boot,
             },
@@ -92,7 +92,7 @@ fn introduce_instances(swim: &mut Membership, rumors: &[Rumor]) {
     for rumor in rumors {
         let name = ["a", "b", "c"]
             .into_iter()
-            .find(|name| NodeId::of_name(name) == rumor.about.node);
+            .find(|name| NodeId::from_name(name) == rumor.about.node);
         if let Some(name) = name {
             instances.push(Rumor {
                 about: rumor.about,

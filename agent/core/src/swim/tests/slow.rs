@@ -18,7 +18,7 @@ fn blocked_members_declare_no_healthy_member_dead() {
             }
             world.run_for(Duration::from_millis(8_192 + 64));
         }
-        let is_slow = |node| (0..slow).any(|n| NodeId::of_name(&format!("n{n}")) == node);
+        let is_slow = |node| (0..slow).any(|n| NodeId::from_name(&format!("n{n}")) == node);
         let healthy =
             world.find_outputs(|o| matches!(o, Output::Died(actor) if !is_slow(actor.node)));
         assert!(healthy.is_empty(), "{} healthy deaths", healthy.len());

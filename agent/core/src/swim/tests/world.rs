@@ -143,7 +143,7 @@ impl World {
     pub(crate) fn start_node(&mut self, index: usize, epoch: u64) {
         let (name, addr) = (self.nodes[index].name.clone(), self.nodes[index].addr);
         let me = Actor {
-            node: NodeId::of_name(&name),
+            node: NodeId::from_name(&name),
             epoch,
             boot: self.rng.next_u64(),
         };

@@ -259,9 +259,9 @@ impl CheckAddresses {
             ids.extend(checks.iter().copied());
             let failed = self.failing.len();
             match &known.failing {
-                Some(why) if self.failing.insert(name.clone()) && failed == 0 => {
+                Some(reason) if self.failing.insert(name.clone()) && failed == 0 => {
                     lines.push(format!(
-                        "failed to resolve {name}: {why}; names that fail to resolve keep \
+                        "failed to resolve {name}: {reason}; names that fail to resolve keep \
                      their previous addresses, and `watchfire status` shows how many are \
                      failing"
                     ))
@@ -572,9 +572,9 @@ pub fn select_addresses(
     let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
     let selection = select_permitted(spec, [&known.addresses, &known.backups], policy)?;
     selection.ok_or_else(|| match (&known.failing, known.missing) {
-        (Some(why), None) => new_refusal(
+        (Some(reason), None) => new_refusal(
             Unmeasured::NameUnresolved,
-            format!("{name} has never resolved successfully: {why}"),
+            format!("{name} has never resolved successfully: {reason}"),
         ),
         _ => new_refusal(
             Unmeasured::NameNotFound,

@@ -50,7 +50,7 @@ fn the_lowest_address_that_may_be_probed_is_taken() {
         select(&["127.0.0.1", "169.254.169.254", "192.0.2.2"]),
         "192.0.2.2"
     );
-    for (inside, what) in [
+    for (inside, kind) in [
         ("169.254.169.254", "link-local"),
         ("127.0.0.1", "loopback"),
         ("::1", "loopback"),
@@ -63,7 +63,7 @@ fn the_lowest_address_that_may_be_probed_is_taken() {
             message.starts_with("denied: a.example resolves to"),
             "{message}"
         );
-        assert!(message.contains(what), "{message}");
+        assert!(message.contains(kind), "{message}");
     }
     assert!(select(&[]).starts_with("name_not_found"));
 }

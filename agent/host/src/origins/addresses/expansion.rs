@@ -434,20 +434,20 @@ fn combine_entry_checks(
     entries: &[(Arc<str>, OriginChecks)],
 ) -> OriginChecks {
     let mut checks = Vec::with_capacity(entries.len());
-    let mut called = Vec::<Arc<str>>::with_capacity(entries.len());
+    let mut entry_labels = Vec::<Arc<str>>::with_capacity(entries.len());
     for (address, (_, entry)) in addresses.iter().zip(entries) {
         checks.extend(entry.ids());
         match entry {
-            OriginChecks::One(_) => called.push(address.to_string().into()),
+            OriginChecks::One(_) => entry_labels.push(address.to_string().into()),
             OriginChecks::Several(several) => {
                 let names = several.check_names.iter();
-                called.extend(names.map(|name| format!("{address} {name}").into()));
+                entry_labels.extend(names.map(|name| format!("{address} {name}").into()));
             }
         }
     }
     OriginChecks::Several(Arc::new(CombinedChecks {
         combine: Combine::Any,
         checks: checks.into(),
-        check_names: called.into(),
+        check_names: entry_labels.into(),
     }))
 }

@@ -19,7 +19,7 @@ use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_wire::{
-    Cause, CheckId, First, NodeId, ProbeTag, Reason, Time, Unmeasured, Verdict, Vote,
+    Cause, CheckId, FirstProbe, NodeId, ProbeTag, Reason, Time, Unmeasured, Verdict, Vote,
 };
 
 use crate::origins::combine::{Combine, CombinedVerdict, combine_verdicts};
@@ -76,7 +76,7 @@ struct PendingRequest {
 struct StartParams {
     /// The current verdict of the multi-address check, which its new addresses inherit.
     known: Option<Published>,
-    first: First,
+    first: FirstProbe,
     /// Whether the addresses that are already being probed must also restart with the new
     /// generation. This is `true` when the check as a whole starts.
     restart_all: bool,
@@ -124,15 +124,16 @@ impl MultiAddressChecks {
             } if spec.addresses.several().is_some() => {
                 let combined = |all: &Self| Some(all.checks.get(&check)?.combined_verdict()?.1);
                 let before = combined(self);
-                let known = before.filter(|what| what.verdict != Verdict::Unknown);
+                let known = before.filter(|published| published.verdict != Verdict::Unknown);
                 let params = StartParams {
                     known,
-                    first: First::PHASE,
+                    first: FirstProbe::PHASE,
                     restart_all: false,
                 };
                 self.sync_addresses(check, &spec, tenant, params, &mut out);
                 // A removed address may have been the one that determined the verdict.
-                let verdict = |what: Option<Published>| what.map(|what| what.verdict);
+                let verdict =
+                    |published: Option<Published>| published.map(|published| published.verdict);
                 let has_changed = verdict(before) != verdict(combined(self));
                 has_changed
                     .then(|| self.combined_report(check, None))
@@ -345,7 +346,7 @@ impl MultiAddressChecks {
                 degraded,
             })
         };
-        let Some((index, what)) = combined else {
+        let Some((index, published)) = combined else {
             // The check has no verdict yet, but the core must learn that it is being probed.
             let ReportKind::Measured {
                 reason, latency_us, ..
@@ -361,16 +362,16 @@ impl MultiAddressChecks {
             };
             return report(false, kind);
         };
-        if what.verdict == Verdict::Unknown {
+        if published.verdict == Verdict::Unknown {
             let (reason, in_a_row) = state.parts[index].unmeasured?;
             return report(false, ReportKind::Unmeasured { reason, in_a_row });
         }
         let agree = state.parts.iter().filter(|part| {
             let held = part.held.map(|held| held.verdict);
-            held == Some(what.verdict)
+            held == Some(published.verdict)
         });
-        let mut reason = what.reason.reason().unwrap_or(Reason::Passed);
-        if what.verdict == Verdict::Down
+        let mut reason = published.reason.reason().unwrap_or(Reason::Passed);
+        if published.verdict == Verdict::Down
             && reason == Reason::Passed
             && let Some(ReportKind::Measured { reason: last, .. }) = latest.map(|it| it.kind)
         {
@@ -380,10 +381,10 @@ impl MultiAddressChecks {
         }
         let degraded = reason == Reason::Degraded;
         let kind = ReportKind::Measured {
-            verdict: what.verdict,
+            verdict: published.verdict,
             reason: if degraded { Reason::Passed } else { reason },
             contrary: agree.map(|part| part.contrary).max().unwrap_or(0),
-            latency_us: what.latency_us,
+            latency_us: published.latency_us,
         };
         report(degraded, kind)
     }
@@ -516,7 +517,7 @@ impl MultiAddressCheck {
             })
             .collect();
         match combine_verdicts(self.combine, &held) {
-            CombinedVerdict::Decided(index, what) => Some((index, what)),
+            CombinedVerdict::Decided(index, published) => Some((index, published)),
             CombinedVerdict::Pending => None,
         }
     }

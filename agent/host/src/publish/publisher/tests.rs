@@ -33,7 +33,7 @@ fn add_tcp_check(checks: &mut BTreeMap<CheckId, Arc<CheckSpec>>, port: u16) -> C
 
 fn open_publisher(home: &HeapStorage) -> Publisher<HeapStorage> {
     let actor = Actor {
-        node: NodeId::of_name("me"),
+        node: NodeId::from_name("me"),
         epoch: 1,
         boot: 1,
     };
@@ -107,7 +107,7 @@ impl Fixture {
         reason: Reason,
     ) {
         let id = self.publisher.catalogue.checks_of(name).unwrap().ids()[index];
-        let what = Published {
+        let published = Published {
             verdict,
             reason: reason.cause(),
             since_ms,
@@ -115,7 +115,7 @@ impl Fixture {
             owner: OTHER,
             frozen: false,
         };
-        self.publisher.publish_verdict(id, Some(what), 4);
+        self.publisher.publish_verdict(id, Some(published), 4);
     }
 
     /// Starts or ends the local Down of the check with `index` in the origin `name`.
@@ -482,32 +482,30 @@ fn overrides_win_over_probes_and_a_freeze_keeps_verdicts() {
     for name in ["a", "b"] {
         fixture.publish_first_check(name, Verdict::Up);
     }
-    let decision = |op| Some(override_with_op(op));
+    let record = |op| Some(override_with_op(op));
     let entry = |fixture: &Fixture, name: &str| {
         let entry = fixture.read_entry(name).unwrap();
         (entry.verdict, entry.flags)
     };
     let (none, forced, frozen) = (Flags::NONE, Flags::FORCED, Flags::FROZEN);
     let (a, late): (Arc<str>, Arc<str>) = ("a".into(), "late".into());
-    fixture.publisher.apply_override(&a, decision(Op::Drain), 9);
+    fixture.publisher.apply_override(&a, record(Op::Drain), 9);
     assert_eq!(entry(&fixture, "a"), (TableVerdict::Draining, forced));
     let counts = fixture.publisher.verdict_counts();
     assert_eq!((counts.up, counts.draining, counts.down), (1, 1, 0));
     fixture.publish_first_check("a", Verdict::Down);
     assert_eq!(entry(&fixture, "a"), (TableVerdict::Draining, forced));
     // An override of an unconfigured origin applies once the origin is added.
-    fixture
-        .publisher
-        .apply_override(&late, decision(Op::Down), 9);
+    fixture.publisher.apply_override(&late, record(Op::Down), 9);
     fixture.configure_tcp_origins(&[("a", 80), ("b", 81), ("late", 82)]);
     assert_eq!(entry(&fixture, "late"), (TableVerdict::Down, forced));
 
     fixture
         .publisher
-        .apply_override(&POP.into(), decision(Op::Freeze), 9);
+        .apply_override(&POP.into(), record(Op::Freeze), 9);
     fixture.publish_first_check("b", Verdict::Down);
     assert_eq!(entry(&fixture, "b"), (TableVerdict::Up, frozen));
-    fixture.publisher.apply_override(&a, decision(Op::Up), 9);
+    fixture.publisher.apply_override(&a, record(Op::Up), 9);
     assert_eq!(entry(&fixture, "a"), (TableVerdict::Up, forced));
     let counts = fixture.publisher.verdict_counts();
     assert_eq!((counts.up, counts.down), (2, 1));

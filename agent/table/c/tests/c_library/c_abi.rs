@@ -146,7 +146,7 @@ fn c_picks_servers_from_pools_in_forked_workers_and_accepts_a_missing_table() {
 fn c_reads_what_rust_wrote() {
     let (folder, path) = temp_table();
     let mut writer = Writer::open(&path, &writer_options(64), 1_000).expect("writable");
-    let owner = NodeId::of_name("edge-7");
+    let owner = NodeId::from_name("edge-7");
     writer.name_node(owner, "edge-7").expect("it fits");
     for (name, verdict, flags) in [
         ("up", TableVerdict::Up, Flags::NONE),

@@ -24,7 +24,7 @@ pub(crate) fn temp_table() -> (TempDir, std::path::PathBuf) {
 /// Returns writer options for a table of `capacity` names.
 pub(crate) fn writer_options(capacity: usize) -> WriterOptions {
     let actor = Actor {
-        node: NodeId::of_name("n1"),
+        node: NodeId::from_name("n1"),
         epoch: 1,
         boot: 2,
     };

@@ -85,7 +85,7 @@ areas! {
         agent: STATE_WRITE_SLOW STATE_SYNC_TIMEOUT STATE_FLUSH_TIMEOUT STATE_COPIES_QUEUED;
     }
     "Second opinions and POP-wide queries" {
-        pop: QUESTIONS_PER_S OPINIONS_PER_S OPINIONS_PER_PROBE QUERIES QUERIES_PER_S;
+        pop: VOTE_REQUESTS_PER_S OPINIONS_PER_S OPINIONS_PER_PROBE QUERIES QUERIES_PER_S;
         api: QUERY_ANSWER;
     }
     "Failure reports" {
@@ -96,8 +96,8 @@ areas! {
         host: CHECKS_PER_REPORT;
     }
     "Overrides" {
-        pop: OVERRIDES NAMES_PER_DECISION OVERRIDE_LONGEST;
-        wire: WHY_BYTES;
+        pop: OVERRIDES NAMES_PER_OVERRIDE OVERRIDE_DURATION_MAX;
+        wire: REASON_BYTES;
     }
     "The table and proxies" {
         table: CAPACITY_MAX STALE_AFTER_MS DRAINS_TRACKED_MAX DOWNS_TRACKED_MAX

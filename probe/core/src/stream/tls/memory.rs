@@ -176,7 +176,8 @@ mod tests {
     fn checks_that_start_together_spread_their_next_full_handshakes() {
         let mut per_second = std::collections::BTreeMap::<u64, u32>::new();
         for number in 0..30_000_u32 {
-            let mut memory = TlsMemory::new(true, CheckId::of_canonical(&number.to_le_bytes()));
+            let mut memory =
+                TlsMemory::new(true, CheckId::from_canonical_bytes(&number.to_le_bytes()));
             memory.record_full_handshake(Time::ZERO, None);
             let is_due = |s: &u64| memory.needs_full_handshake(Time::from_millis(s * 1_000), 0);
             assert!(!is_due(&450));

@@ -160,7 +160,7 @@ impl TlsOptions {
             any_name,
             digest: [0; 16],
         };
-        options.digest = CheckId::of_canonical(&options.encode_for_digest()).0;
+        options.digest = CheckId::from_canonical_bytes(&options.encode_for_digest()).0;
         Ok(Some(options))
     }
 

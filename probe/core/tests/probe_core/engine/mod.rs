@@ -13,7 +13,7 @@ use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Start};
 use watchfire_probe_core::limits::ASKS;
 use watchfire_probe_core::rate::Caps;
 use watchfire_probe_core::{CheckDraft, Outcome};
-use watchfire_wire::{First, ProbePurpose, Reason, Unmeasured, Verdict, Vote};
+use watchfire_wire::{FirstProbe, ProbePurpose, Reason, Unmeasured, Verdict, Vote};
 
 use crate::world::{Net, SECOND, World, http_check, keep_alive_check, tcp_check};
 
@@ -309,7 +309,7 @@ fn the_first_probe_starts_at_the_requested_time() {
     let spec = Arc::new(tcp_check(1).build().unwrap());
     let first = world.now + Duration::from_millis(37);
     let start = Start {
-        first: First::At(first),
+        first: FirstProbe::At(first),
         ..Start::default()
     };
     world

@@ -10,10 +10,10 @@ const SECOND: Duration = Duration::from_secs(1);
 const NODES: usize = 12;
 const NAMES: usize = 24;
 
-/// Starts a POP in which the first `older` members list their checks.
-fn start(older: usize) -> NamedPop {
+/// Starts a POP in which the first `resolving` members list their checks.
+fn start(resolving: usize) -> NamedPop {
     let mut site = NamedPop::new(NODES, NAMES, NAMES * NODES, SECOND, 1);
-    (0..NODES).for_each(|host| site.start_host(host, host >= older));
+    (0..NODES).for_each(|host| site.start_host(host, host >= resolving));
     site.pop.run_for(8 * SECOND);
     site
 }
@@ -41,19 +41,23 @@ fn assert_one_prober_each(site: &NamedPop) {
 
 #[test]
 fn each_address_has_one_prober_whichever_members_have_it() {
-    for older in [0, 1, 6] {
-        let mut site = start(older);
+    for resolving in [0, 1, 6] {
+        let mut site = start(resolving);
         announce_all(&mut site);
         site.pop.run_for(25 * SECOND);
         assert_eq!(
             site.pop.node(NODES - 1).all_members_have_same_checks(),
-            older == 0
+            resolving == 0
         );
         for victim in [0, 7, 3] {
             assert_one_prober_each(&site);
             let starts = site.pop.sum_counter("probing_started");
             site.pop.run_for(5 * SECOND);
-            assert_eq!(site.pop.sum_counter("probing_started"), starts, "{older}");
+            assert_eq!(
+                site.pop.sum_counter("probing_started"),
+                starts,
+                "{resolving}"
+            );
             site.pop.kill_host(victim);
             site.pop.run_for(15 * SECOND);
         }

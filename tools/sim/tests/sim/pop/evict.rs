@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use watchfire_core::io::Event;
-use watchfire_core::overrides::{DecisionError, Op, POP, member_key};
+use watchfire_core::overrides::{Op, OverrideError, POP, member_key};
 use watchfire_sim::pop::{Pop, check_ids};
 use watchfire_wire::Verdict;
 
@@ -58,17 +58,20 @@ fn evicted_member_is_removed_everywhere_and_notified() {
     }
     // The evicted host rejects overrides, which would take effect when the eviction ends.
     let frozen = pop.try_override(4, Op::Freeze, &[POP], None);
-    assert_eq!(frozen, Err(DecisionError::Evicted));
-    let told = pop
+    assert_eq!(frozen, Err(OverrideError::Evicted));
+    let eviction = pop
         .node(4)
         .evictions()
         .own_eviction()
         .expect("the host knows of its eviction");
-    assert_eq!((&*told.who, &*told.why), ("someone@2", "a test"));
-    let said = pop
+    assert_eq!(
+        (&*eviction.author, &*eviction.reason),
+        ("someone@2", "a test")
+    );
+    let shown = pop
         .events()
         .filter(|(host, event)| *host == 4 && event.evicts(pop.host_name(4)));
-    assert_eq!(said.count(), 1);
+    assert_eq!(shown.count(), 1);
     pop.run_for(5 * SECOND);
     let dropped: u64 = [0, 1, 2, 3, 5]
         .map(|host| pop.counter(host, "datagrams_of_evicted"))
@@ -114,7 +117,7 @@ fn timed_eviction_expires() {
     assert!(pop.node(3).evictions().own_eviction().is_none());
     assert!(
         pop.events()
-            .any(|it| matches!(it, (1, Event::DecisionEnded { .. })))
+            .any(|it| matches!(it, (1, Event::OverrideExpired { .. })))
     );
     pop.assert_steady_state();
 }
@@ -156,18 +159,18 @@ fn forgotten_member_can_rejoin_with_a_lower_epoch() {
 #[test]
 fn forgetting_a_live_member_and_self_eviction_are_rejected() {
     let mut pop = Pop::new_converged(3, 5, 4);
-    let ask = |pop: &mut Pop, op, host| {
+    let submit = |pop: &mut Pop, op, host| {
         let key = member_key(pop.host_name(host));
         pop.try_override(0, op, &[&key], None)
     };
-    let lives = ask(&mut pop, Op::Forget, 1);
-    assert_eq!(lives, Err(DecisionError::Lives("edge-1".into())));
-    let itself = ask(&mut pop, Op::Evict, 0);
-    assert_eq!(itself, Err(DecisionError::Itself("edge-0".into())));
+    let alive = submit(&mut pop, Op::Forget, 1);
+    assert_eq!(alive, Err(OverrideError::MemberAlive("edge-1".into())));
+    let itself = submit(&mut pop, Op::Evict, 0);
+    assert_eq!(itself, Err(OverrideError::OwnName("edge-0".into())));
     let endless = pop.try_override(0, Op::Down, &["shop"], Some(u64::MAX));
-    assert_eq!(endless, Err(DecisionError::Long));
+    assert_eq!(endless, Err(OverrideError::DurationTooLong));
     assert!(
-        ask(&mut pop, Op::Down, 1).is_err(),
+        submit(&mut pop, Op::Down, 1).is_err(),
         "a member cannot be marked down"
     );
     pop.run_for(SECOND);

@@ -53,17 +53,17 @@ fn pop_recovers_from_a_member_that_sends_corrupt_packets() {
     let seeds: u8 = seeds.map_or(40, |seeds| seeds.parse().expect("up to 255"));
     for seed in 1..=seeds {
         let mut pop = Pop::new_converged(HOSTS, CHECKS, seed);
-        let liar = HOSTS - 1;
-        pop.garble(liar, seed);
+        let forger = HOSTS - 1;
+        pop.garble(forger, seed);
         run_and_restart_exited_agents(&mut pop, 5);
         let down = check_ids(CHECKS / 4);
         pop.set_down(&down);
         run_and_restart_exited_agents(&mut pop, 15);
-        pop.kill_host(liar);
+        pop.kill_host(forger);
         let corrupted = pop.corrupted_packets();
         assert!(corrupted > 100, "seed {seed}: {corrupted} packets");
         run_and_restart_exited_agents(&mut pop, FORGOTTEN.as_secs());
-        for host in 0..liar {
+        for host in 0..forger {
             for check in check_ids(CHECKS) {
                 let says = pop.published(host, check).map(|it| it.verdict);
                 let truth = if down.contains(&check) {
@@ -75,13 +75,13 @@ fn pop_recovers_from_a_member_that_sends_corrupt_packets() {
             }
             let living = pop.node(host).members().filter(|it| it.state.is_living());
             let views = || {
-                (0..liar)
+                (0..forger)
                     .map(|at| (at, format_membership_view(&pop, at)))
                     .collect::<Vec<_>>()
             };
             assert_eq!(
                 living.count(),
-                liar,
+                forger,
                 "seed {seed}, host {host}: {:#?}",
                 views()
             );

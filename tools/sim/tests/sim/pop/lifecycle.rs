@@ -252,8 +252,8 @@ fn repeated_restarts_do_not_grow_the_store() {
     }
     pop.run_for(Duration::from_secs(90));
     pop.assert_steady_state();
-    let lives = pop.node(0).log_claims().count();
-    assert!(lives <= 5, "{lives} logs are still stored");
+    let instances = pop.node(0).log_claims().count();
+    assert!(instances <= 5, "{instances} logs are still stored");
     assert!(pop.node(0).store().len() <= 45);
 }
 

@@ -43,8 +43,11 @@ fn a_real_failure_is_confirmed_in_time() {
         })
         .expect("the check becomes Down");
     assert!(took < Duration::from_millis(3_200), "{took:?}");
-    let word = pop.node(0).store().winning_slot(check_id(5)).unwrap();
-    assert_eq!((word.slot.value.agreed, word.slot.value.dissented), (2, 0));
+    let winner = pop.node(0).store().winning_slot(check_id(5)).unwrap();
+    assert_eq!(
+        (winner.slot.value.agreed, winner.slot.value.dissented),
+        (2, 0)
+    );
     pop.run_for(Duration::from_secs(1));
     pop.assert_steady_state();
 }

@@ -18,7 +18,7 @@ fn active_override_per_host(pop: &Pop, name: &str) -> Vec<Option<Op>> {
 fn all_hosts_have_override(pop: &Pop, name: &str, op: Option<Op>) -> bool {
     active_override_per_host(pop, name)
         .iter()
-        .all(|said| *said == op)
+        .all(|shown| *shown == op)
 }
 
 #[test]

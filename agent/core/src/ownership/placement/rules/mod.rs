@@ -75,9 +75,9 @@ pub(crate) struct Facts {
     /// verdict.
     pub(crate) rank_delay: Duration,
     /// The earliest time at which the rate limit allows this node another backup or shadow probe.
-    pub(crate) afforded_at: Time,
+    pub(crate) allowed_at: Time,
     /// The earliest time at which the rate limit allows this node to start as a backup or shadow.
-    pub(crate) start_afforded_at: Time,
+    pub(crate) start_allowed_at: Time,
     pub(crate) interval: Duration,
     pub(crate) mutations: Mutations,
     pub(crate) announced: Option<Announced>,
@@ -168,7 +168,7 @@ fn decide_on_standby(facts: &Facts, standby: &Standby, config: &OwnershipConfig)
                 Standby::FirstSince(since) => since,
                 _ => now,
             };
-            let settled = facts.settled_at.min(since + config.standing_max);
+            let settled = facts.settled_at.min(since + config.handover_delay_max);
             let due = (since + config.handover_delay).max(settled);
             if due > now {
                 return wait_until(Standby::FirstSince(since), due);
@@ -256,10 +256,10 @@ fn start_backup_if_due(
     if facts.late {
         return wait_until(standby, facts.now + config.budget_retry);
     }
-    if facts.start_afforded_at > facts.now && !facts.has_bug(Mutation::BackupWithoutBudget) {
+    if facts.start_allowed_at > facts.now && !facts.has_bug(Mutation::BackupWithoutBudget) {
         // The refill rate changes with the owned checks, so check the budget again periodically.
         let again = facts.now + config.budget_retry;
-        return wait_until(standby, facts.start_afforded_at.min(again));
+        return wait_until(standby, facts.start_allowed_at.min(again));
     }
     RoleChange::Start {
         basis,
@@ -319,14 +319,14 @@ fn decide_while_probing(facts: &Facts, probing: &Probing) -> RoleChange {
     {
         return RoleChange::Stop;
     }
-    if probing.paid_until > now {
+    if probing.charged_until > now {
         return RoleChange::Continue {
             basis,
             pays: false,
-            until: probing.paid_until,
+            until: probing.charged_until,
         };
     }
-    if facts.afforded_at > now {
+    if facts.allowed_at > now {
         return RoleChange::Stop;
     }
     RoleChange::Continue {

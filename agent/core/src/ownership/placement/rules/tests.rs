@@ -24,8 +24,8 @@ fn default_facts() -> Facts {
         settled_at: Time::ZERO,
         first_probe_delay: Duration::ZERO,
         rank_delay: TIMEOUT,
-        afforded_at: NOW,
-        start_afforded_at: NOW,
+        allowed_at: NOW,
+        start_allowed_at: NOW,
         interval: Duration::from_secs(5),
         mutations: Mutations::NONE,
         announced: None,
@@ -57,8 +57,8 @@ fn first_role(at: Time) -> Role {
     Role::Standby(Standby::FirstSince(at))
 }
 
-fn probing_role(basis: Basis, paid_until: Time) -> Role {
-    Role::Probing(Box::new(Probing::new(basis, paid_until, Time::NEVER)))
+fn probing_role(basis: Basis, charged_until: Time) -> Role {
+    Role::Probing(Box::new(Probing::new(basis, charged_until, Time::NEVER)))
 }
 
 /// A [`RoleChange`] without the details that the tests ignore.
@@ -115,8 +115,8 @@ fn each_placement_rule_gives_the_expected_role() {
         ..first_of(BELOW)
     };
     let no_budget = |facts| Facts {
-        afforded_at: soon(400),
-        start_afforded_at: soon(400),
+        allowed_at: soon(400),
+        start_allowed_at: soon(400),
         ..facts
     };
     let late = |facts| Facts {
@@ -157,7 +157,7 @@ fn each_placement_rule_gives_the_expected_role() {
     );
     // A backup whose budget does not refill checks it again periodically.
     let facts = Facts {
-        start_afforded_at: Time::NEVER,
+        start_allowed_at: Time::NEVER,
         ..none(1)
     };
     assert_rule(facts, lost_role(ago(800)), WaitUntil(soon(1_000)));

@@ -142,7 +142,7 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
         "acme"
     );
     let mut publish = |octet, port, verdict| {
-        let what = Published {
+        let published = Published {
             verdict,
             reason: Reason::Passed.cause(),
             since_ms: 2,
@@ -150,7 +150,7 @@ fn the_origin_is_up_only_if_one_address_passes_all_its_checks() {
             owner: NodeId(1),
             frozen: false,
         };
-        publisher.publish_verdict(check_id_at(octet, port), Some(what), 2);
+        publisher.publish_verdict(check_id_at(octet, port), Some(published), 2);
         let names = ["shop", "shop/192.0.2.1:80", "shop/192.0.2.2:80"];
         names.map(|name| publisher.writer.table_entry(name).unwrap().verdict)
     };
@@ -168,7 +168,7 @@ fn every_address_counts_once_towards_the_rate_limit_of_its_destination() {
     for port in 1..=20 {
         add_per_address_origin(&mut origins, &format!("o{port}"), &[port], &[1, 2]);
     }
-    let crowds = origins.destination_limits(&watchfire_probe_core::demand::Limits {
+    let throttled = origins.destination_limits(&watchfire_probe_core::demand::Limits {
         per_address: Some(10),
         per_prefix: None,
         len_v4: 24,
@@ -176,7 +176,7 @@ fn every_address_counts_once_towards_the_rate_limit_of_its_destination() {
     });
     let tenant = watchfire_probe_core::Tenant::from_name("acme");
     let gaps = [1, 2, 3].map(|octet| {
-        crowds
+        throttled
             .min_interval(origin_address(octet, 0).ip(), tenant)
             .as_secs()
     });
@@ -191,7 +191,7 @@ fn add_group(origins: &mut Origins) {
 }
 
 fn publish_verdict(publisher: &mut Publisher<HeapStorage>, id: CheckId, verdict: Verdict) {
-    let what = Published {
+    let published = Published {
         verdict,
         reason: Reason::Passed.cause(),
         since_ms: 2,
@@ -199,7 +199,7 @@ fn publish_verdict(publisher: &mut Publisher<HeapStorage>, id: CheckId, verdict:
         owner: NodeId(1),
         frozen: false,
     };
-    publisher.publish_verdict(id, Some(what), 2);
+    publisher.publish_verdict(id, Some(published), 2);
 }
 
 #[test]

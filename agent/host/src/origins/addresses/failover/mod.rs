@@ -17,7 +17,7 @@ use std::sync::Arc;
 use watchfire_probe_core::check::Addresses;
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind};
 use watchfire_probe_core::{CheckSpec, Outcome, Tenant};
-use watchfire_wire::{CheckId, First, ProbePurpose, ProbeTag, Reason, Time, Verdict, Vote};
+use watchfire_wire::{CheckId, FirstProbe, ProbePurpose, ProbeTag, Reason, Time, Verdict, Vote};
 
 use self::sweep::{Purpose, SweepResult, Sweeps, is_transient, spec_at_addresses};
 use super::PROBED_ADDRESSES;
@@ -395,7 +395,7 @@ impl Failover {
                 contrary: 0,
                 passing: false,
             }),
-            first: First::At(now),
+            first: FirstProbe::At(now),
         });
     }
 }

@@ -67,7 +67,7 @@ impl Fixture {
                 contrary: 0,
                 passing: false,
             }),
-            first: First::PHASE,
+            first: FirstProbe::PHASE,
         });
         fixture
     }

@@ -60,7 +60,7 @@ impl Fixture {
                 contrary: 2,
                 passing: false,
             }),
-            first: First::PHASE,
+            first: FirstProbe::PHASE,
         };
         assert_eq!(self.send_command(start), None);
     }

@@ -1,10 +1,10 @@
-//! Defines an operator's override (a [`Override`]), its ID, and the types for requesting and
+//! Defines an operator's [`Override`], its ID, and the types for requesting and
 //! persisting it.
 
 use std::sync::Arc;
 
 use watchfire_wire::Actor;
-use watchfire_wire::limits::{NODE_NAME_BYTES, ORIGIN_NAME_BYTES, WHO_BYTES, WHY_BYTES};
+use watchfire_wire::limits::{AUTHOR_BYTES, NODE_NAME_BYTES, ORIGIN_NAME_BYTES, REASON_BYTES};
 use watchfire_wire::message::overrides::{self as wire};
 pub use watchfire_wire::message::overrides::{Op, member_key, member_name_from_key};
 
@@ -14,7 +14,7 @@ pub const POP: &str = "";
 /// Identifies and orders overrides. Among the overrides for one target, the one with the greatest
 /// ID wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DecisionId {
+pub struct OverrideId {
     /// A hybrid logical clock value that exceeds every counter the accepting agent had seen, so the
     /// override supersedes all overrides known to that agent.
     pub counter: u64,
@@ -28,7 +28,7 @@ pub struct DecisionId {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Override {
     /// The ID that orders this override relative to others for the same target.
-    pub id: DecisionId,
+    pub id: OverrideId,
     /// The operation that the operator requested.
     pub op: Op,
     /// The POP time at which the override was created, in milliseconds since 1970.
@@ -37,28 +37,29 @@ pub struct Override {
     /// never expires.
     pub until_ms: Option<u64>,
     /// The name of the operator who created the override.
-    pub who: Arc<str>,
+    pub author: Arc<str>,
     /// The reason that the operator gave for the override.
-    pub why: Arc<str>,
+    pub reason: Arc<str>,
 }
 
 impl Override {
     /// Converts an override from its wire format. Returns `None` if the operator's name or the
     /// reason is too long or contains a control character.
     #[must_use]
-    pub fn from_wire(wire_decision: &wire::Override) -> Option<Self> {
-        let fits = wire_decision.who.len() <= WHO_BYTES && wire_decision.why.len() <= WHY_BYTES;
+    pub fn from_wire(wire_record: &wire::Override) -> Option<Self> {
+        let fits =
+            wire_record.author.len() <= AUTHOR_BYTES && wire_record.reason.len() <= REASON_BYTES;
         let plain = |text: &str| !text.chars().any(char::is_control);
-        (fits && plain(&wire_decision.who) && plain(&wire_decision.why)).then(|| Self {
-            id: DecisionId {
-                counter: wire_decision.counter,
-                by: wire_decision.by,
+        (fits && plain(&wire_record.author) && plain(&wire_record.reason)).then(|| Self {
+            id: OverrideId {
+                counter: wire_record.counter,
+                by: wire_record.by,
             },
-            op: wire_decision.op,
-            at_ms: wire_decision.at_ms,
-            until_ms: (wire_decision.until_ms > 0).then_some(wire_decision.until_ms),
-            who: wire_decision.who.as_str().into(),
-            why: wire_decision.why.as_str().into(),
+            op: wire_record.op,
+            at_ms: wire_record.at_ms,
+            until_ms: (wire_record.until_ms > 0).then_some(wire_record.until_ms),
+            author: wire_record.author.as_str().into(),
+            reason: wire_record.reason.as_str().into(),
         })
     }
 
@@ -71,8 +72,8 @@ impl Override {
             op: self.op,
             at_ms: self.at_ms,
             until_ms: self.until_ms.unwrap_or(0),
-            who: self.who.to_string(),
-            why: self.why.to_string(),
+            author: self.author.to_string(),
+            reason: self.reason.to_string(),
             names,
         }
     }
@@ -107,25 +108,24 @@ impl Override {
 
 /// An operator's request to create an override, as submitted to one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DecisionRequest {
+pub struct OverrideRequest {
     /// The operation to apply to the targets.
     pub op: Op,
     /// The targets of the override: origin names, member keys, or [`POP`] for the whole POP.
     pub names: Vec<Arc<str>>,
     /// The duration of the override in milliseconds, or `None` if it never expires.
-    #[doc(alias = "duration_ms")]
-    pub for_ms: Option<u64>,
+    pub duration_ms: Option<u64>,
     /// The name of the operator who makes the request.
-    pub who: String,
+    pub author: String,
     /// The reason that the operator gives for the override.
-    pub why: String,
+    pub reason: String,
 }
 
 /// The result of an accepted override request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Decided {
+pub struct AcceptedOverride {
     /// The override that was created.
-    pub decision: Arc<Override>,
+    pub record: Arc<Override>,
     /// The number of clocks on which the POP time of the override's expiry is based.
     pub clocks: usize,
     /// The [`PersistedOverrides::version`] that must be on disk for the override to survive a
@@ -135,27 +135,27 @@ pub struct Decided {
 
 /// The reason why an override request was rejected. A rejected request changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecisionError {
+pub enum OverrideError {
     /// The request has no targets.
     #[error("the override names no origin")]
-    Nothing,
+    NoTargets,
     /// The request has this number of targets, which exceeds the limit for one override.
-    #[error("one override can name at most {max_bytes} origins, but this one names {0}", max_bytes = crate::limits::NAMES_PER_DECISION)]
-    TooMany(usize),
+    #[error("one override can name at most {max_bytes} origins, but this one names {0}", max_bytes = crate::limits::NAMES_PER_OVERRIDE)]
+    TooManyTargets(usize),
     /// This name is not a valid target for the requested operation.
     #[error("\"{0}\" is not a valid origin name")]
-    Name(String),
+    InvalidName(String),
     /// The reason has this length in bytes, which exceeds the limit.
-    #[error("the reason is {0} bytes long; the limit is {WHY_BYTES} bytes")]
-    Why(usize),
+    #[error("the reason is {0} bytes long; the limit is {REASON_BYTES} bytes")]
+    ReasonTooLong(usize),
     /// The reason contains a control character.
     #[error("the reason contains a control character")]
-    Unprintable,
+    UnprintableReason,
     /// The requested duration exceeds the limit of ten years.
     #[error(
         "the duration is longer than ten years; omit the duration for an override that does not expire"
     )]
-    Long,
+    DurationTooLong,
     /// This agent is evicted. Other members would not receive the override until the eviction ends,
     /// and would then apply it unexpectedly.
     #[error("this agent is evicted from the POP; send the request to another member")]
@@ -164,12 +164,12 @@ pub enum DecisionError {
     #[error(
         "member \"{0}\" is still alive; use `watchfire member evict` to remove it from the POP"
     )]
-    Lives(String),
+    MemberAlive(String),
     /// The request would evict this member, which is the agent that received the request.
     #[error(
         "\"{0}\" is this agent's own name; send the request to another member, or stop this agent"
     )]
-    Itself(String),
+    OwnName(String),
     /// The number of targets with an active override would exceed the limit.
     #[error(
         "the limit of {max_bytes} origins with active overrides is reached; clear some overrides first",
@@ -186,5 +186,5 @@ pub struct PersistedOverrides {
     /// The greatest override counter (logical timestamp) that the node has seen.
     pub counter: u64,
     /// Each stored override, with the targets for which it is the latest one.
-    pub decisions: Vec<(Arc<Override>, Vec<Arc<str>>)>,
+    pub records: Vec<(Arc<Override>, Vec<Arc<str>>)>,
 }

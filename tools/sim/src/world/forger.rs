@@ -45,7 +45,7 @@ pub(crate) enum ForgeryStrategy {
 
 /// A malicious member that sends forged state.
 #[derive(Debug)]
-pub(crate) struct Liar {
+pub(crate) struct Forger {
     pub(crate) host: usize,
     pub(crate) actor: Actor,
     gate: Gate,
@@ -60,7 +60,7 @@ pub(crate) struct Liar {
     pub(crate) slots_before: usize,
 }
 
-impl Liar {
+impl Forger {
     /// Creates a malicious member that impersonates `actor` on `host`, with a random forgery
     /// strategy.
     pub(crate) fn new(
@@ -108,7 +108,7 @@ impl Liar {
         };
         let strange = (0..made_up).map(|_| {
             let number = self.rng.bits().to_le_bytes();
-            CheckId::of_canonical(&number)
+            CheckId::from_canonical_bytes(&number)
         });
         let checks: Vec<CheckId> = known.into_iter().chain(strange).collect();
         for check in checks {
@@ -142,26 +142,26 @@ impl Liar {
         let it = &hosts[victim];
         let victim = it.agent.as_ref().map_or(me, |agent| agent.actor());
         let nobody = Actor {
-            node: NodeId::of_name("nobody"),
+            node: NodeId::from_name("nobody"),
             epoch: u64::MAX,
             boot: u64::MAX,
         };
-        let decision = Override {
+        let record = Override {
             counter: u64::MAX,
             by: nobody,
             op: WireOp::Down,
             at_ms: u64::MAX,
             until_ms: 0,
-            who: String::new(),
-            why: String::new(),
+            author: String::new(),
+            reason: String::new(),
             names: vec!["origin-0".into()],
         };
         let pull = self.rng.bits();
         let bodies = forge_replication_messages(me, victim, nobody, (seq, pull), check);
         let mut all: Vec<Body> = bodies.into_iter().map(Body::Replica).collect();
-        all.push(Body::Overrides(OverridesBody::Decisions {
+        all.push(Body::Overrides(OverridesBody::Records {
             hops: 0,
-            decisions: vec![decision],
+            records: vec![record],
         }));
         all.push(Body::Swim(Swim::Gossip));
         all
@@ -191,10 +191,10 @@ impl Liar {
             epoch: 1 << 62,
             ..about
         };
-        let rumor = |about, incarnation, news| Rumor {
+        let rumor = |about, incarnation, claimed| Rumor {
             about,
             incarnation,
-            state: news,
+            state: claimed,
         };
         vec![
             rumor(about, u32::MAX, MemberState::Suspect { by }),
