@@ -231,7 +231,7 @@ impl Prober {
     }
 
     /// Probes `spec` once, immediately and independently of any schedule. The result is a
-    /// [`ReportKind::Opinion`] that carries the tag `tag`. Takes effect with the next
+    /// [`ReportKind::Opinion`] that carries `tag`. Takes effect with the next
     /// [`flush`](Self::flush).
     pub fn probe_once(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, tag: ProbeTag) {
         let id = spec.id();

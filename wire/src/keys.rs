@@ -154,44 +154,12 @@ impl KeyRing {
         Ok(())
     }
 
-    /// Makes the key with the given `id` the primary key. The previous primary key stays in the
-    /// ring.
-    ///
-    /// # Errors
-    /// Fails if `id` is not in the ring. The ring is then unchanged.
-    pub fn set_primary(&mut self, id: KeyId) -> Result<(), RingError> {
-        if id != self.primary.0 {
-            let key = self.remove_secondary(id)?;
-            let former = core::mem::replace(&mut self.primary, key);
-            self.others.insert(0, former);
-        }
-        Ok(())
-    }
-
-    /// Removes the key with the given `id` from the ring.
-    ///
-    /// # Errors
-    /// Fails if `id` is not in the ring or is the primary key. The ring is then unchanged.
-    pub fn remove(&mut self, id: KeyId) -> Result<(), RingError> {
-        if id == self.primary.0 {
-            return Err(RingError::InUse(id));
-        }
-        self.remove_secondary(id).map(drop)
-    }
-
     fn keys(&self) -> impl Iterator<Item = &(KeyId, Key)> {
         core::iter::once(&self.primary).chain(&self.others)
     }
-
-    /// Removes and returns the key with the given `id`, which must not be the primary key.
-    fn remove_secondary(&mut self, id: KeyId) -> Result<(KeyId, Key), RingError> {
-        let at = self.others.iter().position(|(other, _)| *other == id);
-        at.map(|at| self.others.remove(at))
-            .ok_or(RingError::Missing(id))
-    }
 }
 
-/// An error from modifying a [`KeyRing`].
+/// An error from adding a key to a [`KeyRing`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
     /// The ring already has a key with this ID.
@@ -202,14 +170,6 @@ pub enum RingError {
         "the key ring is full ({KEYS} keys); remove a key that no agent uses as its primary key"
     )]
     Full,
-    /// The ring has no key with this ID.
-    #[error("key {0} is not in the key ring; add the key first")]
-    Missing(KeyId),
-    /// The key is the primary key, which cannot be removed.
-    #[error(
-        "key {0} is this agent's primary key; make another key the primary key before you remove it"
-    )]
-    InUse(KeyId),
 }
 
 /// An error from parsing a key file. None of the file's keys is used after an error.
@@ -358,17 +318,12 @@ mod tests {
     }
 
     #[test]
-    fn rotation_adds_uses_and_removes() {
+    fn added_keys_follow_the_primary_up_to_the_limit() {
         let mut ring = KeyRing::parse(&format!("1 {KEY_HEX}")).expect("a good file");
         ring.add(key_id(2), Key::from_bytes(&[2; 32]))
             .expect("the ring is not full");
         assert_eq!(ring.primary().0, key_id(1));
-        assert_eq!(ring.remove(key_id(1)), Err(RingError::InUse(key_id(1))));
-        ring.set_primary(key_id(2)).expect("key 2 is in the ring");
-        ring.remove(key_id(1))
-            .expect("key 1 is not the primary key");
-        assert_eq!(ring.remove(key_id(1)), Err(RingError::Missing(key_id(1))));
-        assert_eq!(ring.ids().collect::<Vec<_>>(), [key_id(2)]);
+        assert!(ring.ids().eq([key_id(1), key_id(2)]));
         for number in 10.. {
             if let Err(error) = ring.add(key_id(number), Key::from_bytes(&[0; 32])) {
                 assert_eq!(error, RingError::Full);

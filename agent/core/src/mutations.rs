@@ -235,7 +235,7 @@ impl Mutations {
     #[cfg(not(any(test, feature = "mutations")))]
     #[inline(always)]
     #[must_use]
-    pub(crate) const fn is_enabled(self, mutation: Mutation) -> bool {
+    pub const fn is_enabled(self, mutation: Mutation) -> bool {
         let _ = mutation;
         false
     }

@@ -406,9 +406,9 @@ impl<H: Storage> Host<H> {
         now: Time,
         request: OverrideRequest,
     ) -> Result<AcceptedOverride, OverrideError> {
-        let decided = self.node.apply_override(now, request);
+        let accepted = self.node.apply_override(now, request);
         self.process_core_outputs(now);
-        decided
+        accepted
     }
 
     /// Returns the active override of the origin `name`, if any.
@@ -1612,9 +1612,9 @@ impl<H: Storage> Host<H> {
     fn list_own_addresses(&mut self, now: Time, change: &OriginChange) {
         for &(check, _) in &change.refused {
             let record = self.catalogue().check_record(check);
-            let judgement =
+            let permission =
                 record.map(|record| self.own_addresses.policy.verify(record.spec().target()));
-            if let Some(Err(Denial::Member(_))) = judgement {
+            if let Some(Err(Denial::Member(_))) = permission {
                 self.own_addresses.listed.insert(check);
                 self.node.set_listed(now, check, true);
             }

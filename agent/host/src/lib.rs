@@ -14,7 +14,7 @@
 //!
 //! use watchfire_core::io::Input;
 //! use watchfire_core::node::{Node, NodeConfig};
-//! use watchfire_host::{Output, Host, OriginChange, Origins, ProbeCommand};
+//! use watchfire_host::{Host, OriginChange, Origins, Output, ProbeCommand};
 //! use watchfire_probe_core::CheckDraft;
 //! use watchfire_table::{HeapStorage, Writer, WriterOptions};
 //! use watchfire_wire::Time;

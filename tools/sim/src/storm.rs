@@ -305,8 +305,8 @@ fn collect_result(world: World, storm: &Storm) -> (StormResult, History) {
         threads.map(|it| it.cpu.throttled_count()).sum(),
     );
     let result = StormResult {
-        formed_s: load.calm.formed_us.map(seconds),
-        calm_since_s: load.calm.since_us.map(seconds),
+        formed_s: load.steady.formed_us.map(seconds),
+        calm_since_s: load.steady.since_us.map(seconds),
         trial_ended_s: load
             .overload_period
             .and_then(|(_, ended)| ended)

@@ -105,7 +105,7 @@ pub enum Replica {
     /// Requests the IDs of the receiver's configured checks, when the two members have different
     /// sets of checks. Checks are hashed into buckets, and only the buckets that differ are
     /// returned.
-    SetAsk {
+    SetRequest {
         /// The hash that identifies the requested set of checks, which is the receiver's current
         /// set.
         set: u64,
@@ -114,7 +114,7 @@ pub enum Replica {
         /// The checksum of each bucket of the sender's own set of checks, in bucket order.
         sums: Vec<u64>,
     },
-    /// The reply to a [`Replica::SetAsk`]. It lists the sender's checks that are in a differing
+    /// The reply to a [`Replica::SetRequest`]. It lists the sender's checks that are in a differing
     /// bucket and whose ID prefix lies between `from` and `last`.
     SetPart {
         /// The hash of the set of checks, copied from the request.

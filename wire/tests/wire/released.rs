@@ -205,7 +205,7 @@ fn sample_replica_messages() -> Vec<Replica> {
                 total_us: 6,
             },
         },
-        Replica::SetAsk {
+        Replica::SetRequest {
             set: 1,
             from: 2,
             sums: vec![3, 4],
@@ -283,7 +283,7 @@ fn recorded_name(body: &Body) -> &'static str {
             Replica::Query { .. } => "look",
             Replica::QueryResponse { .. } => "seen",
             Replica::Reserved(_) => unreachable!("no member sends it"),
-            Replica::SetAsk { .. } => "set-ask",
+            Replica::SetRequest { .. } => "set-ask",
             Replica::SetPart { .. } => "set-part",
         },
         Body::Overrides(overrides) => match overrides {

@@ -1,6 +1,6 @@
 //! Tests of frame authentication, replay protection and key rotation.
 
-use watchfire_wire::keys::{Key, RingError};
+use watchfire_wire::keys::Key;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::swim::Swim;
 use watchfire_wire::message::{Body, PacketType};
@@ -185,16 +185,13 @@ fn a_rotation_in_three_steps_never_shuts_a_node_out() {
         let mut back = seal_sample_packet(two);
         assert!(one.open(back.as_mut_slice()).is_ok());
     };
-    let (old, new) = (key_id(1), key_id(2));
-    type Step<'a> = &'a dyn Fn(&mut KeyRing) -> Result<(), RingError>;
-    let steps: [Step<'_>; 3] = [
-        &|ring| ring.add(new, Key::from_bytes(&[2; 32])),
-        &|ring| ring.set_primary(new),
-        &|ring| ring.remove(old),
-    ];
-    let mut keys = make_key_ring(1, 1);
-    for step in steps {
-        step(&mut keys).expect("the step applies");
+    // Add the new key, make it the primary key, and remove the old one.
+    for ids in [&[1, 2][..], &[2, 1], &[2]] {
+        let mut keys = make_key_ring(ids[0].into(), ids[0]);
+        for &id in &ids[1..] {
+            let key = Key::from_bytes(&[id; 32]);
+            keys.add(key_id(id.into()), key).expect("the ID is free");
+        }
         one.set_keys(Sealing::Sealed(keys.clone()));
         talk(&mut one, &mut two);
         two.set_keys(Sealing::Sealed(keys.clone()));

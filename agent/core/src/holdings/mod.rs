@@ -411,7 +411,8 @@ impl Holdings {
         let from = query.from;
         self.counters.questions += 1;
         let sums = self.own.bucket_sums().to_vec();
-        self.out.push((holder, Replica::SetAsk { set, from, sums }));
+        self.out
+            .push((holder, Replica::SetRequest { set, from, sums }));
     }
 
     /// Replies to a request from the member `by` for this node's `set`. The reply lists up to

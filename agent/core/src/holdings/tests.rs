@@ -61,7 +61,7 @@ fn exchange_until_idle(
 
 fn deliver_message(to: &mut Holdings, now: Time, by: NodeId, body: Replica, max_prefixes: usize) {
     match body {
-        Replica::SetAsk { set, from, sums } => {
+        Replica::SetRequest { set, from, sums } => {
             to.on_set_request(now, by, set, from, &sums, max_prefixes)
         }
         Replica::SetPart {

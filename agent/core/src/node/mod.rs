@@ -355,12 +355,12 @@ impl Node {
         self.refresh_component_inputs(now);
         self.evictions.validate_request(&request, &self.swim)?;
         let me = self.own.actor;
-        let decided = self
+        let accepted = self
             .overrides
             .apply_request(now, me, request, &mut self.out);
         self.run_due_timers(now);
         self.process_pending_work(now);
-        decided
+        accepted
     }
 
     /// Returns this node's copy of the operators' overrides.
@@ -1293,7 +1293,7 @@ impl Node {
                         .on_reply_received(node, query.to_native(), check, summary);
                 }
             }
-            ArchivedReplica::SetAsk { set, from, sums } => {
+            ArchivedReplica::SetRequest { set, from, sums } => {
                 let most = limits::prefixes_per_part(self.config.datagram_bytes);
                 let sums: Vec<u64> = sums.iter().map(|sum| sum.to_native()).collect();
                 let (set, from) = (set.to_native(), from.to_native());

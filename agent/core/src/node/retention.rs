@@ -134,7 +134,8 @@ impl Collector {
         for &actor in &logs {
             self.departed.entry(actor).or_insert(now);
         }
-        let is_crowded = replicator.store().iter_log_positions().count() > limits::LOGS / 4 * 3;
+        let has_too_many_logs =
+            replicator.store().iter_log_positions().count() > limits::LOGS / 4 * 3;
         let mut held_back = None;
         let mut collected = 0;
         for actor in logs {
@@ -143,7 +144,8 @@ impl Collector {
             if held_back == Some(actor.node) {
                 continue;
             }
-            if is_crowded || self.is_log_expired(now, actor, me, replicator, ownership, swim) {
+            if has_too_many_logs || self.is_log_expired(now, actor, me, replicator, ownership, swim)
+            {
                 collected += collect_log(replicator.store_mut(), actor);
                 self.departed.remove(&actor);
             } else {

@@ -239,7 +239,7 @@ crate::counters::counters! {
         /// a check.
         pub weak_slots: u64,
         /// Checks that this agent handed to other members because it was persistently overloaded.
-        pub given_away: u64 as "checks_given_away",
+        pub handed_over: u64 as "checks_given_away",
         /// Second opinions that this agent requested from other members.
         pub second_opinions: u64,
         /// Second opinions in which the other members did not confirm a Down verdict.

@@ -116,16 +116,16 @@ pub(crate) fn broadcast_tree_children(
     let ring = peers.len() + 1;
     // `peers` is sorted and excludes this node. A member's ring position is the number of peers
     // with a lower ID, plus one if it comes after this node.
-    let my_place = peers.partition_point(|peer| peer.actor.node < me);
+    let own_position = peers.partition_point(|peer| peer.actor.node < me);
     let below = peers.partition_point(|peer| peer.actor.node < author);
     let root = if author > me { below + 1 } else { below };
-    let at = (my_place + ring - root % ring) % ring;
+    let at = (own_position + ring - root % ring) % ring;
     (1..=limits::TREE_WIDTH)
         .map(move |child| at * limits::TREE_WIDTH + child)
         .take_while(move |&child| child < ring)
         .filter_map(move |child| {
             let position = (root + child) % ring;
-            match position.cmp(&my_place) {
+            match position.cmp(&own_position) {
                 core::cmp::Ordering::Less => Some(position),
                 core::cmp::Ordering::Equal => None,
                 core::cmp::Ordering::Greater => Some(position - 1),

@@ -629,10 +629,12 @@ impl Fetcher {
         }
         let before = ctx.counters.slots_taken;
         // If a comparison finds a few updates in an idle POP, other members have missed them too.
-        let is_news = deltas.len() <= limits::TREE_HEADS && !ctx.are_batches_flowing();
+        let is_announceable = deltas.len() <= limits::TREE_HEADS && !ctx.are_batches_flowing();
         for delta in deltas {
             let want = self.pulls.wanted.get(&delta.actor);
-            let relays = want.map_or(is_news && self.comparison.is_synced(), |want| want.relays);
+            let relays = want.map_or(is_announceable && self.comparison.is_synced(), |want| {
+                want.relays
+            });
             self.apply_received_delta(ctx, delta, relays && !pull.is_round && !ctx.is_mass_event());
         }
         // Slow rounds find many changed logs even without a mass event, and would never end.

@@ -157,17 +157,17 @@ fn append_slots_above(arena: &mut Arena, log: u32, delta: &Delta, above: u64) {
 /// Replaces all slots of `log` with those of the snapshot `delta`. Identical slots stay in place,
 /// so that their checks are not reported as changed.
 fn replace_log_with_snapshot(arena: &mut Arena, log: u32, delta: &Delta) {
-    let (mut kept, mut above) = (0, 0);
+    let (mut retained, mut above) = (0, 0);
     // In a consistent copy, every slot of the snapshot below the local claim is already stored.
     // From the first slot that contradicts this, all slots are taken from the delta.
     let mut is_consistent = true;
     let mut at = arena.log_at(log).head;
     while at != NIL {
         let &Cell { seq, next, .. } = arena.cell_at(at);
-        let counterpart = delta.slots.get(kept).filter(|slot| slot.seq <= seq);
+        let counterpart = delta.slots.get(retained).filter(|slot| slot.seq <= seq);
         is_consistent &= counterpart.is_none_or(|slot| *slot == arena.slot_in_cell(at));
         if is_consistent && counterpart.is_some() {
-            (kept, above) = (kept + 1, seq);
+            (retained, above) = (retained + 1, seq);
         } else {
             arena.remove_slot(at);
         }

@@ -321,7 +321,7 @@ impl Replicator {
                 fetcher.send_pending_pulls(ctx);
             }
             ArchivedReplica::BulkHello { .. }
-            | ArchivedReplica::SetAsk { .. }
+            | ArchivedReplica::SetRequest { .. }
             | ArchivedReplica::SetPart { .. }
             | ArchivedReplica::SecondOpinionRequest { .. }
             | ArchivedReplica::Opinion { .. }

@@ -88,9 +88,9 @@ impl PullRounds {
         // Stagger the nodes by ID, but leave a quarter of the round for the reply.
         let own_ms = self.pop_ms.saturating_sub(me.0 % (length_ms * 3 / 4));
         self.next = now + Duration::from_millis(length_ms - own_ms % length_ms);
-        let places = 1 << (own_ms / length_ms % u64::from(rounds_to_reach_all(peers.len())));
+        let distance = 1 << (own_ms / length_ms % u64::from(rounds_to_reach_all(peers.len())));
         let successor = peers.partition_point(|peer| peer.actor.node < me);
-        Some(peers[(successor + places - 1) % peers.len()])
+        Some(peers[(successor + distance - 1) % peers.len()])
     }
 }
 

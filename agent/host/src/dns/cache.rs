@@ -356,10 +356,11 @@ impl NameState {
             self.unresolved_since = None;
             return;
         }
-        let troubled_for = now.saturating_duration_since(*self.unresolved_since.get_or_insert(now));
+        let unresolved_for =
+            now.saturating_duration_since(*self.unresolved_since.get_or_insert(now));
         let is_missing = self.known.missing.is_some();
         let delay = match self.demand {
-            NameDemand::Fallback => troubled_for.max(RETRY_DELAY_MAX),
+            NameDemand::Fallback => unresolved_for.max(RETRY_DELAY_MAX),
             _ if is_missing => RETRY_DELAY_MAX,
             _ => self.ttl.min(RETRY_DELAY_MAX),
         };

@@ -79,8 +79,8 @@ impl ActiveOverrides {
             // This entry was written before this agent learned of the freeze.
             current => current.map(|entry| entry_at_freeze_start(freeze, entry)),
         };
-        let kept = current.filter(|_| !was_forced).or(before);
-        let mut entry = kept.unwrap_or_else(|| entry_at_freeze_start(freeze, measured));
+        let retained = current.filter(|_| !was_forced).or(before);
+        let mut entry = retained.unwrap_or_else(|| entry_at_freeze_start(freeze, measured));
         entry.flags = entry.flags | Flags::FROZEN;
         Some(entry)
     }
@@ -359,8 +359,11 @@ pub(super) mod tests {
                 write(&mut overrides, down);
             }
             overrides.set_override(&name, None);
-            let kept = write(&mut overrides, down);
-            assert_eq!((kept.verdict, kept.flags), (up.verdict, Flags::FROZEN));
+            let retained = write(&mut overrides, down);
+            assert_eq!(
+                (retained.verdict, retained.flags),
+                (up.verdict, Flags::FROZEN)
+            );
             overrides.set_freeze(None);
             assert_eq!(write(&mut overrides, down), down);
         }

@@ -371,8 +371,8 @@ impl<H: Storage> Publisher<H> {
             self.catalogue.combined_verdict(name, &several, from)
         else {
             let not_yet = unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
-            let kept = self.writer.entry_with_verdict(name);
-            return self.write_entry(name, kept.unwrap_or(not_yet));
+            let retained = self.writer.entry_with_verdict(name);
+            return self.write_entry(name, retained.unwrap_or(not_yet));
         };
         self.write_entry(name, published_to_entry(published, false));
         if let Some(from) = self

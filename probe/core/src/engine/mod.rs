@@ -214,7 +214,7 @@ impl Engine {
     }
 
     /// Runs one unscheduled probe of `spec` for a second opinion, and reports it as
-    /// [`ReportKind::Opinion`] with the tag `tag`. If [`ASKS`](crate::limits::ASKS) requests
+    /// [`ReportKind::Opinion`] with `tag`. If [`ASKS`](crate::limits::ASKS) requests
     /// are already pending, the probe is immediately reported as not measured.
     pub fn probe_once(
         &mut self,

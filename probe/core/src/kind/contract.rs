@@ -28,7 +28,7 @@ pub(crate) trait CheckKind: Sized {
     /// The ALPN protocol that the kind requires. It is offered unless the check sets `alpn`.
     const ALPN: Option<&'static str> = None;
     /// Whether the kind's messages, in [readable form](Self::to_readable), begin with HTTP headers.
-    const HAS_HEADS: bool = false;
+    const HAS_HTTP_HEADERS: bool = false;
     /// The protocol state of one probe.
     type Exchange: Exchange<Spec = Self>;
 

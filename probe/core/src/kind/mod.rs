@@ -60,7 +60,7 @@ macro_rules! kinds {
             carries_bytes: <$module::Spec as CheckKind>::CARRIES_BYTES,
             port: <$module::Spec as CheckKind>::PORT,
             alpn: <$module::Spec as CheckKind>::ALPN,
-            has_heads: <$module::Spec as CheckKind>::HAS_HEADS,
+            has_http_headers: <$module::Spec as CheckKind>::HAS_HTTP_HEADERS,
             to_readable: <$module::Spec as CheckKind>::to_readable,
         },)*];
 
@@ -326,7 +326,7 @@ pub struct KindInfo {
     /// The ALPN protocol that the kind requires, if any.
     pub(crate) alpn: Option<&'static str>,
     /// Whether the kind's messages begin with HTTP headers.
-    pub has_heads: bool,
+    pub has_http_headers: bool,
     to_readable: fn(&[u8]) -> Option<Vec<u8>>,
 }
 
@@ -337,7 +337,7 @@ pub fn default_port(name: &str) -> Option<u16> {
     let about = KINDS.iter().find(|about| about.names.contains(&name))?;
     let tls = about.names[0] != name;
     let of_http = if tls { 443 } else { 80 };
-    about.port.or(about.has_heads.then_some(of_http))
+    about.port.or(about.has_http_headers.then_some(of_http))
 }
 
 impl Kind {
@@ -383,7 +383,7 @@ impl Kind {
     /// headers.
     #[must_use]
     pub const fn has_http_headers(&self) -> bool {
-        KINDS[self.registry_index()].has_heads
+        KINDS[self.registry_index()].has_http_headers
     }
 
     /// Converts the first `bytes` that were sent or received into lines of text. Secrets are not

@@ -34,13 +34,13 @@ pub(crate) fn submit_override(
     inputs::with_agent(world, host, |agent, now| {
         answer = Some(agent.host.submit_override(now, request))
     });
-    let Some(Ok(decided)) = answer else {
+    let Some(Ok(accepted)) = answer else {
         world.record_violation(Some(host), "overrides", || {
             format!("refused to decide about {name}: {answer:?}")
         });
         return;
     };
-    let record = decided.record;
+    let record = accepted.record;
     world.write_trace(host, || format!("{name}: {record:?}"));
     let made = &mut world.oracles.overrides;
     let before = made.by_host.insert(host, record.id);
@@ -78,9 +78,9 @@ fn submit_member_operation(world: &mut World, op: Op, member: usize, reason: &st
         reason: reason.into(),
     };
     inputs::with_agent(world, at, |agent, now| {
-        let decided = agent.host.submit_override(now, request);
+        let accepted = agent.host.submit_override(now, request);
         assert!(
-            decided.is_ok() || op != Op::Evict,
+            accepted.is_ok() || op != Op::Evict,
             "the eviction was rejected"
         );
     });

@@ -55,9 +55,9 @@ pub(crate) fn poll_probe_thread(world: &mut World, host: usize) -> bool {
         return false;
     };
     let slept = std::mem::replace(&mut probes.slept, false);
-    let asked = !(probes.commands.is_empty() && probes.completions.is_empty());
+    let is_requested = !(probes.commands.is_empty() && probes.completions.is_empty());
     let until = ready + timeout;
-    if !asked && now < until {
+    if !is_requested && now < until {
         probes.slept = true;
         if until < probes.armed || probes.armed <= now {
             probes.armed = until;
@@ -184,7 +184,7 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
         ));
     }
     let check = check_index_at(target, &world.options);
-    let asked = match probes.pending_opinions.get_mut(&check) {
+    let is_requested = match probes.pending_opinions.get_mut(&check) {
         Some(left) => {
             *left -= 1;
             if *left == 0 {
@@ -195,7 +195,7 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
         None => false,
     };
     let (outcome, took_us) = probing::simulate_probe(world, host, check);
-    if world.script.is_recording && !asked {
+    if world.script.is_recording && !is_requested {
         let is_measured = !matches!(outcome, SimOutcome::NotMeasured(_));
         let (now, id) = (
             Time::from_micros(world.now_us),
@@ -218,8 +218,8 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
         SimOutcome::Fail(Reason::ConnectRefused) => Some(SocketEvent::Failed(during, ECONNREFUSED)),
         SimOutcome::Fail(_) => None,
     };
-    if asked {
-        world.load.asked += 1;
+    if is_requested {
+        world.load.is_requested += 1;
     } else {
         probing::record_probe(world, host, check);
     }

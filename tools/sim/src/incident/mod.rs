@@ -323,15 +323,15 @@ impl<'a> Run<'a> {
         let states = &self.servers[server].origins[origins.clone()];
         let account = &mut self.accounts[server][pool];
         // Chance decides whether a flaky origin is up in a proxy, so the bound covers the pool's others.
-        let is_judged = |origin: usize| !self.site.origins[origin].service.is_flaky;
+        let is_bounded = |origin: usize| !self.site.origins[origin].service.is_flaky;
         let working = origins
             .clone()
             .zip(states)
-            .filter(|(origin, state)| is_judged(*origin) && state.reach.works())
+            .filter(|(origin, state)| is_bounded(*origin) && state.reach.works())
             .count();
         let changed = changed
             .iter()
-            .filter(|origin| origins.contains(origin) && is_judged(**origin));
+            .filter(|origin| origins.contains(origin) && is_bounded(**origin));
         let mut opened = None;
         if changed.clone().count() > 0 {
             let failed = changed
@@ -343,14 +343,14 @@ impl<'a> Run<'a> {
         }
         // For each proxy, the numbers of the origins that it uses and of the failing ones.
         let mut all = [(0.0, 0.0); 4];
-        let mut judged = all;
+        let mut bounded = all;
         for (origin, state) in origins.clone().zip(states) {
             let failing = match self
                 .timeline
                 .request_fails(server, origin, now_us, state.reach)
             {
                 true => 1.0,
-                false if is_judged(origin) => 0.0,
+                false if is_bounded(origin) => 0.0,
                 false => UNANSWERED,
             };
             for (proxy, checked) in state.proxies.iter().enumerate() {
@@ -358,8 +358,8 @@ impl<'a> Run<'a> {
                 let used = f64::from(checked.is_up() && !is_avoided);
                 let add = |sums: &mut (f64, f64)| *sums = (sums.0 + used, sums.1 + used * failing);
                 add(&mut all[proxy]);
-                if is_judged(origin) {
-                    add(&mut judged[proxy]);
+                if is_bounded(origin) {
+                    add(&mut bounded[proxy]);
                     account.marked_down[proxy] |=
                         u16::from(!checked.is_up()) << (origin - origins.start);
                 }
@@ -375,7 +375,7 @@ impl<'a> Run<'a> {
         };
         let failed_s = all.map(to_seconds);
         let [avoidable_s, judged_s] = if working > 0 {
-            [failed_s, judged.map(to_seconds)]
+            [failed_s, bounded.map(to_seconds)]
         } else {
             [[0.0; 4]; 2]
         };

@@ -60,7 +60,7 @@ impl MessageClassifier {
                 | ArchivedReplica::Query { .. }
                 | ArchivedReplica::QueryResponse { .. } => 13,
                 ArchivedReplica::Reserved(_) => OTHER,
-                ArchivedReplica::SetAsk { .. } | ArchivedReplica::SetPart { .. } => 14,
+                ArchivedReplica::SetRequest { .. } | ArchivedReplica::SetPart { .. } => 14,
             },
         }
     }

@@ -4,12 +4,10 @@
 mod kinds;
 mod meter;
 
-pub(crate) use kinds::MESSAGE_KINDS;
-pub(crate) use kinds::MessageClassifier;
-pub(crate) use meter::{PeakMeter, TokenBucket};
-
 use std::collections::VecDeque;
 
+pub(crate) use kinds::{MESSAGE_KINDS, MessageClassifier};
+pub(crate) use meter::{PeakMeter, TokenBucket};
 use serde::Serialize;
 
 use crate::clock::SECOND_US;
@@ -55,7 +53,7 @@ pub(crate) struct LoadMonitor {
     /// The number of mutually isolated parts into which the POP has recently been split.
     pub(crate) components: u64,
     pub(crate) overload_period: Option<(u64, Option<u64>)>,
-    pub(crate) calm: SteadyState,
+    pub(crate) steady: SteadyState,
     pub(crate) broken: Vec<BrokenBound>,
     pub(crate) rows: Vec<Row>,
     pub(crate) last: Totals,
@@ -203,7 +201,7 @@ impl LoadMonitor {
             began_us: 0,
             components: 1,
             overload_period: None,
-            calm: SteadyState::default(),
+            steady: SteadyState::default(),
             broken: Vec::new(),
             rows: Vec::new(),
             last: Totals::default(),

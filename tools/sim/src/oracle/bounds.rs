@@ -205,16 +205,16 @@ fn check_recovery_time(world: &mut World) {
             .agents()
             .all(|agent| agent.node().is_ready() && agent.alive_member_count() == nodes);
     let suspected = world.load.suspected;
-    let nobody = std::mem::replace(&mut world.load.calm.suspected, suspected) == suspected;
+    let nobody = std::mem::replace(&mut world.load.steady.suspected, suspected) == suspected;
     let now_us = world.now_us;
-    let calm = &mut world.load.calm;
-    if formed && calm.formed_us.is_none() {
-        calm.formed_us = Some(now_us);
+    let steady = &mut world.load.steady;
+    if formed && steady.formed_us.is_none() {
+        steady.formed_us = Some(now_us);
     }
     if formed && nobody && world.load.uneven == 0 {
-        world.load.calm.since_us.get_or_insert(now_us);
+        world.load.steady.since_us.get_or_insert(now_us);
     } else {
-        world.load.calm.since_us = None;
+        world.load.steady.since_us = None;
         if let Some((_, Some(ended_us))) = world.load.overload_period
             && now_us > ended_us + limits::RECOVERY_BOUND_US
         {

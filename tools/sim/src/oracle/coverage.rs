@@ -65,7 +65,7 @@ fn max_probe_gap_us(world: &World, component: usize) -> u64 {
 fn is_forming_on_shared_cores(world: &World) -> bool {
     let is_shared = world.options.cpu.is_some_and(|cpu| cpu.cores != Cores::Own);
     let first_probes_us = world.options.probe_period_us() + limits::TAKEOVER_BOUND_US;
-    let formed_us = world.load.calm.formed_us;
+    let formed_us = world.load.steady.formed_us;
     is_shared && formed_us.is_none_or(|at_us| world.now_us < at_us + first_probes_us)
 }
 

@@ -27,11 +27,11 @@ const GRACE_US: u64 = 12 * SECOND_US;
 pub(crate) fn check_overrides(world: &mut World) {
     let now_us = world.now_us;
     let since = |us: u64| now_us.saturating_sub(us);
-    let calm = world.phase != Phase::Faults
+    let is_steady = world.phase != Phase::Faults
         && since(world.oracles.steady_since_us) > GRACE_US
         && world.net.is_fully_connected()
         && since(world.healed_us) > GRACE_US;
-    if !world.options.overrides || !calm {
+    if !world.options.overrides || !is_steady {
         return;
     }
     let pop_ms = WALL_START_MS.unsigned_abs() + now_us / 1_000;
@@ -100,14 +100,14 @@ fn compare_table_override(
 /// must show in the header and in every entry that is not forced.
 fn compare_table_freeze(agent: &Agent, expected: bool, now: Time) -> (String, bool) {
     let actual = agent.pop_condition();
-    let kept = |name: &&str| {
+    let is_retained = |name: &&str| {
         let flags = agent.table_entry(name, now).map(|shown| shown.flags);
         flags.is_none_or(|flags| flags.contains(Flags::FROZEN) || flags.contains(Flags::FORCED))
     };
     let keeps = OVERRIDE_TARGETS
         .iter()
         .filter(|&&name| name != POP)
-        .all(kept);
+        .all(is_retained);
     let shows_it = (actual == Condition::Frozen) == expected && (keeps || !expected);
     (format!("{actual}, names kept: {keeps}"), shows_it)
 }

@@ -44,12 +44,12 @@ pub(crate) fn check_down_verdicts(world: &mut World) {
 /// Checks that the probe rate has stayed within its bound in the ten seconds after an outage.
 pub(crate) fn check_recovery_probe_rate(world: &mut World) {
     let now = (world.now_us / SECOND_US) as usize;
-    let calm = world.options.checks as f64 * 1e6 / world.options.interval_us as f64;
+    let steady_rate = world.options.checks as f64 * 1e6 / world.options.interval_us as f64;
     let after = &world.oracles.probes_per_second[now.saturating_sub(10)..];
     let worst = after.iter().copied().max().unwrap_or(0);
-    if f64::from(worst) > RECOVERY_RATE_MAX * calm + 10.0 {
+    if f64::from(worst) > RECOVERY_RATE_MAX * steady_rate + 10.0 {
         world.record_violation(None, "uplink", || {
-            format!("{worst} probes in a second after the return, {calm:.0} in a calm one")
+            format!("{worst} probes in a second after the return, {steady_rate:.0} in a calm one")
         });
     }
 }

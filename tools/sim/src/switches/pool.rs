@@ -206,7 +206,7 @@ impl<const N: usize> Pool<N> {
                     server.checker.set(true);
                     server.checker_changed_by_proxy(false);
                 }
-                server.judge(event, was_up, inputs[index], may_differ)?;
+                server.verify(event, was_up, inputs[index], may_differ)?;
             }
             let changed = self.servers.map(|server| server.observe(integration.bug));
             if std::mem::replace(&mut inputs, changed) == changed {
@@ -418,7 +418,7 @@ impl Server {
     }
 
     /// Checks one decision, before which the proxy used the server if it `was_up`.
-    fn judge(
+    fn verify(
         &mut self,
         event: Event,
         was_up: bool,

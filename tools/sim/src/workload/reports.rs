@@ -101,11 +101,11 @@ impl Planner<'_> {
         let down_us = blocked_us + LOCAL_DOWN_WITHIN_US;
         self.plan_proxy_reports(&checks, from_us..down_us);
         let cut_us = down_us + 3 * self.options.probe_period_us();
-        let (host, judged_us) = (
+        let (host, verify_us) = (
             self.rng.index(nodes),
             cut_us + 3 * self.options.probe_period_us(),
         );
-        let end_us = judged_us + 10 * SECOND_US;
+        let end_us = verify_us + 10 * SECOND_US;
         self.plan.extend([
             (blocked_us, Action::Block(pairs)),
             (down_us, Action::VerifyLocalDowns),
@@ -114,8 +114,8 @@ impl Planner<'_> {
             (down_us + 1, Action::Block(Vec::new())),
             (cut_us - 1, Action::VerifyLocalDowns),
             (cut_us, Action::Blind { host, on: true }),
-            (judged_us, Action::VerifyCutOff),
-            (judged_us + 1, Action::Blind { host, on: false }),
+            (verify_us, Action::VerifyCutOff),
+            (verify_us + 1, Action::Blind { host, on: false }),
             (end_us, Action::VerifyCutOff),
         ]);
         end_us + 2 * self.options.probe_period_us()

@@ -327,7 +327,7 @@ fn forge_replication_messages(
             pull: u64::MAX,
             token: u64::MAX,
         },
-        Replica::SetAsk {
+        Replica::SetRequest {
             set: u64::MAX,
             from: u64::MAX,
             sums: vec![u64::MAX; 64],

@@ -237,7 +237,7 @@ impl Reconciler<'_, '_> {
             }
             let slots = self.slot_view(ix);
             if self.check_view(ix, &slots).has_other_candidate() {
-                self.ctx.counters.given_away += 1;
+                self.ctx.counters.handed_over += 1;
                 self.give_up_check(ix, &slots, Unmeasured::Late.cause(), 0);
                 return;
             }
@@ -965,8 +965,8 @@ impl Reconciler<'_, '_> {
         // An overloaded POP starts no shadow, and declares a member dead only much later.
         let up = shows.filter(|shown| shown.slot.value.verdict == Verdict::Up);
         let silent_since = up.and_then(|shown| self.roster.members.silent_since(shown.actor.node));
-        let is_kept = self.checks[ix].rare_state().retained_until.is_some();
-        let owned = shows.filter(|&shown| self.is_measuring(shown) && !is_kept);
+        let is_retained = self.checks[ix].rare_state().retained_until.is_some();
+        let owned = shows.filter(|&shown| self.is_measuring(shown) && !is_retained);
         let owned =
             owned.filter(|&shown| silent_since.is_none() || shown.slot.is_marked_not_current());
         let check = &mut self.checks[ix];

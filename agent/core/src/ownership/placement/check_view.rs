@@ -260,9 +260,9 @@ impl<'a> CheckView<'a> {
             return (RANKS_WITHOUT_EVIDENCE, self.roster.resume_at);
         }
         let mut again = Time::NEVER;
-        let news_at = self.grace_deadline();
-        if news_at > self.now && !self.roster.holdings.are_all_sets_identical() {
-            again = news_at;
+        let update_due_at = self.grace_deadline();
+        if update_due_at > self.now && !self.roster.holdings.are_all_sets_identical() {
+            again = update_due_at;
         }
         if self.is_candidate(self.roster.me) {
             return (self.position_among(|node| self.is_candidate(node)), again);

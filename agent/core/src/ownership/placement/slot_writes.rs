@@ -106,22 +106,22 @@ pub(crate) fn measured_value(
     stamp: Stamp,
 ) -> Value {
     let before = slots.winner.map(|authored| authored.slot.value);
-    let kept = before.filter(|value| value.verdict == measured.verdict);
+    let unchanged = before.filter(|value| value.verdict == measured.verdict);
     let carried = carried.filter(|it| it.verdict == measured.verdict);
     let decided = before.filter(|value| value.verdict != Verdict::Unknown);
     let since_ms = match decided {
         None => carried.map(|it| it.since_ms),
-        Some(_) => kept.map(|value| value.since_ms),
+        Some(_) => unchanged.map(|value| value.since_ms),
     };
     Value {
         verdict: measured.verdict,
         reason: measured.reason,
         contrary: 0,
-        agreed: kept.map_or(votes.0, |value| value.agreed),
-        dissented: kept.map_or(votes.1, |value| value.dissented),
+        agreed: unchanged.map_or(votes.0, |value| value.agreed),
+        dissented: unchanged.map_or(votes.1, |value| value.dissented),
         latency_us: measured.latency_us,
         since_ms: since_ms.unwrap_or(stamp.wall_ms),
-        confirmed_by: kept.map_or(stamp.me, |value| value.confirmed_by),
+        confirmed_by: unchanged.map_or(stamp.me, |value| value.confirmed_by),
     }
 }
 
@@ -130,16 +130,16 @@ pub(crate) fn measured_value(
 /// contradict it.
 pub(crate) fn weak_value(verdict: Verdict, reason: Cause, slots: &SlotView, stamp: Stamp) -> Value {
     let before = slots.winner.map(|authored| authored.slot.value);
-    let kept = before.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
+    let unchanged = before.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
     Value {
         verdict,
         reason,
         contrary: 0,
-        agreed: kept.map_or(0, |value| value.agreed),
-        dissented: kept.map_or(0, |value| value.dissented),
-        latency_us: kept.map_or(0, |value| value.latency_us),
-        since_ms: kept.map_or(stamp.wall_ms, |value| value.since_ms),
-        confirmed_by: kept.map_or(stamp.me, |value| value.confirmed_by),
+        agreed: unchanged.map_or(0, |value| value.agreed),
+        dissented: unchanged.map_or(0, |value| value.dissented),
+        latency_us: unchanged.map_or(0, |value| value.latency_us),
+        since_ms: unchanged.map_or(stamp.wall_ms, |value| value.since_ms),
+        confirmed_by: unchanged.map_or(stamp.me, |value| value.confirmed_by),
     }
 }
 

@@ -124,8 +124,8 @@ struct Round {
 
 impl Round {
     fn count_votes(&self, vote: Vote) -> usize {
-        let given = self.peers.iter().filter(|(_, given)| *given == Some(vote));
-        given.count()
+        let cast = self.peers.iter().filter(|(_, cast)| *cast == Some(vote));
+        cast.count()
     }
 
     /// Returns whether all peers have replied, and the fail and pass votes are tied.
@@ -135,7 +135,7 @@ impl Round {
     }
 
     fn awaits_votes(&self) -> bool {
-        self.peers.iter().any(|(_, given)| given.is_none())
+        self.peers.iter().any(|(_, cast)| cast.is_none())
     }
 
     fn to_result(&self) -> RoundResult {
@@ -288,9 +288,9 @@ impl OpinionRounds {
             }
             // A hanging probe yields a vote only when it times out. Back off until then, because in
             // a mass failure the retries would take bandwidth from slot replication.
-            let asked_for = now.saturating_duration_since(round.requested_at);
+            let waited = now.saturating_duration_since(round.requested_at);
             let most = config.opinion_repeat * MAX_RETRY_FACTOR;
-            let wait = asked_for.clamp(config.opinion_repeat, most);
+            let wait = waited.clamp(config.opinion_repeat, most);
             round.due = round.ends.min(now + wait);
             self.queue_requests(now, &round, 0);
             self.insert_round(round);
@@ -396,9 +396,9 @@ impl OpinionRounds {
         answer: Vote,
     ) -> Option<RoundResult> {
         let mut round = self.remove_round(ix)?;
-        for (peer, given) in &mut round.peers {
-            if *peer == from && given.is_none() {
-                *given = Some(answer);
+        for (peer, cast) in &mut round.peers {
+            if *peer == from && cast.is_none() {
+                *cast = Some(answer);
             }
         }
         if answer == Vote::Abstain || round.is_tied() {
@@ -413,8 +413,8 @@ impl OpinionRounds {
 
     /// Queues a request to each peer of `round` that has not replied, starting at index `from`.
     fn queue_requests(&mut self, now: Time, round: &Round, from: usize) {
-        for (&(peer, given), &request_id) in round.peers.iter().zip(&round.request_ids).skip(from) {
-            if given.is_none() {
+        for (&(peer, cast), &request_id) in round.peers.iter().zip(&round.request_ids).skip(from) {
+            if cast.is_none() {
                 let question = ProbeRequest::new(
                     request_id,
                     round.subject.check,

@@ -466,7 +466,7 @@ fn a_persistently_late_node_sheds_checks() {
     bench.advance_with_takeovers(11, 200);
     let left = bench.ownership.probed_count();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
-    assert!(bench.counters.given_away >= 4);
+    assert!(bench.counters.handed_over >= 4);
 }
 
 #[test]
@@ -480,9 +480,9 @@ fn two_brief_overloads_do_not_count_as_a_persistent_one() {
     bench.advance(Duration::from_secs(25));
     bench.late_since = Some(bench.now);
     bench.advance(Duration::from_secs(29));
-    assert_eq!(bench.counters.given_away, 0);
+    assert_eq!(bench.counters.handed_over, 0);
     bench.advance(Duration::from_secs(2));
-    assert_eq!(bench.counters.given_away, 1);
+    assert_eq!(bench.counters.handed_over, 1);
 }
 
 #[test]

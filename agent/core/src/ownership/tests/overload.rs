@@ -181,10 +181,10 @@ fn shedding_stops_while_most_members_are_overloaded() {
         bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &[check]));
     };
     let sheds_within = |bench: &mut Bench, seconds: u32| {
-        let before = bench.counters.given_away;
+        let before = bench.counters.handed_over;
         bench.with_context(Ownership::tick);
         bench.advance_with_takeovers(seconds, 400);
-        bench.counters.given_away > before
+        bench.counters.handed_over > before
     };
     bench.late_since = Some(bench.now);
     decline(&mut bench, 2);

@@ -39,7 +39,7 @@ impl CheckKind for Spec {
         ],
     ];
     const ALPN: Option<&'static str> = Some(http2::ALPN);
-    const HAS_HEADS: bool = true;
+    const HAS_HTTP_HEADERS: bool = true;
     type Exchange = GrpcExchange;
 
     fn from_keys(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {

@@ -33,7 +33,7 @@ impl CheckKind for Spec {
     const KEYS: &'static [&'static [&'static str]] =
         &[REQUEST_KEYS, EXTRA_KEYS, http2::CONNECTION_KEYS];
     const ALPN: Option<&'static str> = Some(http2::ALPN);
-    const HAS_HEADS: bool = true;
+    const HAS_HTTP_HEADERS: bool = true;
     type Exchange = H2Exchange;
 
     fn from_keys(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {

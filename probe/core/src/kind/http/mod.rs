@@ -46,7 +46,7 @@ impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["http", "https"];
     const TAG: u8 = 1;
     const KEYS: &'static [&'static [&'static str]] = &[REQUEST_KEYS, HTTP1_KEYS, EXTRA_KEYS];
-    const HAS_HEADS: bool = true;
+    const HAS_HTTP_HEADERS: bool = true;
     type Exchange = HttpExchange;
 
     fn from_keys(keys: &mut dyn Keys, target: &SocketAddr) -> Result<Self, KeyError> {

@@ -47,13 +47,13 @@ fn key_rotation_causes_no_suspicion_or_lost_check() {
     }
     pop.run_for(Duration::from_secs(2));
     pop.assert_steady_state();
-    let troubled = |event: &Event| {
+    let is_disruption = |event: &Event| {
         matches!(
             event,
             Event::Suspected(_) | Event::Died(_) | Event::UnknownKey(_)
         )
     };
-    assert_eq!(pop.events().filter(|it| troubled(&it.1)).count(), 0);
+    assert_eq!(pop.events().filter(|it| is_disruption(&it.1)).count(), 0);
 }
 
 #[test]

@@ -22,7 +22,7 @@ struct Fixture {
     origins: BTreeMap<u8, Outcome>,
     running: BTreeMap<CheckId, (SocketAddr, Health)>,
     /// Whether one-off probes are dropped without a result.
-    loses_asks: bool,
+    drops_one_off_probes: bool,
     probed: usize,
     reports: Vec<ReportKind>,
 }
@@ -49,7 +49,7 @@ impl Fixture {
             spec: Arc::clone(&spec),
             origins: BTreeMap::new(),
             running: BTreeMap::new(),
-            loses_asks: false,
+            drops_one_off_probes: false,
             probed: 0,
             reports: Vec::new(),
         };
@@ -115,7 +115,7 @@ impl Fixture {
                 }
                 ProbeCommand::ProbeOnce {
                     check, spec, tag, ..
-                } if !self.loses_asks => {
+                } if !self.drops_one_off_probes => {
                     let outcome = self.simulate_probe(spec.target);
                     self.deliver_report(opinion_report(check, tag, outcome, Phases::default()));
                 }
@@ -242,10 +242,10 @@ fn an_address_that_could_not_be_tried_prevents_down() {
     assert_eq!(fixture.run_intervals(1), [Verdict::Down]);
 
     let mut fixture = Fixture::with_one_active_address(3);
-    fixture.loses_asks = true;
+    fixture.drops_one_off_probes = true;
     assert_eq!(fixture.run_intervals(10), [Verdict::Up]);
     assert!(fixture.has_unmeasured_report());
-    fixture.loses_asks = false;
+    fixture.drops_one_off_probes = false;
     assert_eq!(fixture.run_intervals(4), [Verdict::Down]);
     fixture.send_command(ProbeCommand::Stop(fixture.spec.id()));
     assert_eq!(fixture.probes.failovers.next_timeout(), Time::NEVER);
