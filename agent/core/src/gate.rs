@@ -85,7 +85,7 @@ pub enum FrameRefused {
         /// The ID of the unknown key.
         id: KeyId,
         /// Whether the key should be reported now, because enough frames have used it and it has
-        /// not been reported yet. See [`Gate::mark_key_reported`].
+        /// not been reported yet. See `Gate::mark_key_reported`.
         due: bool,
     },
     /// The frame was already received, or is older than the replay window.

@@ -58,7 +58,7 @@ impl CpuBudget {
     }
 
     /// Records that bulk streams are serviced at `now`. While the loop is over budget, the next
-    /// service is due [`BULK_PACE`] later.
+    /// service is due `BULK_PACE` later.
     pub fn record_bulk_service(&mut self, now: Time) {
         self.next_bulk_service = now + BULK_PACE;
         self.throttled_count += u64::from(self.is_over_budget());

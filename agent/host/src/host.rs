@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use smallvec::SmallVec;
-use watchfire_core::counters::{Counter, MetricFamily};
+use watchfire_core::counters::Counter;
 use watchfire_core::io::{self, CheckMeta, Event, Inherit, Input, Published};
 use watchfire_core::limits::REPORT_MEMORY;
 use watchfire_core::mutations::Mutation;
@@ -59,29 +59,6 @@ const EARLY_VOTE_DELAY: Duration = Duration::from_millis(50);
 
 /// The time beyond a probe's timeouts after which its result counts as lost.
 const RESULT_SLACK: Duration = Duration::from_secs(2);
-
-const HELP: &str = "Probes that passed, failed or were cancelled, by their `cause`: `schedule` (the owner's regular \
-    probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \
-    taking a check over, or one that ended after giving it up), `backup` (the owner sent no verdict in time), `shadow` (the owner is \
-    suspect, or has not taken the check back yet), `report` (a failure report brought the probe forward), `vote`, `path_sample`, `local` \
-    (a proxy on this server reported a failure), `failover` (another address of a host name), \
-    `query` (an operator's request) or `cancelled` (in flight when this agent stopped probing the check).";
-
-/// The counters' names. The part after `probes_for_` is the value of the label.
-const NAMES: [&str; 12] = [
-    "probes_for_first",
-    "probes_for_handover",
-    "probes_for_backup",
-    "probes_for_shadow",
-    "probes_for_report",
-    "probes_for_vote",
-    "probes_for_path_sample",
-    "probes_for_local",
-    "probes_for_failover",
-    "probes_for_query",
-    "probes_for_schedule",
-    "probes_for_cancelled",
-];
 
 /// The sans-IO state machine of one agent. It connects the POP core to the configured origins, the
 /// probe threads and the verdict table.
@@ -683,19 +660,8 @@ impl<H: Storage> Host<H> {
     /// Returns the number of probes for each cause. The probe threads report few regular probes, so
     /// those are the remainder of `measured`, the number of all probes that passed or failed.
     pub fn count_probes_by_cause(&mut self, measured: u64, cancelled: u64) -> Vec<Counter> {
-        let mut counts = [self.node.unscheduled_probe_counts(), self.causes.one_off].concat();
-        let scheduled = measured.saturating_sub(counts.iter().sum());
-        self.causes.scheduled = self.causes.scheduled.max(scheduled);
-        counts.extend([self.causes.scheduled, cancelled]);
-        let counter = |(name, count): (&'static str, u64)| Counter {
-            family: Some(MetricFamily {
-                name: "probes_by_cause",
-                label: "cause",
-                value: name.trim_start_matches("probes_for_"),
-            }),
-            ..Counter::new(name, HELP, count)
-        };
-        NAMES.into_iter().zip(counts).map(counter).collect()
+        let unscheduled = self.node.unscheduled_probe_counts();
+        self.causes.list_counters(unscheduled, measured, cancelled)
     }
 }
 
@@ -836,7 +802,7 @@ impl<H: Storage> Host<H> {
     }
 }
 
-/// Connects the [local checks](crate::view::local_check) to the POP core, the probe threads and the table.
+/// Connects the local checks to the POP core, the probe threads and the table.
 impl<H: Storage> Host<H> {
     /// Enables or disables local Down verdicts. They are enabled by default.
     pub fn set_local_verdicts(&mut self, now: Time, is_enabled: bool) {
@@ -1224,7 +1190,7 @@ impl<H: Storage> Host<H> {
     }
 }
 
-/// Connects [early avoidance](crate::view::suspect) to the probe threads, the POP core and the table.
+/// Connects early avoidance to the probe threads, the POP core and the table.
 impl<H: Storage> Host<H> {
     /// Returns the checks that are avoided in this server's table, and whether only this server avoids
     /// each.

@@ -160,7 +160,7 @@ pub trait Message:
     /// Validates `body` and returns the archived packet in it, without copying or allocating.
     ///
     /// Validation ensures that every pointer stays within the body, that no two objects overlap and
-    /// that nesting does not exceed [`MESSAGE_DEPTH`]. The work is therefore linear in the body's
+    /// that nesting does not exceed `MESSAGE_DEPTH`. The work is therefore linear in the body's
     /// length.
     ///
     /// # Errors

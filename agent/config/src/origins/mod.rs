@@ -31,6 +31,7 @@ pub use expand::expand;
 use file::conflicting_definition_error;
 pub use file::{FileOrigin, FileOrigins, is_origins_file, parse};
 pub use index::FileIndex;
+pub(crate) use packed::PackedOrigins;
 pub use scope::Scope;
 pub use stored::StoredOrigins;
 use warnings::{ConfigWarning, HAS_NEW_TIMEOUT};

@@ -352,7 +352,7 @@ impl Holdings {
         core::mem::take(&mut self.out)
     }
 
-    /// Returns the time at which [`tick`](Self::tick) is due or a new hash must be advertised.
+    /// Returns the time at which `tick` is due or a new hash must be advertised.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         let next_request = self.queries.values().map(|query| query.next).min();

@@ -473,7 +473,7 @@ impl Node {
         self.ownership.set_probe_load(stretch, delayed_at);
     }
 
-    /// Returns whether this node has run behind schedule within the last [`limits::LATE_HOLD`].
+    /// Returns whether this node has run behind schedule within the last `limits::LATE_HOLD`.
     #[must_use]
     pub fn is_behind_schedule(&self, now: Time) -> bool {
         self.load.is_behind_schedule(now)

@@ -385,7 +385,7 @@ impl Overrides {
         }
     }
 
-    /// Returns the time at which [`tick`](Self::tick) must be called next.
+    /// Returns the time at which `tick` must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         let end = self.map.next_expiry_ms();

@@ -17,7 +17,7 @@ pub struct Ctx<'a> {
     /// The current wall-clock time, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
     /// The time for which no message has arrived from any member. See
-    /// [`Membership::silence_duration`](crate::swim::Membership::silence_duration).
+    /// `Membership::silence_duration`.
     pub silence: Duration,
     /// The end time and the duration of the last period without a message from any member.
     pub last_silence: Option<(Time, Duration)>,

@@ -14,7 +14,6 @@
 //! | `path` | tests whether this node's path to the origins works |
 //! | `brake` | holds new Downs while that path is dead |
 //! | `checks` | the per-check state that all of the above share |
-//! | `timeouts` | deadlines and windows that grow with a check's timeout |
 
 mod avoided;
 mod brake;
@@ -26,10 +25,9 @@ mod machine;
 mod path;
 mod placement;
 mod second_opinion;
-mod timeouts;
 
 pub use self::checks::Stretch;
-pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters};
+pub use self::config::{BrakeConfig, OwnershipConfig, OwnershipCounters, timeout_period};
 pub use self::context::{Ctx, Load};
 pub use self::failure::{Failures, Symptom};
 pub use self::machine::{Clearance, Ownership};
@@ -37,7 +35,6 @@ pub use self::path::PathState;
 pub(crate) use self::path::family_of;
 pub use self::placement::members::Candidacy;
 pub use self::placement::{hrw, ranks};
-pub use self::timeouts::timeout_period;
 
 #[cfg(test)]
 mod tests;

@@ -189,7 +189,7 @@ impl Replicator {
         self.broadcast.queue_update(now, actor, above);
     }
 
-    /// Returns the time at which [`tick`](Self::tick) must be called next.
+    /// Returns the time at which `tick` must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         self.fetcher

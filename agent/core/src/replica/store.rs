@@ -560,7 +560,7 @@ impl Store {
     }
 }
 
-/// The action that [`Store::garbage_collect_released`] takes for one released slot.
+/// The action that `Store::garbage_collect_released` takes for one released slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Collect {
     /// Keeps the slot and stops collecting, so all slots released after it are also kept.

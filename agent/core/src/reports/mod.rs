@@ -148,7 +148,7 @@ impl FailureReports {
         self.triggered.get(now, check)
     }
 
-    /// Returns the checks that the local proxy has kept reporting for [`REPORTS_FAILING_FOR`],
+    /// Returns the checks that the local proxy has kept reporting for `REPORTS_FAILING_FOR`,
     /// although they have not been Down.
     pub fn persistently_reported_checks(
         &self,

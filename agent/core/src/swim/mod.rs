@@ -181,7 +181,7 @@ impl Membership {
         self.router.members.living_ids()
     }
 
-    /// Returns the time at which [`tick`](Self::tick) must be called next.
+    /// Returns the time at which `tick` must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         if self.has_stopped() {

@@ -57,7 +57,7 @@ pub enum Output {
     },
     /// The POP remembers this node's name with an epoch that is at least as high as the node's own.
     /// The caller must choose an epoch of at least the given value, persist it and pass it to
-    /// [`adopt_epoch`](super::Membership::adopt_epoch).
+    /// `adopt_epoch`.
     EpochNeeded(u64),
     /// Another running process has this node's name, and this node must exit. The node stops
     /// sending and does not announce its departure.
@@ -67,6 +67,6 @@ pub enum Output {
         /// The agent instance of the other process.
         actor: Actor,
     },
-    /// The departure that [`leave`](super::Membership::leave) started has been announced.
+    /// The departure that `leave` started has been announced.
     Departed,
 }

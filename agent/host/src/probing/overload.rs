@@ -11,10 +11,10 @@ use crate::limits::{OVERLOAD_AFTER, OVERLOAD_ENDS_AFTER, OVERLOAD_PERCENT, STRET
 /// The start or the end of a sustained overload of the probe threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverloadChange {
-    /// Overload has lengthened the probe intervals for [`OVERLOAD_AFTER`]. Contains the factor by
+    /// Overload has lengthened the probe intervals for `OVERLOAD_AFTER`. Contains the factor by
     /// which they are currently lengthened.
     Started(Stretch),
-    /// The probe threads have been on schedule for [`OVERLOAD_ENDS_AFTER`].
+    /// The probe threads have been on schedule for `OVERLOAD_ENDS_AFTER`.
     Ended,
 }
 

@@ -591,7 +591,7 @@ fn detect_transition<H: Storage>(
     })
 }
 
-/// Applies this server's [view](crate::view) to every entry that the publisher writes.
+/// Applies this server's view to every entry that the publisher writes.
 impl<H: Storage> Publisher<H> {
     /// Writes the origin `name`, for which the POP has the entry `shared`.
     fn write_entry(&mut self, name: &Arc<str>, shared: Entry) {

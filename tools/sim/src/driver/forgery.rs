@@ -1,4 +1,4 @@
-//! Sends the forged messages of the [malicious member](crate::world::liar), and intercepts its
+//! Sends the forged messages of the [malicious member](crate::world::forger), and intercepts its
 //! traffic.
 
 use watchfire_wire::message::Body;

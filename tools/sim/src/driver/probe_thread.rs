@@ -219,7 +219,7 @@ fn simulate_connect(world: &mut World, host: usize, slot: Slot) -> Option<(u64, 
         SimOutcome::Fail(_) => None,
     };
     if is_requested {
-        world.load.is_requested += 1;
+        world.load.asked += 1;
     } else {
         probing::record_probe(world, host, check);
     }

@@ -5,16 +5,13 @@
 //! server, so failures are measured in seconds of one pool's traffic on one server. A failure is
 //! *avoidable* if the pool had an origin that worked for that server.
 
-mod background;
 mod bound;
 mod event;
 mod haproxy;
-mod holders;
 mod known;
 mod pop;
 mod route;
 mod server;
-mod shrink;
 mod site;
 mod timeline;
 
@@ -26,23 +23,40 @@ use watchfire_table::Condition;
 use watchfire_testkit::SeededRng;
 
 use self::bound::{Account, Bound, Excess};
-use self::event::Event;
+use self::event::{Event, Fault};
 pub use self::known::KnownIncident;
 use self::server::{CONTROL, DRIVEN, ProxyServer};
 pub use self::site::Settings;
-use self::site::{Site, seconds};
+use self::site::{Defect, Site, draw_log_uniform, seconds};
 use self::timeline::Timeline;
 use crate::clock::SECOND_US;
 use crate::driver::{self, inputs};
 use crate::trace::History;
 use crate::world::World;
-use crate::world::reach::UNANSWERED;
+use crate::world::reach::{Reach, UNANSWERED};
 
 /// The step in which the proxies advance, and in which the agents write their heartbeats.
 const STEP_US: u64 = 100_000;
 
 /// The time for the POP to form, in addition to the probes that decide the first verdicts.
 const FORMATION_US: u64 = 12 * SECOND_US;
+
+/// The maximum share of the origins that are dead, slow, flapping or flaky.
+const BROKEN_SHARE_MAX: f64 = 0.3;
+
+/// The share of the origins that answer some requests with errors.
+const NOISY_SHARE: f64 = 0.1;
+
+const TENANTS_MAX: u64 = 30;
+
+/// The share of the pools whose proxies announce the addresses.
+const ANNOUNCED_SHARE: f64 = 0.5;
+
+/// The share of the faults of single servers that are moved to servers with the affected pool.
+const AIMED_SHARE: f64 = 0.75;
+
+/// The maximum number of smaller incidents that are tried.
+const ATTEMPTS: usize = 60;
 
 /// A site, and the events that happen to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,6 +184,231 @@ impl Incident {
             }
         }
         (outcome, trace)
+    }
+}
+
+/// Draws the permanent trouble of a site: broken origins, distances and tenants of unequal sizes.
+impl Incident {
+    /// Adds the background of this seed, and lets some of the failing origins hang after the handshake.
+    #[must_use]
+    pub fn with_background(mut self) -> Self {
+        let rng = &mut SeededRng::new(self.seed).fork(13);
+        let share = BROKEN_SHARE_MAX * rng.unit();
+        // In half of the sites, all broken origins are of one kind.
+        let only_kind = rng.chance(0.5).then(|| rng.index(4));
+        let timing = self.site.timing;
+        let limit_us = timing.timeout_check_us.unwrap_or(timing.inter_us) * 9 / 10;
+        for origin in &mut self.site.origins {
+            origin.service.round_trip_us = draw_log_uniform(rng, 1_000, 250_000);
+            if !rng.chance(share) {
+                continue;
+            }
+            let reach = [Reach::Error, Reach::Hangs, Reach::Refused, Reach::Dropped][rng.index(4)];
+            match only_kind.unwrap_or_else(|| rng.index(4)) {
+                0 => origin.defect = Some(Defect::Dead(reach)),
+                1 => {
+                    origin.defect = Some(Defect::Flapping(
+                        reach,
+                        draw_log_uniform(rng, 5, 120) * SECOND_US,
+                    ))
+                }
+                2 => {
+                    origin.service.processing_us = rng
+                        .range(limit_us / 2, limit_us)
+                        .saturating_sub(2 * origin.service.round_trip_us)
+                }
+                _ => origin.service.is_flaky = true,
+            }
+        }
+        for pool in &mut self.site.pools {
+            pool.tenant = draw_log_uniform(rng, 1, TENANTS_MAX);
+        }
+        for event in &mut self.events {
+            if let Fault::Origins { reach, .. } = &mut event.fault
+                && rng.chance(0.25)
+            {
+                *reach = Reach::Hangs;
+            }
+        }
+        for origin in &mut self.site.origins {
+            if rng.chance(NOISY_SHARE) {
+                origin.errors_per_mille = draw_log_uniform(rng, 1, 50);
+            }
+        }
+        self
+    }
+
+    /// Makes the dead, slow, flapping, flaky and noisy origins healthy.
+    pub fn repair_background(&mut self) {
+        for origin in &mut self.site.origins {
+            origin.defect = None;
+            origin.errors_per_mille = 0;
+            origin.service.is_flaky = false;
+            origin.service.processing_us = 0;
+        }
+    }
+}
+
+/// Draws the pools whose addresses only some servers have, because DNS gives them different answers.
+impl Incident {
+    /// Gives some pools announced addresses, which one, two, a few or all servers have.
+    #[must_use]
+    pub fn with_partial_holders(mut self) -> Self {
+        let rng = &mut SeededRng::new(self.seed).fork(14);
+        let site = &mut self.site;
+        for pool in &mut site.pools {
+            if !rng.chance(ANNOUNCED_SHARE) {
+                continue;
+            }
+            let count = [1, 2, 3 + rng.index(4), site.servers][rng.index(4)];
+            let holders = rng.sample(site.servers, count.min(site.servers));
+            pool.holders = Some(holders.iter().map(|server| 1 << server).sum());
+            for origin in &mut site.origins[pool.origins.clone()] {
+                origin.has_host_name = true;
+            }
+        }
+        let mut faults = self.events.iter_mut().map(|event| &mut event.fault);
+        let affected = faults.find_map(|fault| fault.origins_mut()?.first().copied());
+        let pool = &site.pools[site.pool_of(affected.unwrap_or(0))];
+        let holders = Vec::from_iter((0..site.servers).filter(|&server| pool.is_on_server(server)));
+        for event in &mut self.events {
+            if !rng.chance(AIMED_SHARE) {
+                continue;
+            }
+            match &mut event.fault {
+                Fault::Blocked { servers, .. } | Fault::Agents { servers, .. }
+                    if servers.len() <= holders.len() =>
+                {
+                    let indices = rng.sample(holders.len(), servers.len());
+                    *servers = indices.into_iter().map(|index| holders[index]).collect();
+                }
+                Fault::Gossip { server, .. } | Fault::NoRoute { server, .. } => {
+                    *server = holders[rng.index(holders.len())]
+                }
+                _ => {}
+            }
+        }
+        self
+    }
+}
+
+/// Shrinks an incident that violates the bound to a story that a person can follow.
+impl Incident {
+    /// Returns the violation that is most worth fixing, which is one that the brake does not cause.
+    fn main_violation(&self) -> Option<Violation> {
+        let (outcome, _) = self.run(History::default());
+        (outcome.violations.into_iter()).min_by_key(|it| it.is_due_to_brake)
+    }
+
+    /// Returns a smaller incident with a violation of the same cause, and that violation. Returns
+    /// `None` if this incident keeps the bound.
+    #[must_use]
+    pub fn shrink(&self) -> Option<(Self, Violation)> {
+        let mut smallest = (self.clone(), self.main_violation()?);
+        let mut candidates = self.simplifications(&smallest.1);
+        for _ in 0..ATTEMPTS {
+            let Some(candidate) = candidates.pop() else {
+                break;
+            };
+            let is_alike = |it: &Violation| it.is_due_to_brake == smallest.1.is_due_to_brake;
+            if let Some(violation) = candidate.main_violation().filter(is_alike) {
+                candidates = candidate.simplifications(&violation);
+                smallest = (candidate, violation);
+            }
+        }
+        Some(smallest)
+    }
+
+    /// Returns the incidents that are simpler by one step, with the greatest simplification last.
+    fn simplifications(&self, violation: &Violation) -> Vec<Self> {
+        let mut all = Vec::new();
+        let mut add = |edit: &dyn Fn(&mut Self)| {
+            let mut candidate = self.clone();
+            edit(&mut candidate);
+            all.extend((candidate != *self).then_some(candidate));
+        };
+        for index in 0..self.events.len() {
+            add(&|it| {
+                let event = &mut it.events[index];
+                let half_us = (event.end_us - event.start_us) / 2 / SECOND_US * SECOND_US;
+                event.end_us -= half_us;
+            });
+        }
+        add(&|it| it.site.ipv6_networks = 0);
+        add(&|it| {
+            for pool in &mut it.site.pools {
+                pool.holders = None;
+            }
+            for origin in &mut it.site.origins {
+                origin.has_host_name = false;
+            }
+        });
+        add(&|it| {
+            it.site
+                .pools
+                .iter_mut()
+                .for_each(|pool| pool.has_quota = false)
+        });
+        add(&Self::repair_background);
+        add(&|it| it.keep_servers(it.site.servers.div_ceil(2)));
+        add(&|it| it.keep_pools(|pool| pool == violation.pool || pool % 2 == 1));
+        add(&|it| it.keep_pools(|pool| pool == violation.pool));
+        for index in (0..self.events.len()).filter(|_| self.events.len() > 1) {
+            add(&|it| drop(it.events.remove(index)));
+        }
+        all
+    }
+
+    fn keep_servers(&mut self, count: usize) {
+        for holders in self
+            .site
+            .pools
+            .iter_mut()
+            .flat_map(|pool| &mut pool.holders)
+        {
+            let servers = (0..self.site.servers).filter(|server| *holders >> server & 1 == 1);
+            *holders = servers.fold(0, |bits, server| bits | 1 << (server % count));
+        }
+        self.site.servers = count;
+        for event in &mut self.events {
+            match &mut event.fault {
+                Fault::Blocked { servers, .. } | Fault::Agents { servers, .. } => {
+                    servers.iter_mut().for_each(|server| *server %= count);
+                    servers.sort_unstable();
+                    servers.dedup();
+                }
+                Fault::Gossip { server, .. } | Fault::NoRoute { server, .. } => *server %= count,
+                _ => {}
+            }
+        }
+    }
+
+    fn keep_pools(&mut self, is_kept: impl Fn(usize) -> bool) {
+        let old = self.site.clone();
+        (self.site.pools, self.site.origins) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        for (_, pool) in old
+            .pools
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| is_kept(*index))
+        {
+            kept.extend(pool.origins.clone());
+            (self.site).add_pool(old.origins[pool.origins.clone()].to_vec(), pool.has_quota);
+            if let Some(added) = self.site.pools.last_mut() {
+                added.holders = pool.holders;
+            }
+        }
+        for origins in self
+            .events
+            .iter_mut()
+            .filter_map(|event| event.fault.origins_mut())
+        {
+            *origins = origins
+                .iter()
+                .filter_map(|old| kept.binary_search(old).ok())
+                .collect();
+        }
     }
 }
 

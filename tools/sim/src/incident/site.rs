@@ -287,3 +287,48 @@ pub(super) enum Defect {
     /// The origin works and fails in turn, each time for this number of microseconds.
     Flapping(Reach, u64),
 }
+
+impl Origin {
+    /// Returns the permanent trouble of this origin, if it has any.
+    pub(super) fn describe_problem(&self) -> Option<String> {
+        match self.defect {
+            Some(Defect::Dead(reach)) => Some(format!("is dead ({reach:?})")),
+            Some(Defect::Flapping(reach, us)) => {
+                Some(format!("flaps every {} s ({reach:?})", us / SECOND_US))
+            }
+            None if self.service.is_flaky => Some("is flaky".to_owned()),
+            None => (self.service.processing_us > 0).then(|| "is slow".to_owned()),
+        }
+    }
+}
+
+impl Site {
+    /// Returns a line about the broken origins, unless there is none.
+    pub(super) fn describe_background(&self) -> Option<String> {
+        let all = self.origins.iter().enumerate();
+        let broken = Vec::from_iter(all.filter_map(|(index, origin)| {
+            Some(format!("s{index} {}", origin.describe_problem()?))
+        }));
+        match broken.len() {
+            0 => None,
+            1..=8 => Some(format!("Throughout, {}.", broken.join(", "))),
+            count => Some(format!(
+                "Throughout, {count} origins are dead, slow, flapping or flaky."
+            )),
+        }
+    }
+}
+
+impl Site {
+    /// Returns a line about the servers that have the pool with `index`, if its addresses are announced.
+    pub(super) fn describe_holders(&self, index: usize) -> Option<String> {
+        let pool = &self.pools[index];
+        pool.holders?;
+        let holders = (0..self.servers).filter(|&server| pool.is_on_server(server));
+        let names = Vec::from_iter(holders.map(|server| format!("edge-{server}")));
+        Some(format!(
+            "The pool's addresses are announced on {}.",
+            names.join(", ")
+        ))
+    }
+}

@@ -191,7 +191,7 @@ impl Ownership {
         self.checks.can_reach_origins(now, since)
     }
 
-    /// Returns the time at which [`tick`](Self::tick) must be called next.
+    /// Returns the time at which `tick` must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         self.timers
@@ -211,7 +211,7 @@ impl Ownership {
         self.backlog.deadline().min(self.flag_backlog.deadline())
     }
 
-    /// Re-evaluates up to [`limits::CHECKS_PER_TURN`] queued checks, and publishes up to the same
+    /// Re-evaluates up to `limits::CHECKS_PER_TURN` queued checks, and publishes up to the same
     /// number of queued changes to the table's frozen flag.
     pub fn process_backlog(&mut self, ctx: &mut Ctx<'_>) {
         let next = self.backlog.take_oldest(limits::CHECKS_PER_TURN);

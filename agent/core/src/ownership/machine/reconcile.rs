@@ -21,6 +21,7 @@ use crate::ownership::checks::{
     Backoff, Basis, CheckIx, Checks, Delay, LastResult, Measured, Request, Review, Streak,
     UnmeasuredStreak,
 };
+use crate::ownership::config::{timeout_excess, timeout_period};
 use crate::ownership::context::Ctx;
 use crate::ownership::failure::Symptom;
 use crate::ownership::path::{Obstacle, PathState, Paths, family_of};
@@ -34,7 +35,6 @@ use crate::ownership::placement::slot_writes::{
     self, Stamp, WriteDecision, WriteFacts, decide_write,
 };
 use crate::ownership::second_opinion::{SecondOpinions, VoterPool};
-use crate::ownership::timeouts::{timeout_excess, timeout_period};
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 

@@ -14,11 +14,11 @@ use watchfire_wire::{NodeId, Time, Vote};
 use self::rounds::{OpinionRounds, RoundEnv, RoundResult, RoundStart, Subject};
 use self::tally::{Confirmation, Contact, Failure, Tally};
 use super::checks::{CheckIx, Checks};
+use super::config::timeout_excess;
 use super::context::Ctx;
 use super::path::{Paths, family_of};
 use super::placement::roster::Roster;
 use super::placement::slot_view::declining_members;
-use super::timeouts::timeout_excess;
 use crate::io::Event;
 use crate::swim::limits::ISOLATION_LINGER;
 

@@ -6,7 +6,7 @@ use watchfire_wire::Time;
 
 use super::rounds::RoundResult;
 use crate::limits::UNCONFIRMED_WAIT;
-use crate::ownership::timeouts::timeout_excess;
+use crate::ownership::config::timeout_excess;
 
 /// The state that decides how long a Down waits for missing votes.
 #[derive(Clone, Debug, Default)]
