@@ -25,10 +25,10 @@ CRATES = [
 ]
 
 MODULES = {
-    "agent/host/src/": ["limits", "effect", "cpu_budget origins", "view", "dns publish", "probing", "host"],
+    "agent/host/src/": ["limits", "output", "cpu_budget origins", "view", "dns publish", "probing", "host"],
     "agent/core/src/": [
-        "compact counters hasher limits mutations node_map prefetch probe_purpose rate rng rtt",
-        "budget decision pop_clock query replay reports",
+        "compact counters hasher limits mutations node_map prefetch rng rtt",
+        "budget override_record pop_clock query replay reports",
         "gate holdings swim",
         "io",
         "replica",

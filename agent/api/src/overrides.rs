@@ -59,7 +59,7 @@ pub struct OverrideStatus {
     pub known_here: bool,
     /// The user who made the request and the member that received it, as `USER@MEMBER`.
     #[serde(rename = "who")]
-    pub operator: String,
+    pub author: String,
     /// The reason that the operator gave for the request.
     #[serde(rename = "why")]
     pub reason: String,

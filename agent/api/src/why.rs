@@ -28,7 +28,7 @@ pub struct Why {
     /// The origin's active override, which takes precedence over probe results, or null if there is
     /// none.
     #[serde(default, rename = "override")]
-    pub operator: Option<OverrideStatus>,
+    pub active_override: Option<OverrideStatus>,
     /// The active freeze, which stops probe results from changing verdicts, or null if the POP is
     /// not frozen.
     #[serde(default)]

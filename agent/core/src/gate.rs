@@ -5,10 +5,9 @@
 
 use core::net::SocketAddr;
 
-use watchfire_wire::frame::Unsealed;
 use watchfire_wire::frame::{self, FrameBuf, FrameError, Seal};
 use watchfire_wire::keys::{KeyId, KeyRing};
-use watchfire_wire::message::{self, ArchivedPacket, DecodeError, EncodeError, Packet, PacketType};
+use watchfire_wire::message::{ArchivedPacket, DecodeError, EncodeError, Message, Packet};
 
 use crate::replay::{self, NonceGenerator, ReplayFilter, SenderId};
 use crate::rng::Rng;
@@ -74,7 +73,7 @@ pub enum FrameRefused {
     Short,
     /// The data is not a Watchfire frame.
     #[error("the data is not a Watchfire frame")]
-    NotOurs,
+    BadMagic,
     /// The frame uses a protocol version that this build does not support.
     #[error("protocol version {0} is not supported; upgrade the older of the two agents")]
     Protocol(u8),
@@ -86,7 +85,7 @@ pub enum FrameRefused {
         /// The ID of the unknown key.
         id: KeyId,
         /// Whether the key should be reported now, because enough frames have used it and it has
-        /// not been reported yet. See [`Gate::mark_key_reported`].
+        /// not been reported yet. See `Gate::mark_key_reported`.
         due: bool,
     },
     /// The frame was already received, or is older than the replay window.
@@ -118,7 +117,7 @@ crate::counters::counters! {
         /// Received frames that were rejected because they are too short.
         pub short: u64 as "frames_refused_short",
         /// Received frames that were rejected because they are not Watchfire frames.
-        pub not_ours: u64 as "frames_refused_not_ours",
+        pub bad_magic: u64 as "frames_refused_not_ours",
         /// Received frames that were rejected because this agent does not support their protocol
         /// version.
         pub protocol: u64 as "frames_refused_protocol",
@@ -137,22 +136,6 @@ crate::counters::counters! {
         pub unaligned: u64 as "frames_refused_unaligned",
         /// Received frames that were rejected as replays, or as too old to rule out a replay.
         pub replayed: u64 as "frames_refused_replayed",
-    }
-}
-
-impl GateCounters {
-    /// Returns the total number of rejected frames, for all reasons.
-    #[must_use]
-    pub(crate) const fn refused_total(&self) -> u64 {
-        self.short
-            + self.not_ours
-            + self.protocol
-            + self.unknown_key
-            + self.unsealed
-            + self.forged
-            + self.malformed
-            + self.unaligned
-            + self.replayed
     }
 }
 
@@ -190,21 +173,13 @@ impl Gate {
     ///
     /// # Errors
     /// Fails if the frame would be larger than `max_bytes`. No nonce is consumed in that case.
-    pub fn seal(&mut self, packet: &Packet, max_bytes: usize) -> Result<Vec<u8>, EncodeError> {
-        self.seal_as(PacketType::Base, |frame| {
-            message::encode(packet, max_bytes, frame)
-        })
-    }
-
-    /// Seals the packet that `encode` writes, in a frame of `packet_type`.
-    pub(crate) fn seal_as(
+    pub fn seal<P: Message>(
         &mut self,
-        packet_type: PacketType,
-        encode: impl FnOnce(&mut FrameBuf) -> Result<Unsealed<'_>, EncodeError>,
+        packet: &P,
+        max_bytes: usize,
     ) -> Result<Vec<u8>, EncodeError> {
-        let body = encode(&mut self.frame)?;
-        let frame = body.seal(
-            packet_type.code(),
+        let frame = packet.encode(max_bytes, &mut self.frame)?.seal(
+            P::TYPE.code(),
             self.keys.primary_seal(),
             &self.nonces.next_nonce(),
         );
@@ -217,31 +192,20 @@ impl Gate {
     ///
     /// # Errors
     /// Returns the errors of `open` or [`FrameRefused::Replayed`], and counts the rejection.
-    pub(crate) fn open_datagram<'a>(
+    pub(crate) fn open_datagram<'a, P: Message>(
         &mut self,
         from: SocketAddr,
         bytes: &'a mut [u8],
-    ) -> Result<&'a ArchivedPacket, FrameRefused> {
-        self.open_unless_replayed(from, bytes, PacketType::Base, message::decode)
-    }
-
-    /// Opens a datagram of `packet_type`, and reads its packet with `access`.
-    pub(crate) fn open_unless_replayed<'a, T>(
-        &mut self,
-        from: SocketAddr,
-        bytes: &'a mut [u8],
-        packet_type: PacketType,
-        access: fn(&[u8]) -> Result<&T, DecodeError>,
-    ) -> Result<&'a T, FrameRefused> {
+    ) -> Result<&'a P::Archived, FrameRefused> {
         let Some(nonce) = frame::nonce(bytes) else {
-            return self.count_open_result(Self::try_open(&self.keys, bytes, packet_type, access));
+            return self.count_open_result(Self::try_open::<P>(&self.keys, bytes));
         };
         let (sender, number) = replay::split_nonce(&nonce);
         if !self.replay_filter.is_unseen(&sender, number, from) {
             self.counters.replayed += 1;
             return Err(FrameRefused::Replayed);
         }
-        let opened = self.count_open_result(Self::try_open(&self.keys, bytes, packet_type, access));
+        let opened = self.count_open_result(Self::try_open::<P>(&self.keys, bytes));
         if matches!(opened, Ok(_) | Err(FrameRefused::Malformed)) {
             self.last_sender = sender;
             self.replay_filter.mark_seen(&sender, number, from);
@@ -263,12 +227,7 @@ impl Gate {
     /// # Errors
     /// Fails if the frame is not authentic or contains no valid packet, and counts the rejection.
     pub fn open<'a>(&mut self, bytes: &'a mut [u8]) -> Result<&'a ArchivedPacket, FrameRefused> {
-        self.count_open_result(Self::try_open(
-            &self.keys,
-            bytes,
-            PacketType::Base,
-            message::decode,
-        ))
+        self.count_open_result(Self::try_open::<Packet>(&self.keys, bytes))
     }
 
     fn count_open_result<T>(&mut self, opened: Result<T, FrameRefused>) -> Result<T, FrameRefused> {
@@ -279,7 +238,7 @@ impl Gate {
         let counter = match &opened {
             Ok(_) => &mut self.counters.opened,
             Err(FrameRefused::Short) => &mut self.counters.short,
-            Err(FrameRefused::NotOurs) => &mut self.counters.not_ours,
+            Err(FrameRefused::BadMagic) => &mut self.counters.bad_magic,
             Err(FrameRefused::Protocol(_)) => &mut self.counters.protocol,
             Err(FrameRefused::UnknownKey { .. }) => &mut self.counters.unknown_key,
             Err(FrameRefused::Unsealed) => &mut self.counters.unsealed,
@@ -311,14 +270,12 @@ impl Gate {
         &self.counters
     }
 
-    fn try_open<'a, T>(
+    fn try_open<'a, P: Message>(
         keys: &Sealing,
         bytes: &'a mut [u8],
-        packet_type: PacketType,
-        access: fn(&[u8]) -> Result<&T, DecodeError>,
-    ) -> Result<&'a T, FrameRefused> {
+    ) -> Result<&'a P::Archived, FrameRefused> {
         let header = frame::parse_header(bytes).map_err(FrameRefused::from)?;
-        if header.protocol != packet_type.code() {
+        if header.protocol != P::TYPE.code() {
             return Err(FrameRefused::Protocol(header.protocol));
         }
         let unknown_key = |id| FrameRefused::UnknownKey { id, due: false };
@@ -331,7 +288,7 @@ impl Gate {
                 None => return Err(unknown_key(id)),
             },
         };
-        access(body?).map_err(|error| match error {
+        P::decode(body?).map_err(|error| match error {
             DecodeError::Unaligned => FrameRefused::Unaligned,
             DecodeError::Malformed => FrameRefused::Malformed,
         })
@@ -379,7 +336,7 @@ impl From<FrameError> for FrameRefused {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::Short => Self::Short,
-            FrameError::BadMagic => Self::NotOurs,
+            FrameError::BadMagic => Self::BadMagic,
             FrameError::Forged => Self::Forged,
         }
     }

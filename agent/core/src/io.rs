@@ -6,12 +6,11 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use watchfire_wire::message::replica::ProbeSummary;
-use watchfire_wire::{Actor, Cause, CheckId, First, NodeId, Verdict, Vote};
+use watchfire_wire::{Actor, Cause, CheckId, FirstProbe, NodeId, ProbeTag, Verdict, Vote};
 
-use crate::decision::{Override, PersistedOverrides};
 use crate::gate::Sealing;
+use crate::override_record::{Op, Override, PersistedOverrides, member_name_from_key};
 use crate::pop_clock::Wall;
-use crate::probe_purpose::ProbePurpose;
 use crate::query::QueryResults;
 
 /// An event or command that the driver (the agent or the simulator) passes to a node.
@@ -51,8 +50,6 @@ pub enum Input<'a> {
     },
     /// A probe thread reported a result.
     Report(Report),
-    /// The local proxy has reported failed requests to the origins of these checks.
-    Failures(&'a [CheckId]),
     /// Sets whether this agent's probe threads, taken together, are able to measure origins.
     ProberHealthy(bool),
     /// The configured weight in rendezvous hashing changed.
@@ -65,10 +62,13 @@ pub enum Input<'a> {
     /// checks again.
     Drain(bool),
     /// Starts a graceful shutdown. The node hands over its checks, announces its departure and then
-    /// emits [`Output::Left`].
+    /// emits [`Action::Left`].
     Leave,
     /// Reports this server's wall-clock time, and whether the clock is synchronized.
     Wall(Wall),
+    /// Produces the outputs of earlier calls, such as
+    /// [`report_finding`](crate::node::Node::report_finding), without the deferred work of a [`Tick`](Self::Tick).
+    Flush,
     /// Runs the timers that are due. The driver sends this input at
     /// [`next_timeout`](crate::node::Node::next_timeout), and may send it after any other wakeup.
     Tick,
@@ -175,42 +175,25 @@ pub enum ReportKind {
     },
     /// The result of a second-opinion probe that [`Output::ProbeOnce`] requested.
     Opinion {
-        /// The request ID from [`Output::ProbeOnce`].
-        request_id: u64,
+        /// The tag from [`Output::ProbeOnce`].
+        tag: ProbeTag,
         /// The result of the probe, as a vote.
         answer: Vote,
     },
-    /// The detailed result of an [`Output::ProbeOnce`] whose request ID has
-    /// the purpose [`Query`](crate::probe_purpose::ProbePurpose::Query).
+    /// The detailed result of an [`Output::ProbeOnce`] with the purpose
+    /// [`Query`](watchfire_wire::ProbePurpose::Query).
     Summary {
-        /// The request ID from [`Output::ProbeOnce`].
-        request_id: u64,
+        /// The tag from [`Output::ProbeOnce`].
+        tag: ProbeTag,
         /// The detailed result of the probe.
         summary: ProbeSummary,
     },
 }
 
-/// An action that a node requests from its driver. The driver must perform actions in order.
+/// An action that the driver must perform. It passes unchanged from the node through the host to the
+/// event loop.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Probe a check once, like [`Output::ProbeOnce`], which this variant replaces.
-    Probe {
-        /// The check to probe.
-        check: CheckId,
-        /// The reason for the probe.
-        purpose: ProbePurpose,
-        /// The request ID, which the reply must repeat.
-        request_id: u64,
-    },
-    /// The check has entered or left the [avoided ones](crate::node::Node::avoided_checks).
-    AvoidanceChanged(CheckId),
-    /// Any other action.
-    Output(Output),
-}
-
-/// The kinds of [`Action`] that have no variant of their own.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Output {
     /// Send a datagram. The protocols tolerate its loss.
     Datagram {
         /// The destination address.
@@ -239,6 +222,35 @@ pub enum Output {
         /// The ID of the stream.
         conn: ConnId,
     },
+    /// A POP-wide probe query has finished, because all members have answered or it timed out. See
+    /// [`Node::start_pop_query`](crate::node::Node::start_pop_query).
+    Queried {
+        /// The ID of the query.
+        query: u64,
+        /// The probe result of each member.
+        results: QueryResults,
+    },
+    /// Persist this epoch, so that the next start uses a higher one.
+    PersistEpoch(u64),
+    /// Persist this complete set of overrides before replying to any pending operator request. Pass
+    /// the set to the next start in [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
+    PersistOverrides(Arc<PersistedOverrides>),
+    /// The node has announced its departure, and the driver may exit.
+    Left,
+    /// Another running process has this node's name, and the driver must exit with an error.
+    Conflict {
+        /// The address of the other process.
+        addr: SocketAddr,
+        /// The agent instance of the other process.
+        actor: Actor,
+    },
+}
+
+/// An output of a node. The caller must handle the outputs in order.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Output {
+    /// An action for the driver.
+    Action(Action),
     /// Start probing a check. The check is never already being probed, because the node emits
     /// [`Output::Stop`] before a restart.
     Start {
@@ -249,7 +261,7 @@ pub enum Output {
         /// The state that the previous owner left, from which probing continues.
         inherit: Option<Inherit>,
         /// The timing of the first probe.
-        first: First,
+        first: FirstProbe,
     },
     /// Resolve this check's name. Probing starts once [`CheckMeta::unresolved`] is cleared.
     Resolve {
@@ -272,28 +284,20 @@ pub enum Output {
         /// The check to probe early.
         check: CheckId,
     },
-    /// A POP-wide probe query has finished, because all members have answered or it timed out. See
-    /// [`Node::start_pop_query`](crate::node::Node::start_pop_query).
-    Queried {
-        /// The ID of the query.
-        query: u64,
-        /// The probe result of each member.
-        results: QueryResults,
-    },
     /// Probe a check once, immediately and outside of its schedule. Reply with
     /// [`ReportKind::Opinion`], or with [`ReportKind::Summary`] for a POP-wide query.
     ProbeOnce {
         /// The check to probe.
         check: CheckId,
-        /// The request ID, which the reply must repeat.
-        request_id: u64,
+        /// The tag, which the reply must repeat.
+        tag: ProbeTag,
     },
     /// The POP's verdict for a check has changed, and the table must be updated.
     Publish {
         /// The check whose verdict changed.
         check: CheckId,
         /// The new verdict, or `None` if the POP no longer has one.
-        what: Option<Published>,
+        verdict: Option<Published>,
     },
     /// The verdict of a check has ceased to be current, or is current again. A new check's verdict
     /// is current. The output precedes a `Publish` that is not current, and follows one that is.
@@ -303,33 +307,27 @@ pub enum Output {
         /// Whether the check has an owner that holds back no failure.
         is_current: bool,
     },
-    /// Persist this epoch, so that the next start uses a higher one.
-    PersistEpoch(u64),
+    /// The check has entered or left the [avoided ones](crate::node::Node::avoided_checks).
+    AvoidanceChanged(CheckId),
     /// The override for an origin has changed, and the table must be updated. An empty name refers
     /// to the POP-wide freeze.
     Override {
         /// The name of the origin, which need not be configured on this agent.
         name: Arc<str>,
         /// The active override, or `None` if probe results apply again.
-        what: Option<Arc<Override>>,
+        record: Option<Arc<Override>>,
     },
     /// All active overrides have been emitted. Until this output, the table keeps the overrides
     /// that the previous agent instance wrote.
     OverridesSettled,
-    /// Persist this complete set of overrides before replying to any pending operator request. Pass
-    /// the set to the next start in [`NodeConfig::overrides`](crate::node::NodeConfig::overrides).
-    PersistOverrides(Arc<PersistedOverrides>),
-    /// The node has announced its departure, and the driver may exit.
-    Left,
-    /// Another running process has this node's name, and the driver must exit with an error.
-    Conflict {
-        /// The address of the other process.
-        addr: SocketAddr,
-        /// The agent instance of the other process.
-        actor: Actor,
-    },
     /// An informational event for logs, metrics and tests.
     Event(Event),
+}
+
+impl From<Action> for Output {
+    fn from(action: Action) -> Self {
+        Self::Action(action)
+    }
 }
 
 /// The state that a check's new owner inherits before its first probe.
@@ -433,20 +431,34 @@ pub enum Event {
     /// The brake has released, so this node writes new Down verdicts again.
     Released(BrakeReleaseReason),
     /// An operator submitted an override on this agent or on another member.
-    Decided {
+    OverrideSubmitted {
         /// The submitted override.
-        decision: Arc<Override>,
+        record: Arc<Override>,
         /// The names of the affected origins. An empty name refers to the whole POP.
         names: Vec<Arc<str>>,
     },
     /// An override has expired.
-    DecisionEnded {
+    OverrideExpired {
         /// The expired override.
-        decision: Arc<Override>,
+        record: Arc<Override>,
         /// The names of the affected origins. An empty name refers to the whole POP.
         names: Vec<Arc<str>>,
     },
     /// Frames arrived with a key ID that this node does not have. The node has probably missed a
     /// key rotation.
     UnknownKey(u32),
+}
+
+impl Event {
+    /// Returns whether this event reports an override that evicts the member called `name`.
+    #[must_use]
+    pub fn evicts(&self, name: &str) -> bool {
+        let Self::OverrideSubmitted { record, names } = self else {
+            return false;
+        };
+        record.op == Op::Evict
+            && names
+                .iter()
+                .any(|key| member_name_from_key(key) == Some(name))
+    }
 }

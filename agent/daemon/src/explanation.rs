@@ -79,11 +79,11 @@ pub fn explain_verdict(why: &Why) -> Explanation {
 /// Returns the sentence that states the origin's verdict on this server.
 fn format_headline(why: &Why) -> String {
     let (origin, decides) = (&why.origin, &why.deciding_check);
-    match &why.operator {
+    match &why.active_override {
         Some(it) => format!(
             "{origin} is {}: override set by {} {} ago{}{}",
             op_display_name(&it.op),
-            it.operator,
+            it.author,
             format_age(it.at_ms),
             format_expiry_suffix(it.until_ms),
             format_reason_suffix(&it.reason)
@@ -101,7 +101,7 @@ fn format_headline(why: &Why) -> String {
 fn describe_exceptions(why: &Why) -> Vec<Fact> {
     let mut facts = Vec::new();
     let decides = &why.deciding_check;
-    if let Some(it) = &why.operator {
+    if let Some(it) = &why.active_override {
         if it.name != why.origin {
             let scope = format!("applies to all addresses of {}", it.name);
             facts.push(Fact::new("override", &scope));
@@ -117,7 +117,7 @@ fn describe_exceptions(why: &Why) -> Vec<Fact> {
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} {} ago{}{}: probe results do not change the tables",
-            it.operator,
+            it.author,
             format_age(it.at_ms),
             format_expiry_suffix(it.until_ms),
             format_reason_suffix(&it.reason)
@@ -195,7 +195,7 @@ pub fn describe_timeout_advice(why: &CheckWhy) -> impl Iterator<Item = Fact> {
 fn select_runbook_section(why: &Why) -> &str {
     let down = why.local.down.first();
     let states = [
-        (why.operator.is_some(), "operator"),
+        (why.active_override.is_some(), "operator"),
         (down.is_some(), down.map_or("", select_section)),
         (why.local.cut_off, "WatchfireServerCutOff"),
         (!why.local.unreachable.is_empty(), NO_ORIGIN_REACHABLE),

@@ -113,7 +113,7 @@ fn list_members(options: &ListMembers) -> Result<(), Failure> {
             state,
             since,
             until,
-            it.operator,
+            it.author,
             it.reason,
         ]);
     }

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use glob::Pattern;
 use serde_json::json;
 use watchfire_api::{AdminCall, OverrideRequest, OverrideResponse, OverrideStatus, OverridesQuery};
-use watchfire_core::limits::NAMES_PER_DECISION;
+use watchfire_core::limits::NAMES_PER_OVERRIDE;
 use watchfire_daemon::clock;
 use watchfire_daemon::explanation::op_display_name;
 
@@ -212,10 +212,10 @@ fn override_origins(
         prompt_for_confirmation(&message, &names)?;
     }
     let mut done: Vec<OverrideResponse> = Vec::new();
-    for part in names.chunks(NAMES_PER_DECISION) {
+    for part in names.chunks(NAMES_PER_OVERRIDE) {
         let part = send_override(&decision.attribution, op, part, lasts);
         let part =
-            part.map_err(|error| add_partial_success_note(error, done.len() * NAMES_PER_DECISION));
+            part.map_err(|error| add_partial_success_note(error, done.len() * NAMES_PER_OVERRIDE));
         done.push(part?);
     }
     if json {
@@ -301,7 +301,7 @@ fn list_overrides(options: &ListOverrides) -> Result<(), Failure> {
         let until = it
             .until_ms
             .map_or_else(|| "-".to_owned(), format_expiry_time);
-        rows.push(vec![name, op, since, until, it.operator, it.reason]);
+        rows.push(vec![name, op, since, until, it.author, it.reason]);
     }
     outln!("{}", format_columns(&rows).trim_end());
     Ok(())

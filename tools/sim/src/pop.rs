@@ -7,21 +7,20 @@ use std::time::Duration;
 
 use watchfire_core::io::{Event, Input, Published};
 use watchfire_core::node::{Node, NodeConfig};
-use watchfire_core::overrides::{Decided, DecisionError, DecisionRequest, Op};
+use watchfire_core::overrides::{AcceptedOverride, Op, OverrideError, OverrideRequest};
 use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
 use crate::action::{Action, OriginHealth};
 use crate::agent::Agent;
 use crate::cpu::ProcessCommand;
 use crate::driver::{self, actions, command, inputs, process};
+pub use crate::endpoint::LinkFault;
 use crate::faults::Fault;
 use crate::options::Options;
 use crate::trace::History;
 use crate::world::World;
-use crate::world::garbler::Garbler;
-
-pub use crate::endpoint::LinkFault;
 pub use crate::world::catalog::check_id;
+use crate::world::garbler::Garbler;
 
 /// The number of checks from which a test can choose.
 const CHECKS: usize = 3_000;
@@ -112,9 +111,16 @@ impl Pop {
 
     /// Pauses all agents, and runs until they resume after `time`.
     pub fn pause_all_hosts(&mut self, time: Duration) {
-        let (for_us, why) = (time.as_micros() as u64, Fault::Stall);
+        let (duration_us, fault) = (time.as_micros() as u64, Fault::Stall);
         for host in self.running_hosts() {
-            actions::execute_action(&mut self.0, Action::Stall { host, for_us, why });
+            actions::execute_action(
+                &mut self.0,
+                Action::Stall {
+                    host,
+                    duration_us,
+                    fault,
+                },
+            );
         }
         self.run_for(time);
     }
@@ -151,18 +157,18 @@ impl Pop {
         host: usize,
         op: Op,
         names: &[&str],
-        for_ms: Option<u64>,
-    ) -> Result<Decided, DecisionError> {
-        let request = DecisionRequest {
+        duration_ms: Option<u64>,
+    ) -> Result<AcceptedOverride, OverrideError> {
+        let request = OverrideRequest {
             op,
             names: names.iter().map(|&name| name.into()).collect(),
-            for_ms,
-            who: format!("someone@{host}"),
-            why: "a test".into(),
+            duration_ms,
+            author: format!("someone@{host}"),
+            reason: "a test".into(),
         };
         let mut answer = None;
         inputs::with_agent(&mut self.0, host, |agent, now| {
-            answer = Some(agent.submit_override(now, request));
+            answer = Some(agent.host.submit_override(now, request));
         });
         answer.expect("the host is running")
     }
@@ -173,7 +179,7 @@ impl Pop {
         op: Op,
         names: &[&str],
         ms: Option<u64>,
-    ) -> Decided {
+    ) -> AcceptedOverride {
         self.try_override(host, op, names, ms).unwrap()
     }
 
@@ -267,7 +273,7 @@ impl Pop {
     }
 
     pub fn node_id(&self, host: usize) -> NodeId {
-        NodeId::of_name(self.host_name(host))
+        NodeId::from_name(self.host_name(host))
     }
 
     pub fn agent(&self, host: usize) -> &Agent {

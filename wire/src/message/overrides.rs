@@ -1,10 +1,12 @@
 //! The messages that replicate operators' overrides, including a freeze of the POP and evictions of
-//! members. An override is called a [`Override`] in this module.
+//! members.
 
 #![allow(
     missing_docs,
     reason = "rkyv's derive leaves the fields of an enum's resolver without docs; all that is written here has some"
 )]
+
+use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -31,11 +33,11 @@ pub enum OverridesBody {
         answer: bool,
     },
     /// Carries overrides, either as a broadcast of new ones or as the reply to a comparison.
-    Decisions {
+    Records {
         /// The number of times that this broadcast has been forwarded.
         hops: u8,
         /// The overrides, in arbitrary order.
-        decisions: Vec<Override>,
+        records: Vec<Override>,
     },
 }
 
@@ -56,18 +58,29 @@ pub struct Override {
     /// never expires.
     pub until_ms: u64,
     /// The name of the operator who created the override.
-    #[doc(alias = "author")]
-    pub who: String,
+    pub author: String,
     /// The reason that the operator gave for the override.
-    #[doc(alias = "reason")]
-    pub why: String,
+    pub reason: String,
     /// The names of the targets, which are usually origins. An empty name denotes the POP itself,
-    /// and a name that starts with [`MEMBER_MARK`] denotes a member.
+    /// and a [`member_key`] denotes a member.
     pub names: Vec<String>,
 }
 
 /// The prefix that marks an override's target as a member. No origin name contains this character.
-pub const MEMBER_MARK: char = '\u{1}';
+const MEMBER_MARK: char = '\u{1}';
+
+/// Returns the target name for overrides that apply to the member called `name`.
+#[must_use]
+pub fn member_key(name: &str) -> Arc<str> {
+    format!("{MEMBER_MARK}{name}").into()
+}
+
+/// Returns the member name that the target name `key` contains, or `None` if `key` does not
+/// refer to a member.
+#[must_use]
+pub fn member_name_from_key(key: &str) -> Option<&str> {
+    key.strip_prefix(MEMBER_MARK)
+}
 
 /// An operation that an operator can apply to an origin, a member or the POP. The numeric values
 /// are part of the wire format and must never change.
@@ -119,9 +132,9 @@ impl Op {
         }
     }
 
-    /// Returns the operation whose [name](Self::as_str) is `word`, if there is one.
+    /// Returns the operation whose [name](Self::as_str) is `name`, if there is one.
     #[must_use]
-    pub fn parse(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|op| op.as_str() == word)
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|op| op.as_str() == name)
     }
 }

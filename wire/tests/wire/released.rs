@@ -11,13 +11,14 @@
 #![allow(clippy::too_many_lines, reason = "one function lists every message")]
 
 use core::net::SocketAddr;
+use std::time::Duration;
 
 use watchfire_wire::frame::{FrameBuf, Seal};
 use watchfire_wire::keys::KeyRing;
 use watchfire_wire::limits::DATAGRAM_BYTES;
 use watchfire_wire::message::batch::{BatchPacket, ChecksUpdate, RecentHead, Route};
 use watchfire_wire::message::evidence::EvidencePacket;
-use watchfire_wire::message::overrides::{MEMBER_MARK, Op, Override, OverridesBody};
+use watchfire_wire::message::overrides::{Op, Override, OverridesBody, member_key};
 use watchfire_wire::message::replica::{
     Claim, Cover, Delta, FailureShare, Floor, Head, Hold, Opinion, ProbeRequest, ProbeSummary,
     Replica, Slot, Value,
@@ -26,9 +27,8 @@ use watchfire_wire::message::swim::{MemberState, Profile, Rumor, Swim};
 use watchfire_wire::message::traffic::{
     CheckReport, KnownBackground, RateSum, Traffic, TrafficPacket,
 };
-use watchfire_wire::message::{Body, Packet, PacketType, encode};
-use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict, Vote};
-use watchfire_wire::{Finding, Severity};
+use watchfire_wire::message::{Body, Message, Packet, PacketType};
+use watchfire_wire::{Actor, Cause, CheckId, Finding, NodeId, Severity, Verdict, Vote};
 
 const RECORD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released.txt");
 
@@ -64,10 +64,10 @@ fn sample_rumors() -> Vec<Rumor> {
         MemberState::Dead { by },
         MemberState::Left,
     ];
-    let rumor = |(incarnation, news)| Rumor {
+    let rumor = |(incarnation, claimed)| Rumor {
         about: sample_actor(3),
         incarnation,
-        state: news,
+        state: claimed,
     };
     (4..).zip(all).map(rumor).collect()
 }
@@ -100,7 +100,7 @@ fn sample_swim_messages() -> Vec<Swim> {
         Swim::Join {
             nonce,
             token,
-            asked: true,
+            found_no_conflict: true,
         },
         Swim::Welcome {
             nonce,
@@ -138,11 +138,7 @@ fn sample_replica_messages() -> Vec<Replica> {
         node: NodeId(1),
         epoch: 2,
     }];
-    let question = ProbeRequest {
-        request_id: ask,
-        check: CHECK,
-        wait_ms: 4,
-    };
+    let question = ProbeRequest::new(ask, CHECK, Duration::from_millis(4));
     vec![
         Replica::Pull {
             pull,
@@ -209,7 +205,7 @@ fn sample_replica_messages() -> Vec<Replica> {
                 total_us: 6,
             },
         },
-        Replica::SetAsk {
+        Replica::SetRequest {
             set: 1,
             from: 2,
             sums: vec![3, 4],
@@ -225,14 +221,14 @@ fn sample_replica_messages() -> Vec<Replica> {
 }
 
 fn sample_override_messages() -> Vec<OverridesBody> {
-    let decision = |op| Override {
+    let record = |op| Override {
         counter: 1,
         by: sample_actor(2),
         op,
         at_ms: 3,
         until_ms: 4,
-        who: "root@node-1".to_owned(),
-        why: "a reason longer than inline".to_owned(),
+        author: "root@node-1".to_owned(),
+        reason: "a reason longer than inline".to_owned(),
         names: vec!["short".to_owned(), "a-name-longer-than-inline".to_owned()],
     };
     vec![
@@ -241,9 +237,9 @@ fn sample_override_messages() -> Vec<OverridesBody> {
             sums: vec![1, 2],
             answer: true,
         },
-        OverridesBody::Decisions {
+        OverridesBody::Records {
             hops: 1,
-            decisions: [
+            records: [
                 Op::Auto,
                 Op::Up,
                 Op::Down,
@@ -252,7 +248,7 @@ fn sample_override_messages() -> Vec<OverridesBody> {
                 Op::Evict,
                 Op::Forget,
             ]
-            .map(decision)
+            .map(record)
             .into(),
         },
     ]
@@ -287,13 +283,13 @@ fn recorded_name(body: &Body) -> &'static str {
             Replica::Query { .. } => "look",
             Replica::QueryResponse { .. } => "seen",
             Replica::Reserved(_) => unreachable!("no member sends it"),
-            Replica::SetAsk { .. } => "set-ask",
+            Replica::SetRequest { .. } => "set-ask",
             Replica::SetPart { .. } => "set-part",
         },
         Body::Overrides(overrides) => match overrides {
             OverridesBody::Digest { .. } => "digest",
             OverridesBody::Compare { .. } => "compare",
-            OverridesBody::Decisions { .. } => "decisions",
+            OverridesBody::Records { .. } => "decisions",
         },
     }
 }
@@ -316,7 +312,7 @@ fn encode_all_samples() -> Vec<String> {
             body,
         };
         let mut frame = FrameBuf::new();
-        let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
+        let body = packet.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
         format_line(
             name,
             body.seal(PacketType::Base.code(), Seal::Checksum, &[1; 24]),
@@ -348,7 +344,7 @@ fn encode_all_samples() -> Vec<String> {
 /// Returns the lines for the packet types, variants and field values that the other samples lack.
 fn encode_remaining_samples() -> Vec<String> {
     let from = Actor {
-        node: NodeId::of_name("edge-1"),
+        node: NodeId::from_name("edge-1"),
         ..sample_actor(1)
     };
     let mut frame = FrameBuf::new();
@@ -370,7 +366,7 @@ fn encode_remaining_samples() -> Vec<String> {
     submission.deltas[0].snapshot = false;
     let verdicts = [Verdict::Unknown, Verdict::Up, Verdict::Down];
     for (slot, verdict) in submission.deltas[0].slots.iter_mut().zip(verdicts) {
-        slot.check = CheckId::of_canonical(b"a check");
+        slot.check = CheckId::from_canonical_bytes(b"a check");
         slot.value.verdict = verdict;
     }
     let body = submission
@@ -413,13 +409,13 @@ fn encode_remaining_samples() -> Vec<String> {
         op: Op::Evict,
         at_ms: 2,
         until_ms: 0,
-        who: String::new(),
-        why: String::new(),
-        names: vec![format!("{MEMBER_MARK}edge-2")],
+        author: String::new(),
+        reason: String::new(),
+        names: vec![member_key("edge-2").to_string()],
     };
     let keys = KeyRing::parse(&format!("3 {}", "0a".repeat(32))).expect("a key");
     let (id, key) = keys.primary();
-    let decisions = vec![eviction];
+    let records = vec![eviction];
     for (name, body, rumors, seal) in [
         (
             "profiles",
@@ -429,7 +425,7 @@ fn encode_remaining_samples() -> Vec<String> {
         ),
         (
             "eviction",
-            Body::Overrides(OverridesBody::Decisions { hops: 0, decisions }),
+            Body::Overrides(OverridesBody::Records { hops: 0, records }),
             Vec::new(),
             Seal::Checksum,
         ),
@@ -441,7 +437,7 @@ fn encode_remaining_samples() -> Vec<String> {
         ),
     ] {
         let packet = Packet { from, body, rumors };
-        let body = encode(&packet, DATAGRAM_BYTES, &mut frame).expect("it fits");
+        let body = packet.encode(DATAGRAM_BYTES, &mut frame).expect("it fits");
         lines.push(format_line(
             name,
             body.seal(PacketType::Base.code(), seal, &[1; 24]),

@@ -1,9 +1,9 @@
 //! Tests of frame authentication, replay protection and key rotation.
 
-use watchfire_wire::keys::{Key, RingError};
+use watchfire_wire::keys::Key;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::Body;
 use watchfire_wire::message::swim::Swim;
+use watchfire_wire::message::{Body, PacketType};
 use watchfire_wire::{Actor, NodeId};
 
 use super::*;
@@ -58,7 +58,7 @@ fn every_kind_of_refusal_has_its_own_counter() {
     assert_eq!(open(&mut ours, copy()), Ok(sample_packet().from));
     let short = FrameBuf::from_slice(&good.as_slice()[..20]);
     assert_eq!(open(&mut ours, short), Err(FrameRefused::Short));
-    assert_eq!(open(&mut ours, altered(0)), Err(FrameRefused::NotOurs));
+    assert_eq!(open(&mut ours, altered(0)), Err(FrameRefused::BadMagic));
     assert_eq!(
         open(&mut ours, altered(2)),
         Err(FrameRefused::Protocol(PacketType::Base.code() ^ 1))
@@ -81,7 +81,7 @@ fn every_kind_of_refusal_has_its_own_counter() {
         sealed: 1,
         opened: 1,
         short: 1,
-        not_ours: 1,
+        bad_magic: 1,
         protocol: 1,
         unknown_key: 4,
         unsealed: 1,
@@ -107,7 +107,8 @@ fn a_replayed_datagram_is_rejected() {
     let frames: Vec<_> = (0..3).map(|_| seal_sample_packet(&mut one)).collect();
     let open = |two: &mut Gate, at: usize, from| {
         let mut copy = FrameBuf::from_slice(frames[at].as_slice());
-        two.open_datagram(from, copy.as_mut_slice()).map(drop)
+        two.open_datagram::<Packet>(from, copy.as_mut_slice())
+            .map(drop)
     };
     assert_eq!(open(&mut two, 1, known_addr), Ok(()));
     two.confirm_sender_addr(known_addr);
@@ -128,11 +129,14 @@ fn a_replayed_datagram_is_rejected() {
     let mut forged = FrameBuf::from_slice(frames[0].as_slice());
     forged.as_mut_slice()[24..32].fill(0xff);
     let refused = two
-        .open_datagram(known_addr, forged.as_mut_slice())
+        .open_datagram::<Packet>(known_addr, forged.as_mut_slice())
         .map(drop);
     assert_eq!(refused, Err(FrameRefused::Forged));
     let mut next = seal_sample_packet(&mut one);
-    assert!(two.open_datagram(known_addr, next.as_mut_slice()).is_ok());
+    assert!(
+        two.open_datagram::<Packet>(known_addr, next.as_mut_slice())
+            .is_ok()
+    );
     assert_eq!(two.counters().replayed, 6);
 }
 
@@ -181,16 +185,13 @@ fn a_rotation_in_three_steps_never_shuts_a_node_out() {
         let mut back = seal_sample_packet(two);
         assert!(one.open(back.as_mut_slice()).is_ok());
     };
-    let (old, new) = (key_id(1), key_id(2));
-    type Step<'a> = &'a dyn Fn(&mut KeyRing) -> Result<(), RingError>;
-    let steps: [Step<'_>; 3] = [
-        &|ring| ring.add(new, Key::from_bytes(&[2; 32])),
-        &|ring| ring.set_primary(new),
-        &|ring| ring.remove(old),
-    ];
-    let mut keys = make_key_ring(1, 1);
-    for step in steps {
-        step(&mut keys).expect("the step applies");
+    // Add the new key, make it the primary key, and remove the old one.
+    for ids in [&[1, 2][..], &[2, 1], &[2]] {
+        let mut keys = make_key_ring(ids[0].into(), ids[0]);
+        for &id in &ids[1..] {
+            let key = Key::from_bytes(&[id; 32]);
+            keys.add(key_id(id.into()), key).expect("the ID is free");
+        }
         one.set_keys(Sealing::Sealed(keys.clone()));
         talk(&mut one, &mut two);
         two.set_keys(Sealing::Sealed(keys.clone()));
@@ -200,4 +201,19 @@ fn a_rotation_in_three_steps_never_shuts_a_node_out() {
         one.counters().refused_total() + two.counters().refused_total(),
         0
     );
+}
+
+impl GateCounters {
+    /// Returns the total number of rejected frames, for all reasons.
+    const fn refused_total(&self) -> u64 {
+        self.short
+            + self.bad_magic
+            + self.protocol
+            + self.unknown_key
+            + self.unsealed
+            + self.forged
+            + self.malformed
+            + self.unaligned
+            + self.replayed
+    }
 }

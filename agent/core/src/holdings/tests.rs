@@ -6,7 +6,7 @@ const ME: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
 
 fn check_id(n: u32) -> CheckId {
-    CheckId::of_canonical(&n.to_le_bytes())
+    CheckId::from_canonical_bytes(&n.to_le_bytes())
 }
 
 fn check_ids(numbers: impl IntoIterator<Item = u32>) -> Vec<CheckId> {
@@ -61,7 +61,7 @@ fn exchange_until_idle(
 
 fn deliver_message(to: &mut Holdings, now: Time, by: NodeId, body: Replica, max_prefixes: usize) {
     match body {
-        Replica::SetAsk { set, from, sums } => {
+        Replica::SetRequest { set, from, sums } => {
             to.on_set_request(now, by, set, from, &sums, max_prefixes)
         }
         Replica::SetPart {
@@ -107,7 +107,7 @@ fn own_previous_set_is_resolved_without_a_query() {
     // After the removed checks are added again, the peer is still known to have them.
     mine.update_own_checks(Time::ZERO, &check_ids(0..5), &[]);
     assert!(mine.may_have_check(PEER, check_id(2)));
-    assert_eq!(mine.asked.len(), 0, "no query is started");
+    assert_eq!(mine.queries.len(), 0, "no query is started");
 }
 
 #[test]

@@ -18,26 +18,27 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::limits::{WHO_BYTES, WHY_BYTES};
+use watchfire_wire::limits::{AUTHOR_BYTES, REASON_BYTES};
 use watchfire_wire::message::overrides::{
     ArchivedOverridesBody, Override as WireOverride, OverridesBody as Body,
 };
-use watchfire_wire::{Actor, NodeId, Time};
+use watchfire_wire::{Actor, Time};
 
 pub use self::map::Map;
 pub(crate) use self::map::MergeResult;
 pub(crate) use self::push::OutgoingMessage;
 use self::repair::Repair;
 use crate::budget::Class;
-pub use crate::decision::{
-    Decided, DecisionError, DecisionId, DecisionRequest, Op, Override, POP, PersistedOverrides,
-    member_key, member_name_from_key,
-};
-use crate::io::{Event, Output};
+use crate::io::{Action, Event, Output};
 use crate::limits::{
-    COUNTER_AHEAD_MS, EARLY_DECISIONS, HOPS, NAMES_PER_DECISION, OVERRIDE_BUCKETS, OVERRIDE_LONGEST,
+    COUNTER_AHEAD_MS, EARLY_OVERRIDES, HOPS, NAMES_PER_OVERRIDE, OVERRIDE_BUCKETS,
+    OVERRIDE_DATAGRAMS, OVERRIDE_DURATION_MAX,
 };
 use crate::mutations::Mutations;
+pub use crate::override_record::{
+    AcceptedOverride, Op, Override, OverrideError, OverrideId, OverrideRequest, POP,
+    PersistedOverrides, member_key, member_name_from_key,
+};
 pub use crate::pop_clock::{MIN_CLOCKS, PopClock, Wall};
 use crate::replica::output::Peer;
 use crate::rng::Rng;
@@ -67,7 +68,7 @@ crate::counters::counters! {
 /// once POP time is known.
 #[derive(Clone, Debug)]
 struct EarlyOverride {
-    decision: Arc<Override>,
+    record: Arc<Override>,
     names: Vec<Arc<str>>,
     given: Time,
 }
@@ -78,7 +79,7 @@ struct EarlyOverride {
 pub struct Overrides {
     map: Map,
     clock: PopClock,
-    pushes: push::DecisionPushes,
+    pushes: push::OverridePushes,
     peers: Vec<Peer>,
     datagram_bytes: usize,
     repair: Repair,
@@ -100,11 +101,11 @@ pub struct Overrides {
 }
 
 impl Overrides {
-    /// Creates the state of a node that starts at `now`, from the persisted overrides `kept` and
+    /// Creates the state of a node that starts at `now`, from the persisted overrides `persisted` and
     /// the node's `own` wall clock.
     #[must_use]
     pub(crate) fn new(
-        kept: &PersistedOverrides,
+        persisted: &PersistedOverrides,
         own: Wall,
         datagram_bytes: usize,
         mutations: Mutations,
@@ -112,15 +113,15 @@ impl Overrides {
         rng: Rng,
     ) -> Self {
         let mut map = Map::new(mutations);
-        map.observe_counter(kept.counter);
-        for (decision, names) in &kept.decisions {
-            for name in names.iter().filter(|name| decision.is_valid_target(name)) {
-                map.merge_override(name, decision, None);
+        map.observe_counter(persisted.counter);
+        for (record, names) in &persisted.records {
+            for name in names.iter().filter(|name| record.is_valid_target(name)) {
+                map.merge_override(name, record, None);
             }
         }
         Self {
             clock: PopClock::new(own, now),
-            pushes: push::DecisionPushes::default(),
+            pushes: push::OverridePushes::default(),
             peers: Vec::new(),
             datagram_bytes,
             repair: Repair::new(now),
@@ -165,13 +166,6 @@ impl Overrides {
         &self.counters
     }
 
-    /// Returns whether all active overrides have been published. Overrides with an expiry time are
-    /// withheld until POP time is known.
-    #[must_use]
-    pub(crate) const fn is_fully_published(&self) -> bool {
-        self.published_all
-    }
-
     /// Returns a hash of all stored overrides, or 0 if there are none.
     #[must_use]
     pub(crate) fn digest(&self) -> u64 {
@@ -181,17 +175,17 @@ impl Overrides {
     /// Returns a snapshot of the overrides for writing to disk.
     #[must_use]
     pub(crate) fn snapshot_for_disk(&self) -> PersistedOverrides {
-        let mut by_decision: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
-        for (name, decision, _) in self.map.iter() {
-            let names = by_decision.entry(decision).or_default();
+        let mut by_record: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
+        for (name, record, _) in self.map.iter() {
+            let names = by_record.entry(record).or_default();
             names.push(Arc::clone(name));
         }
         PersistedOverrides {
             version: self.version,
             counter: self.map.max_counter(),
-            decisions: by_decision
+            records: by_record
                 .into_iter()
-                .map(|(decision, names)| (Arc::clone(decision), names))
+                .map(|(record, names)| (Arc::clone(record), names))
                 .collect(),
         }
     }
@@ -201,23 +195,23 @@ impl Overrides {
     pub(crate) fn take_member_changes(&mut self) -> Vec<(Arc<str>, Arc<Override>, bool)> {
         let changed = core::mem::take(&mut self.members);
         let with = |name: Arc<str>| {
-            let (decision, is_active) = self.map.latest_override(&name)?;
-            Some((name, Arc::clone(decision), is_active))
+            let (record, is_active) = self.map.latest_override(&name)?;
+            Some((name, Arc::clone(record), is_active))
         };
         changed.into_iter().filter_map(with).collect()
     }
 
-    /// Builds the message that notifies the member with map key `key` of the override `decision`
+    /// Builds the message that notifies the member with map key `key` of the override `record`
     /// about it.
     #[must_use]
     pub(crate) fn build_member_notice(
         &self,
         key: &Arc<str>,
-        decision: &Arc<Override>,
+        record: &Arc<Override>,
     ) -> Option<Body> {
         let names = core::slice::from_ref(key);
         let bodies =
-            push::pack_into_messages([(decision, names)].into_iter(), HOPS, self.datagram_bytes);
+            push::pack_into_messages([(record, names)].into_iter(), HOPS, self.datagram_bytes);
         bodies.into_iter().next()
     }
 
@@ -225,8 +219,9 @@ impl Overrides {
     pub(crate) fn set_peers(&mut self, peers: Vec<Peer>) {
         self.peers = peers;
         let peers = &self.peers;
-        let lives = |node| peers.binary_search_by_key(&node, |peer| peer.actor.node);
-        self.clock.retain_live_members(|node| lives(node).is_ok());
+        let is_alive = |node| peers.binary_search_by_key(&node, |peer| peer.actor.node);
+        self.clock
+            .retain_live_members(|node| is_alive(node).is_ok());
     }
 
     /// Validates and applies an operator's override `request` on this node, whose agent instance is
@@ -239,65 +234,65 @@ impl Overrides {
         &mut self,
         now: Time,
         me: Actor,
-        request: DecisionRequest,
+        request: OverrideRequest,
         out: &mut VecDeque<Output>,
-    ) -> Result<Decided, DecisionError> {
-        let DecisionRequest {
+    ) -> Result<AcceptedOverride, OverrideError> {
+        let OverrideRequest {
             op,
             mut names,
-            for_ms,
-            who,
-            why,
+            duration_ms,
+            author,
+            reason,
         } = request;
         names.sort_unstable();
         names.dedup();
-        if for_ms.is_some_and(|lasts| Duration::from_millis(lasts) > OVERRIDE_LONGEST) {
-            return Err(DecisionError::Long);
+        if duration_ms.is_some_and(|lasts| Duration::from_millis(lasts) > OVERRIDE_DURATION_MAX) {
+            return Err(OverrideError::DurationTooLong);
         }
         let pop_ms = self.clock.now_or_local_ms(now);
         let trusted_ms = self.clock.trusted_now_ms(now);
-        let decision = Override {
-            id: DecisionId {
+        let record = Override {
+            id: OverrideId {
                 counter: self.next_counter(trusted_ms),
                 by: me,
             },
             op,
             at_ms: pop_ms,
-            until_ms: for_ms.map(|lasts| pop_ms.saturating_add(lasts)),
-            who: truncate_to_printable(&who, WHO_BYTES).into(),
-            why: why.as_str().into(),
+            until_ms: duration_ms.map(|lasts| pop_ms.saturating_add(lasts)),
+            author: truncate_to_printable(&author, AUTHOR_BYTES).into(),
+            reason: reason.as_str().into(),
         };
         if names.is_empty() {
-            return Err(DecisionError::Nothing);
+            return Err(OverrideError::NoTargets);
         }
-        if names.len() > NAMES_PER_DECISION {
-            return Err(DecisionError::TooMany(names.len()));
+        if names.len() > NAMES_PER_OVERRIDE {
+            return Err(OverrideError::TooManyTargets(names.len()));
         }
-        if let Some(name) = names.iter().find(|name| !decision.is_valid_target(name)) {
-            return Err(DecisionError::Name(name.to_string()));
+        if let Some(name) = names.iter().find(|name| !record.is_valid_target(name)) {
+            return Err(OverrideError::InvalidName(name.to_string()));
         }
-        if why.len() > WHY_BYTES {
-            return Err(DecisionError::Why(why.len()));
+        if reason.len() > REASON_BYTES {
+            return Err(OverrideError::ReasonTooLong(reason.len()));
         }
-        if why.chars().any(char::is_control) {
-            return Err(DecisionError::Unprintable);
+        if reason.chars().any(char::is_control) {
+            return Err(OverrideError::UnprintableReason);
         }
         if !self.map.has_room_for(names.iter()) {
-            return Err(DecisionError::Full);
+            return Err(OverrideError::Full);
         }
         self.counters.given += 1;
-        let decision = Arc::new(decision);
-        if trusted_ms.is_none() && self.early.len() < EARLY_DECISIONS {
+        let record = Arc::new(record);
+        if trusted_ms.is_none() && self.early.len() < EARLY_OVERRIDES {
             self.early.push(EarlyOverride {
-                decision: Arc::clone(&decision),
+                record: Arc::clone(&record),
                 names: names.clone(),
                 given: now,
             });
         }
-        self.merge_and_forward(now, &decision, names, 0, out);
+        self.merge_and_forward(now, &record, names, 0, out);
         self.persist_overrides(now, out);
-        Ok(Decided {
-            decision,
+        Ok(AcceptedOverride {
+            record,
             clocks: self.clock.source_clock_count().max(1),
             version: self.version,
         })
@@ -314,11 +309,11 @@ impl Overrides {
     /// Reissues the overrides that were accepted before POP time was known, with timestamps in POP
     /// time. Each gets a new ID above those of all such overrides.
     fn restamp_early_overrides(&mut self, now: Time, me: Actor, out: &mut VecDeque<Output>) {
-        let counters = self.early.iter().map(|early| early.decision.id.counter);
+        let counters = self.early.iter().map(|early| early.record.id.counter);
         let given = counters.max().unwrap_or(0);
         let mut last = given;
         for EarlyOverride {
-            decision,
+            record,
             names,
             given: at,
         } in core::mem::take(&mut self.early)
@@ -327,17 +322,17 @@ impl Overrides {
                 continue;
             };
             last = at_ms.max(last + 1);
-            let lasts = |until: u64| until.saturating_sub(decision.at_ms);
+            let lasts = |until: u64| until.saturating_sub(record.at_ms);
             let stamped = Override {
-                id: DecisionId {
+                id: OverrideId {
                     counter: last,
                     by: me,
                 },
                 at_ms,
-                until_ms: decision
+                until_ms: record
                     .until_ms
                     .map(|until| at_ms.saturating_add(lasts(until))),
-                ..Override::clone(&decision)
+                ..Override::clone(&record)
             };
             self.merge_and_forward(now, &Arc::new(stamped), names, 0, out);
         }
@@ -369,13 +364,12 @@ impl Overrides {
                     self.on_bucket_hashes_received(now, from, &theirs, *answer);
                 }
             }
-            ArchivedOverridesBody::Decisions { hops, decisions } => {
-                let Ok(decisions) = rkyv::deserialize::<Vec<WireOverride>, Failure>(decisions)
-                else {
+            ArchivedOverridesBody::Records { hops, records } => {
+                let Ok(records) = rkyv::deserialize::<Vec<WireOverride>, Failure>(records) else {
                     return;
                 };
-                for wire_decision in decisions {
-                    self.on_override_received(now, &wire_decision, *hops, out);
+                for wire_record in records {
+                    self.on_override_received(now, &wire_record, *hops, out);
                 }
             }
         }
@@ -391,7 +385,7 @@ impl Overrides {
         }
     }
 
-    /// Returns the time at which [`tick`](Self::tick) must be called next.
+    /// Returns the time at which `tick` must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         let end = self.map.next_expiry_ms();
@@ -440,22 +434,22 @@ impl Overrides {
         core::mem::take(&mut self.out)
     }
 
-    /// Applies `wire_decision`, an override that evicts this node, without forwarding it to other
+    /// Applies `wire_record`, an override that evicts this node, without forwarding it to other
     /// members.
     pub(crate) fn on_own_eviction_received(
         &mut self,
         now: Time,
-        wire_decision: &WireOverride,
+        wire_record: &WireOverride,
         out: &mut VecDeque<Output>,
     ) {
-        self.on_override_received(now, wire_decision, HOPS - 1, out);
+        self.on_override_received(now, wire_record, HOPS - 1, out);
     }
 
-    /// Validates and applies `wire_decision`, an override received from a peer after `hops` hops.
+    /// Validates and applies `wire_record`, an override received from a peer after `hops` hops.
     fn on_override_received(
         &mut self,
         now: Time,
-        wire_decision: &WireOverride,
+        wire_record: &WireOverride,
         hops: u8,
         out: &mut VecDeque<Output>,
     ) {
@@ -463,24 +457,24 @@ impl Overrides {
             .clock
             .now_or_local_ms(now)
             .saturating_add(COUNTER_AHEAD_MS);
-        let plausible = wire_decision.counter <= bound;
-        let decision = Override::from_wire(wire_decision).filter(|_| plausible);
-        let Some(decision) = decision.map(Arc::new) else {
+        let plausible = wire_record.counter <= bound;
+        let record = Override::from_wire(wire_record).filter(|_| plausible);
+        let Some(record) = record.map(Arc::new) else {
             self.counters.refused += 1;
             return;
         };
-        let names = wire_decision.names.iter().map(String::as_str);
-        let suits = |name: &&str| decision.is_valid_target(name);
+        let names = wire_record.names.iter().map(String::as_str);
+        let suits = |name: &&str| record.is_valid_target(name);
         let names: Vec<Arc<str>> = names.filter(suits).map(Into::into).collect();
-        self.merge_and_forward(now, &decision, names, hops, out);
+        self.merge_and_forward(now, &record, names, hops, out);
     }
 
-    /// Merges `decision` into the map for each of `names`. Publishes the entries that changed, and
+    /// Merges `record` into the map for each of `names`. Publishes the entries that changed, and
     /// queues them for forwarding.
     fn merge_and_forward(
         &mut self,
         now: Time,
-        decision: &Arc<Override>,
+        record: &Arc<Override>,
         names: Vec<Arc<str>>,
         hops: u8,
         out: &mut VecDeque<Output>,
@@ -488,7 +482,7 @@ impl Overrides {
         let pop_ms = self.clock.now_ms(now);
         let mut taken = Vec::new();
         for name in names {
-            match self.map.merge_override(&name, decision, pop_ms) {
+            match self.map.merge_override(&name, record, pop_ms) {
                 MergeResult::Known => continue,
                 MergeResult::Full => self.counters.forgotten += 1,
                 MergeResult::Taken(gone) => {
@@ -509,13 +503,13 @@ impl Overrides {
         self.counters.heard += if hops > 0 { taken.len() as u64 } else { 0 };
         self.repair.expedite_next_comparison(now);
         // Do not report an override that has already ended if it arrives through a repair.
-        if hops < HOPS || !decision.is_inactive(pop_ms) {
-            out.push_back(Output::Event(Event::Decided {
-                decision: Arc::clone(decision),
+        if hops < HOPS || !record.is_inactive(pop_ms) {
+            out.push_back(Output::Event(Event::OverrideSubmitted {
+                record: Arc::clone(record),
                 names: taken.clone(),
             }));
         }
-        self.pushes.queue_push(now, decision, taken, hops);
+        self.pushes.queue_push(now, record, taken, hops);
     }
 
     /// Publishes the active override for `name` to `out`, unless it has an expiry time and POP time
@@ -525,27 +519,29 @@ impl Overrides {
             self.members.push(Arc::clone(name));
             return;
         }
-        let what = self.map.active_override(name).cloned();
-        let timed = what.as_ref().is_some_and(|what| what.until_ms.is_some());
+        let record = self.map.active_override(name).cloned();
+        let timed = record
+            .as_ref()
+            .is_some_and(|record| record.until_ms.is_some());
         if timed && self.clock.source_clock_count() == 0 {
             // Without POP time, this node cannot determine whether the override has expired.
             self.published_all = false;
             return;
         }
         let name = Arc::clone(name);
-        out.push_back(Output::Override { name, what });
+        out.push_back(Output::Override { name, record });
     }
 
     /// Expires the overrides that end at or before `pop_ms`, and publishes the changes.
     fn expire_overrides(&mut self, pop_ms: u64, out: &mut VecDeque<Output>) {
         let ended = self.map.expire_overrides(pop_ms);
         let mut names: BTreeMap<Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
-        for (name, decision) in ended {
+        for (name, record) in ended {
             self.publish_override(&name, out);
-            names.entry(decision).or_default().push(name);
+            names.entry(record).or_default().push(name);
         }
-        for (decision, names) in names {
-            out.push_back(Output::Event(Event::DecisionEnded { decision, names }));
+        for (record, names) in names {
+            out.push_back(Output::Event(Event::OverrideExpired { record, names }));
         }
     }
 
@@ -558,12 +554,12 @@ impl Overrides {
             return;
         }
         let of_origins = |name: &Arc<str>| member_name_from_key(name).is_none();
-        for (name, decision, is_active) in self.map.iter().filter(|it| of_origins(it.0)) {
-            let known = decision.until_ms.is_none() || !unknown;
+        for (name, record, is_active) in self.map.iter().filter(|it| of_origins(it.0)) {
+            let known = record.until_ms.is_none() || !unknown;
             if is_active && known {
                 out.push_back(Output::Override {
                     name: Arc::clone(name),
-                    what: Some(Arc::clone(decision)),
+                    record: Some(Arc::clone(record)),
                 });
             }
         }
@@ -577,20 +573,46 @@ impl Overrides {
     fn persist_overrides(&mut self, now: Time, out: &mut VecDeque<Output>) {
         self.is_dirty = false;
         self.next_persist = now + PERSIST_INTERVAL;
-        out.push_back(Output::PersistOverrides(Arc::new(self.snapshot_for_disk())));
+        out.push_back(Action::PersistOverrides(Arc::new(self.snapshot_for_disk())).into());
     }
 
     fn queue_message(&mut self, class: Class, to: SocketAddr, body: Body) {
         self.out.push(OutgoingMessage { class, to, body });
     }
 
-    /// Returns the live member with ID `node`, if there is one.
-    #[must_use]
-    pub(crate) fn find_live_peer(&self, node: NodeId) -> Option<Peer> {
-        let at = self
-            .peers
-            .binary_search_by_key(&node, |peer| peer.actor.node);
-        at.ok().map(|at| self.peers[at])
+    pub(crate) const fn set_slowdown(&mut self, slowdown: u32) {
+        self.repair.slowdown = slowdown;
+    }
+
+    fn send_bucket_hashes(&mut self, to: Peer, answer: bool) {
+        let sums = self.map.bucket_hashes().to_vec();
+        self.queue_message(Class::Pull, to.addr, Body::Compare { sums, answer });
+    }
+
+    /// Handles the bucket hashes `theirs` of the peer `from`, and sends it the overrides in the
+    /// buckets that differ. Unless the message was itself an `answer`, also sends this node's
+    /// bucket hashes.
+    fn on_bucket_hashes_received(
+        &mut self,
+        now: Time,
+        from: Peer,
+        theirs: &[u64; OVERRIDE_BUCKETS],
+        answer: bool,
+    ) {
+        let differs = |bucket: usize| theirs[bucket] != self.map.bucket_hashes()[bucket];
+        if !(0..OVERRIDE_BUCKETS).any(differs) {
+            return;
+        }
+        if !answer {
+            if !self.repair.try_acquire_reply_permit(now) {
+                return;
+            }
+            self.send_bucket_hashes(from, true);
+        }
+        let bytes = self.datagram_bytes;
+        for body in pack_differing_buckets(&self.map, theirs, bytes, &mut self.rng) {
+            self.queue_message(Class::Pull, from.addr, body);
+        }
     }
 }
 
@@ -604,4 +626,39 @@ fn truncate_to_printable(text: &str, max_bytes: usize) -> String {
         printed.push(char);
     }
     printed
+}
+
+/// Packs the overrides of all buckets whose hashes differ from `theirs` into at most
+/// [`OVERRIDE_DATAGRAMS`] messages. The starting point is random, so that repeated calls eventually
+/// cover what does not fit.
+fn pack_differing_buckets(
+    map: &Map,
+    theirs: &[u64; OVERRIDE_BUCKETS],
+    datagram_bytes: usize,
+    rng: &mut Rng,
+) -> Vec<Body> {
+    let first = rng.random_below(OVERRIDE_BUCKETS);
+    let rank = |bucket: usize| (bucket + OVERRIDE_BUCKETS - first) % OVERRIDE_BUCKETS;
+    let all = map
+        .iter()
+        .map(|(name, record, _)| (Map::bucket_index(name), name, record));
+    let mut names: Vec<_> = all
+        .filter(|(bucket, _, _)| theirs[*bucket] != map.bucket_hashes()[*bucket])
+        .collect();
+    names.sort_unstable_by_key(|(bucket, _, _)| rank(*bucket));
+    // Each name takes at least 8 bytes, so more names than this cannot fit.
+    names.truncate(OVERRIDE_DATAGRAMS * datagram_bytes / 8);
+    let mut by_record: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
+    for (_, name, record) in names {
+        let names = by_record.entry(record).or_default();
+        names.push(Arc::clone(name));
+    }
+    let all = by_record
+        .iter()
+        .map(|(record, names)| (*record, names.as_slice()));
+    let mut bodies = push::pack_into_messages(all, HOPS, datagram_bytes);
+    let first = rng.random_below(bodies.len().max(1));
+    bodies.rotate_left(first);
+    bodies.truncate(OVERRIDE_DATAGRAMS);
+    bodies
 }

@@ -4,13 +4,20 @@ use core::time::Duration;
 
 use crate::mutations::{Mutation, Mutations};
 
+/// The probe timeout that the configured deadlines and windows assume. A longer one extends them.
+const BASE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The number of consecutive probes that a second-opinion round has time for: those of the first
+/// peers, of their replacements if they abstain, and of a tie-breaker.
+const PROBES_PER_ROUND: u32 = 3;
+
 /// The settings for assigning checks to members and confirming Down verdicts. Durations that must
 /// span a probe assume a probe timeout of up to 500 ms, and are extended for longer timeouts.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OwnershipConfig {
     /// The time that a backup waits for each higher-ranked member, in addition to the check's
     /// timeout. It lets that member start probing and replicate its verdict first.
-    pub patience: Duration,
+    pub backup_wait: Duration,
     /// The window over which the first probes after a takeover are spread.
     pub spread: Duration,
     /// The time over which the first probes of checks without a verdict are spread. It is capped at
@@ -24,7 +31,7 @@ pub struct OwnershipConfig {
     /// Their announcements of a configuration reload take time to arrive.
     pub propagation_grace: Duration,
     /// The time for which the POP counts as overloaded after the last sign of overload.
-    pub strained: Duration,
+    pub overload_hold: Duration,
     /// The minimum time for which this node must rank first for a check before it takes the check
     /// over from another member. The handover also waits for `settle` and `settle_rollout`.
     pub handover_delay: Duration,
@@ -36,7 +43,7 @@ pub struct OwnershipConfig {
     pub settle_rollout: Duration,
     /// The longest time for which joining members and configuration rollouts can delay the handover
     /// of a check.
-    pub standing_max: Duration,
+    pub handover_delay_max: Duration,
     /// The average spacing between the first probes of new checks, if there are too many to fit in
     /// `first_within`. A starting agent with many checks thus sends no more probes than in the
     /// steady state.
@@ -69,9 +76,9 @@ pub struct OwnershipConfig {
     /// The time for which members with unhealthy probe threads may still own checks, after most
     /// members were unable to probe. During that time, each member gives up individual checks
     /// instead of all of them.
-    pub common_trouble: Duration,
+    pub common_failure_hold: Duration,
     /// The duration of continuous overload after which this node starts to shed checks.
-    pub late_long: Duration,
+    pub shed_after: Duration,
     /// The minimum interval at which an overloaded node gives up checks, one at a time.
     pub late_pace: Duration,
     /// The number of peers whose votes are requested for a second opinion.
@@ -96,7 +103,7 @@ impl OwnershipConfig {
 
     /// Returns for how long all members are assumed to have a new check while the POP is
     /// overloaded.
-    pub(super) fn strained_grace(&self) -> Duration {
+    pub(super) fn overload_grace(&self) -> Duration {
         10 * self.propagation_grace
     }
 
@@ -112,17 +119,17 @@ impl OwnershipConfig {
 impl Default for OwnershipConfig {
     fn default() -> Self {
         Self {
-            patience: Duration::from_millis(300),
+            backup_wait: Duration::from_millis(300),
             spread: Duration::from_millis(100),
             first_within: Duration::from_secs(5),
             gather: Duration::from_millis(150),
             gather_joining: Duration::from_secs(5),
             propagation_grace: Duration::from_secs(3),
-            strained: Duration::from_secs(10),
+            overload_hold: Duration::from_secs(10),
             handover_delay: Duration::from_secs(1),
             settle: Duration::from_millis(1_500),
             settle_rollout: Duration::from_secs(10),
-            standing_max: Duration::from_secs(60),
+            handover_delay_max: Duration::from_secs(60),
             pace: Duration::from_millis(20),
             budget_retry: Duration::from_secs(1),
             handover_lead: Duration::from_millis(400),
@@ -134,8 +141,8 @@ impl Default for OwnershipConfig {
             retry: Duration::from_secs(30),
             retry_late: Duration::from_secs(4),
             retry_max: Duration::from_secs(600),
-            common_trouble: Duration::from_secs(60),
-            late_long: Duration::from_secs(30),
+            common_failure_hold: Duration::from_secs(60),
+            shed_after: Duration::from_secs(30),
             late_pace: Duration::from_secs(2),
             opinions: 2,
             opinion_wait: Duration::from_millis(150),
@@ -156,13 +163,13 @@ pub struct BrakeConfig {
     /// brake. One address family's silence engages it if the family has this share of the networks.
     pub share: u64,
     /// The failure ratio, in thousandths, that engages the brake in a small, noisier sample.
-    pub share_of_few: u64,
+    pub small_sample_share: u64,
     /// The failure ratio, in thousandths, below which the brake releases.
-    pub share_to_let_go: u64,
+    pub release_share: u64,
     /// The minimum number of origins whose failure engages the brake.
-    pub few: u64,
+    pub min_origins: u64,
     /// The minimum number of probes for `share` to apply.
-    pub many: u64,
+    pub large_sample: u64,
     /// The minimum number of failing networks that engages the brake. A failure of fewer networks
     /// cannot be distinguished from a failure of the uplink.
     pub networks: u32,
@@ -191,10 +198,10 @@ impl Default for BrakeConfig {
         Self {
             enabled: true,
             share: 450,
-            share_of_few: 800,
-            share_to_let_go: 380,
-            few: 6,
-            many: 20,
+            small_sample_share: 800,
+            release_share: 380,
+            min_origins: 6,
+            large_sample: 20,
             networks: 3,
             report_period: Duration::from_millis(500),
             peers: 4,
@@ -239,7 +246,7 @@ crate::counters::counters! {
         /// a check.
         pub weak_slots: u64,
         /// Checks that this agent handed to other members because it was persistently overloaded.
-        pub given_away: u64 as "checks_given_away",
+        pub handed_over: u64 as "checks_given_away",
         /// Second opinions that this agent requested from other members.
         pub second_opinions: u64,
         /// Second opinions in which the other members did not confirm a Down verdict.
@@ -260,5 +267,49 @@ crate::counters::counters! {
         /// Probe results that were dropped because probing of their check had since been stopped or
         /// restarted.
         pub stale_reports: u64 as "reports_stale",
+    }
+}
+
+/// Returns by how much `timeout` exceeds [`BASE_TIMEOUT`].
+pub(super) const fn timeout_excess(timeout: Duration) -> Duration {
+    timeout.saturating_sub(BASE_TIMEOUT)
+}
+
+/// Returns the time from the start of a probe that times out to the start of the next one.
+/// The ticks of `interval` that fall inside the probe are skipped.
+#[must_use]
+pub fn timeout_period(interval: Duration, timeout: Duration) -> Duration {
+    let skipped = timeout.as_micros() / interval.as_micros().max(1);
+    interval.saturating_mul(u32::try_from(skipped + 1).unwrap_or(u32::MAX))
+}
+
+impl OwnershipConfig {
+    /// Returns how long a peer has to answer a request for a second opinion. If this node is
+    /// `late`, its peers probably are too.
+    #[must_use]
+    pub fn opinion_deadline(&self, timeout: Duration, late: bool) -> Duration {
+        if late {
+            self.opinion_bound + timeout_excess(timeout)
+        } else {
+            timeout + self.opinion_wait
+        }
+    }
+
+    /// Returns how long a second-opinion round may last, including replacements and tie-breakers.
+    pub(super) fn round_deadline(&self, timeout: Duration) -> Duration {
+        self.opinion_bound + timeout_excess(timeout) * PROBES_PER_ROUND
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_that_times_out_skips_the_ticks_inside_it() {
+        let ms = Duration::from_millis;
+        for (timeout, period) in [(500, 1_000), (1_000, 2_000), (2_000, 3_000), (2_500, 3_000)] {
+            assert_eq!(timeout_period(ms(1_000), ms(timeout)), ms(period));
+        }
     }
 }

@@ -115,14 +115,6 @@ impl Replicator {
         self.fetcher.comparison.is_synced()
     }
 
-    /// Returns whether no pull, notification, comparison or reply to a pull is pending.
-    #[must_use]
-    pub(crate) fn is_idle(&self) -> bool {
-        self.fetcher.is_idle()
-            && self.broadcast.next_timeout() == Time::NEVER
-            && self.server.next_reply_time() == Time::NEVER
-    }
-
     /// Adds `elapsed` to the time for which each known update has been missing.
     pub(crate) fn review_progress(
         &mut self,
@@ -197,7 +189,7 @@ impl Replicator {
         self.broadcast.queue_update(now, actor, above);
     }
 
-    /// Returns the time at which [`tick`](Self::tick) must be called next.
+    /// Returns the time at which `tick` must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         self.fetcher
@@ -329,7 +321,7 @@ impl Replicator {
                 fetcher.send_pending_pulls(ctx);
             }
             ArchivedReplica::BulkHello { .. }
-            | ArchivedReplica::SetAsk { .. }
+            | ArchivedReplica::SetRequest { .. }
             | ArchivedReplica::SetPart { .. }
             | ArchivedReplica::SecondOpinionRequest { .. }
             | ArchivedReplica::Opinion { .. }

@@ -14,7 +14,7 @@ use super::cells::{AuthoredSlot, NIL, append_actor_bytes};
 use super::delta::{MAX_ACTOR, PullReply, PullRequest};
 use super::floors::Floors;
 use super::merge::{self, Applied, MergeLimits};
-use super::quota::{SlotQuota, count_foreign_slots};
+use super::quota::SlotQuota;
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
 
@@ -40,7 +40,7 @@ impl Store {
             me,
             arena: Arena::new(mutations),
             floors: Floors::default(),
-            quota: SlotQuota::with_minimum(limits::FOREIGN_LEAST),
+            quota: SlotQuota::with_minimum(limits::FOREIGN_SLOTS_MIN),
             own_seq_sent: 0,
             term_max: u64::MAX,
             mutations,
@@ -407,8 +407,9 @@ impl Store {
     /// Returns the number of slots that all actors of `node` have for checks that are not
     /// configured on this node.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn foreign_slot_count(&self, node: NodeId) -> usize {
-        count_foreign_slots(&self.arena, node)
+        super::quota::count_foreign_slots(&self.arena, node)
     }
 
     /// Returns the quota that limits each node's slots for checks that are not configured on this
@@ -559,7 +560,7 @@ impl Store {
     }
 }
 
-/// The action that [`Store::garbage_collect_released`] takes for one released slot.
+/// The action that `Store::garbage_collect_released` takes for one released slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Collect {
     /// Keeps the slot and stops collecting, so all slots released after it are also kept.

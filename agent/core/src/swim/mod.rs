@@ -19,7 +19,6 @@
 //! "Lifeguard" (2018).
 
 mod anti_entropy;
-mod broadcast;
 mod config;
 mod context;
 mod cooldown;
@@ -32,7 +31,6 @@ mod local;
 mod members;
 mod outbox;
 mod output;
-mod receive;
 mod router;
 #[cfg(test)]
 mod tests;
@@ -42,7 +40,8 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use watchfire_wire::message::swim::{ArchivedRumor, ArchivedSwim, Profile, Rumor};
+use watchfire_wire::message::batch::ChecksUpdate;
+use watchfire_wire::message::swim::{ArchivedRumor, ArchivedSwim, Profile};
 use watchfire_wire::{Actor, NodeId, Time};
 
 pub use self::config::SwimConfig;
@@ -62,8 +61,7 @@ use self::members::Members;
 use self::members::apply::Delivery;
 pub use self::members::member::{Member, State};
 pub use self::output::Output;
-use self::receive::Sender;
-use self::router::Router;
+use self::router::{Router, Sender};
 use self::timer::Timer;
 use crate::budget::Allowance;
 use crate::rng::Rng;
@@ -183,7 +181,7 @@ impl Membership {
         self.router.members.living_ids()
     }
 
-    /// Returns the time at which [`tick`](Self::tick) must be called next.
+    /// Returns the time at which `tick` must be called next.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
         if self.has_stopped() {
@@ -305,6 +303,7 @@ impl Membership {
     /// Returns a digest of all living members, including this node. Two nodes have the same digest
     /// if they know the same members at the same incarnations.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn view_digest(&self) -> u64 {
         self.router.members.view_digests().digest()
     }
@@ -358,9 +357,14 @@ impl Membership {
     /// `now`.
     #[must_use]
     pub(crate) fn had_peer_contact_within(&self, now: Time, time: Duration) -> bool {
-        let heard =
+        let has_received =
             (self.living_count() > 0).then_some(self.router.detector.isolation.last_received());
-        let last = self.router.identity.joining.last_seed_reply().max(heard);
+        let last = self
+            .router
+            .identity
+            .joining
+            .last_seed_reply()
+            .max(has_received);
         last.is_some_and(|last| now.saturating_duration_since(last) < time)
     }
 
@@ -374,20 +378,6 @@ impl Membership {
     /// Returns the replies to this node's join requests, if they keep arriving without admitting it.
     pub(crate) fn unfinished_join(&self, now: Time) -> Option<identity::join::JoinReplies> {
         self.router.identity.joining.unfinished(now)
-    }
-
-    /// Returns rumors of up to `budget_bytes` in total to piggyback on an outgoing packet. Each
-    /// returned rumor counts as transmitted once.
-    #[must_use]
-    pub(crate) fn take_piggyback_rumors(&mut self, budget_bytes: usize) -> Vec<Rumor> {
-        let mut rumors = Vec::new();
-        let (config, living) = (
-            &self.router.shared.config,
-            self.router.members.living_count(),
-        );
-        let dissemination = &mut self.router.dissemination;
-        dissemination.append_rumors(budget_bytes, config, living, &mut rumors);
-        rumors
     }
 
     /// Sets the part of the send budget that the following calls may spend.
@@ -486,6 +476,71 @@ impl Membership {
         if delay >= limits::LATE && !self.router.shared.is_stall_protection_disabled() {
             self.router.on_late_wakeup(now, delay);
             self.due = now;
+        }
+    }
+}
+
+/// Lets the node spread a change of its checks in a batch instead of as gossip.
+///
+/// One edit changes every member's profile. Gossip sends each of those rumors up to twelve times per
+/// member, whereas a batch sends it once. A comparison of views repairs a lost batch.
+impl Membership {
+    /// Sets this node's profile if only its digest of checks differs, and returns the update that the
+    /// caller must broadcast. Changes nothing and returns `None` otherwise.
+    pub(crate) fn set_checks_for_broadcast(
+        &mut self,
+        now: Time,
+        profile: &Profile,
+        out: &mut Vec<Output>,
+    ) -> Option<ChecksUpdate> {
+        let (old, checks) = (self.profile(), profile.checks);
+        if old.checks == checks
+            || *profile
+                != (Profile {
+                    checks,
+                    ..old.clone()
+                })
+        {
+            return None;
+        }
+        // A queued rumor about this node may be a refutation, which must remain gossip.
+        let (me, dissemination) = (self.actor().node, &self.router.dissemination);
+        if dissemination.is_queued(me) {
+            return None;
+        }
+        self.set_profile(now, profile.clone(), out);
+        self.router.dissemination.withdraw(me);
+        self.router
+            .dissemination
+            .expect_differing_views(now, self.router.shared.slowdown);
+        Some(ChecksUpdate::new(self.actor(), self.incarnation(), checks))
+    }
+
+    /// Applies the `digests` of a batch, without gossiping them. Only alive members are updated,
+    /// because a suspicion can raise an incarnation without bringing its profile.
+    pub(crate) fn handle_broadcast_digests(
+        &mut self,
+        now: Time,
+        digests: &[ChecksUpdate],
+        out: &mut Vec<Output>,
+    ) {
+        if digests.is_empty() || self.has_stopped() {
+            return;
+        }
+        self.router
+            .dissemination
+            .expect_differing_views(now, self.router.shared.slowdown);
+        for update in digests.iter().filter(|it| it.incarnation < u32::MAX) {
+            let (members, rng) = (&mut self.router.members, &mut self.router.shared.rng);
+            if let Some(known) = members.get(update.node)
+                && known.state == State::Alive
+                && update.follows(known.actor, known.incarnation)
+            {
+                let mut member = known.clone();
+                (member.incarnation, member.profile.checks) = (update.incarnation, update.checks);
+                out.push(Output::ProfileChanged(member.actor));
+                members.upsert(member, rng);
+            }
         }
     }
 }

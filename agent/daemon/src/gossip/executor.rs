@@ -1,4 +1,4 @@
-//! Executes the effects that the host requests and the commands that the control thread sends.
+//! Handles the host's outputs and the commands that the control thread sends.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use mio::Registry;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use watchfire_api::MemberVote;
-use watchfire_core::io::{Event, Input, Published};
-use watchfire_host::LocalChange;
-use watchfire_host::{Effect, OriginChange, ProbeEffect};
+use watchfire_core::io::{Action, Event, Input, Published};
+use watchfire_host::{Host, LocalChange, OriginChange, Output, ProbeCommand};
 use watchfire_probe::{Prober, Start};
-use watchfire_wire::{CheckId, NodeId, Verdict, Vote};
+use watchfire_table::FileStorage;
+use watchfire_wire::{CheckId, NodeId, Time, Verdict, Vote};
 
 use super::command::Command;
 use super::driver::{ExitReason, GossipDriver, LoopResult};
@@ -23,10 +23,11 @@ use super::queries::OpenQueries;
 use super::span_tracker::{Evidence, SpanTracker, collect_evidence};
 use super::why::explain_verdict;
 use super::{local, log, overrides, reports, status, summary};
+use crate::dns::TemplateMarks;
 use crate::history::RecorderMessage;
 use crate::{clock, history};
 
-/// Executes effects and commands on behalf of the gossip loop.
+/// Executes outputs and commands on behalf of the gossip loop.
 pub(super) struct Executor {
     queries: OpenQueries,
     /// The receiver of each running test of a connection, by its ID.
@@ -45,55 +46,34 @@ impl Executor {
         }
     }
 
-    /// Executes the host's pending effects in order. Returns an error if the gossip loop must exit.
-    pub(super) fn execute_effects(
+    /// Executes the host's pending outputs in order. Returns an error if the gossip loop must exit.
+    pub(super) fn handle_outputs(
         &mut self,
         driver: &mut GossipDriver,
         registry: &Registry,
     ) -> LoopResult {
-        while let Some(effect) = driver.host.poll_effect() {
-            match effect {
-                Effect::Datagram { to, bytes } => driver.udp.send(&bytes, to),
-                Effect::BulkConnect { conn, to, hello } => {
-                    let now = clock::now();
-                    if let Err(error) = driver.streams.connect(conn, to, &hello, registry, now) {
-                        tracing::debug!(%to, %error, "failed to open a TCP connection to another member to transfer replicated state");
-                        let event = watchfire_core::io::BulkEvent::Closed;
-                        driver.host.handle(now, Input::Bulk { conn, event });
-                    }
-                }
-                Effect::BulkSend { conn, bytes } => driver.streams.send(conn, &bytes, registry),
-                Effect::BulkClose { conn } => driver.streams.close(conn, registry),
-                Effect::Probe(what) => execute_probe_effect(&mut driver.prober, what),
-                Effect::Queried {
-                    query,
-                    responses: said,
-                } => {
-                    self.queries.on_query_finished(query, &said, driver);
-                }
-                Effect::Published {
+        while let Some(output) = driver.host.poll_output() {
+            match output {
+                Output::Action(action) => self.perform_action(driver, registry, action)?,
+                Output::Probe(command) => execute_probe_command(&mut driver.prober, command),
+                Output::Published {
                     check,
-                    verdict: what,
-                } => self.observe_verdict(driver, check, what),
-                Effect::Transition(turned) => {
-                    let (check, from, what) = (turned.check, turned.from, turned.verdict);
-                    let origins = [turned.origin].into();
-                    record_transition(driver, clock::wall_ms(), check, origins, Some(from), what);
+                    verdict: published,
+                } => self.observe_verdict(driver, check, published),
+                Output::Transition(transition) => {
+                    let (check, from, published) =
+                        (transition.check, transition.from, transition.verdict);
+                    let origins = [transition.origin].into();
+                    record_transition(
+                        driver,
+                        clock::wall_ms(),
+                        check,
+                        origins,
+                        Some(from),
+                        published,
+                    );
                 }
-                Effect::PersistEpoch(epoch) => {
-                    driver.epoch.send_replace(epoch);
-                }
-                Effect::PersistOverrides(kept) => {
-                    driver.kept.send_replace(kept);
-                }
-                Effect::Left => return Err(ExitReason::Left),
-                Effect::Conflict { addr, actor } => {
-                    return Err(ExitReason::Conflict(format!(
-                        "another agent named \"{}\" is already running at {addr} (epoch {})",
-                        driver.name, actor.epoch
-                    )));
-                }
-                Effect::Event(event) => {
+                Output::Event(event) => {
                     driver.observer.on_event(clock::now(), &event);
                     if matches!(event, Event::Braked { .. } | Event::Released(_)) {
                         self.spans.update_brake(driver);
@@ -102,30 +82,30 @@ impl Executor {
                         driver.departures.send_replace(());
                     }
                     if event.evicts(&driver.name)
-                        && let Event::Decided { decision, .. } = &event
+                        && let Event::OverrideSubmitted { record, .. } = &event
                     {
-                        log::log_own_eviction(decision);
+                        log::log_own_eviction(record);
                     }
-                    if let Event::Decided { decision, names } = &event
-                        && let Some(decided) = overrides::to_history_record(decision, names)
+                    if let Event::OverrideSubmitted { record, names } = &event
+                        && let Some(decided) = overrides::to_history_record(record, names)
                     {
                         driver
                             .recorder
                             .submit(clock::now(), RecorderMessage::Decided(decided));
                     }
-                    if let Event::Opinions(check, said) = event {
-                        record_opinions(driver, check, said);
+                    if let Event::Opinions(check, votes) = event {
+                        record_opinions(driver, check, votes);
                     } else {
                         log::log_event(event, &driver.host, &driver.rejected_senders);
                     }
                 }
-                Effect::TableProblem(trouble) => log::log_host_error(trouble),
-                Effect::Local(LocalChange::ConnectionTested(request_id, is_accepted)) => {
+                Output::TableProblem(problem) => log::log_host_error(problem),
+                Output::Local(LocalChange::ConnectionTested(request_id, is_accepted)) => {
                     if let Some(reply) = self.connection_tests.remove(&request_id) {
                         let _ = reply.send(is_accepted);
                     }
                 }
-                Effect::Local(change) => {
+                Output::Local(change) => {
                     self.spans.on_local_change(driver, change);
                     local::record_change(driver, change);
                 }
@@ -134,23 +114,61 @@ impl Executor {
         Ok(())
     }
 
-    /// Sends the changes that the published verdict `what` of `check` represents to the recorder.
+    fn perform_action(
+        &mut self,
+        driver: &mut GossipDriver,
+        registry: &Registry,
+        action: Action,
+    ) -> LoopResult {
+        match action {
+            Action::Datagram { to, bytes } => driver.udp.send(&bytes, to),
+            Action::BulkConnect { conn, to, hello } => {
+                let now = clock::now();
+                if let Err(error) = driver.streams.connect(conn, to, &hello, registry, now) {
+                    tracing::debug!(%to, %error, "failed to open a TCP connection to another member to transfer replicated state");
+                    let event = watchfire_core::io::BulkEvent::Closed;
+                    driver.host.handle(now, Input::Bulk { conn, event });
+                }
+            }
+            Action::BulkSend { conn, bytes } => driver.streams.send(conn, &bytes, registry),
+            Action::BulkClose { conn } => driver.streams.close(conn, registry),
+            Action::Queried { query, results } => {
+                self.queries.on_query_finished(query, &results, driver)
+            }
+            Action::PersistEpoch(epoch) => {
+                driver.epoch.send_replace(epoch);
+            }
+            Action::PersistOverrides(overrides) => {
+                driver.kept.send_replace(overrides);
+            }
+            Action::Left => return Err(ExitReason::Left),
+            Action::Conflict { addr, actor } => {
+                return Err(ExitReason::Conflict(format!(
+                    "another agent named \"{}\" is already running at {addr} (epoch {})",
+                    driver.name, actor.epoch
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the changes that the verdict `published` of `check` represents to the recorder.
     fn observe_verdict(
         &mut self,
         driver: &mut GossipDriver,
         check: CheckId,
-        what: Option<Published>,
+        published: Option<Published>,
     ) {
-        if what.is_some_and(|it| it.frozen) {
+        if published.is_some_and(|it| it.frozen) {
             self.spans.on_held(driver, check);
         }
         let now = clock::now();
         let wall_ms = clock::wall_ms();
         let catalogue = driver.host.catalogue();
-        match driver.observer.on_published(now, wall_ms, check, what) {
-            Some(TableChange::Transition { from, what }) => {
+        match driver.observer.on_published(now, wall_ms, check, published) {
+            Some(TableChange::Transition { from, published }) => {
                 let origins = catalogue.single_check_origins_of(check).into();
-                record_transition(driver, wall_ms, check, origins, from, what);
+                record_transition(driver, wall_ms, check, origins, from, published);
             }
             Some(TableChange::TookOver) => {
                 let origins = catalogue.origins_using_check(check).cloned().collect();
@@ -163,7 +181,7 @@ impl Executor {
     }
 
     fn apply_origin_change(&mut self, driver: &mut GossipDriver, change: &OriginChange) {
-        let removed = driver.host.apply_origin_change(clock::now(), change);
+        let removed = driver.host.configure_origins(clock::now(), change);
         driver.observer.forget_checks(&removed);
         self.spans.on_origins_changed();
         log::log_truncated_origins(&driver.host.take_truncated_origins());
@@ -180,7 +198,7 @@ impl Executor {
                     .set_destination_limits(now, Arc::clone(&throttled_destinations));
                 driver.prober.set_destination_demand(throttled_destinations);
             }
-            Command::Announced(marks) => super::mark_templates(&mut driver.host, now, marks),
+            Command::Announced(marks) => mark_templates(&mut driver.host, now, marks),
             Command::FailingAddresses(reply) => {
                 _ = reply.send(driver.host.catalogue().failing_entry_addresses())
             }
@@ -194,10 +212,7 @@ impl Executor {
                     self.connection_tests.insert(request_id, reply);
                 }
             }
-            Command::Failures(names) => {
-                let reports = names.iter().map(|(name, finding)| (&**name, *finding));
-                driver.host.report_findings(now, reports);
-            }
+            Command::Failures(reports) => reports::submit(&mut driver.host, now, &reports),
             Command::ProbedOrigins(reply) => _ = reply.send(status::list_probed(&driver.host)),
             Command::IsReady(reply) => _ = reply.send(status::is_ready(&driver.host)),
             Command::IsCutOff(reply) => _ = reply.send(driver.host.is_cut_off(now)),
@@ -273,15 +288,15 @@ fn record_transition(
     check: CheckId,
     origins: SmallVec<Arc<str>, 1>,
     from: Option<Verdict>,
-    what: Published,
+    published: Published,
 ) {
     if origins.is_empty() {
         return;
     }
     let node = driver.host.node();
-    let mine = what.owner == node.actor().node;
-    let is_own_down = mine && what.verdict == Verdict::Down;
-    let evidence = match what.verdict {
+    let mine = published.owner == node.actor().node;
+    let is_own_down = mine && published.verdict == Verdict::Down;
+    let evidence = match published.verdict {
         Verdict::Down => collect_evidence(driver, check, at_ms),
         _ => Evidence::default(),
     };
@@ -292,11 +307,11 @@ fn record_transition(
             check,
             origins,
             from,
-            to: what.verdict,
-            reason: what.reason,
-            since_ms: what.since_ms,
-            latency_us: what.latency_us,
-            owner: member_name(node, what.owner),
+            to: published.verdict,
+            reason: published.reason,
+            since_ms: published.since_ms,
+            latency_us: published.latency_us,
+            owner: member_name(node, published.owner),
             mine,
             reported_by: reports::reporter_of_failure(node, check).filter(|_| is_own_down),
             detail: evidence.detail.filter(|_| mine),
@@ -306,9 +321,9 @@ fn record_transition(
 }
 
 /// Sends the second opinions on a failure of `check` to the recorder thread.
-fn record_opinions(driver: &mut GossipDriver, check: CheckId, said: Vec<(NodeId, Option<Vote>)>) {
+fn record_opinions(driver: &mut GossipDriver, check: CheckId, votes: Vec<(NodeId, Option<Vote>)>) {
     let node = driver.host.node();
-    let said = said.into_iter().map(|(peer, answer)| MemberVote {
+    let votes = votes.into_iter().map(|(peer, answer)| MemberVote {
         node: member_name(node, peer),
         vote: match answer {
             Some(Vote::Pass) => "pass",
@@ -319,14 +334,14 @@ fn record_opinions(driver: &mut GossipDriver, check: CheckId, said: Vec<(NodeId,
     });
     driver.recorder.submit(
         clock::now(),
-        RecorderMessage::Opinions(Box::new((check, said.collect()))),
+        RecorderMessage::Opinions(Box::new((check, votes.collect()))),
     );
 }
 
-/// Forwards the effect `what` to the probe threads.
-fn execute_probe_effect(prober: &mut Prober, what: ProbeEffect) {
-    match what {
-        ProbeEffect::Start {
+/// Forwards `command` to the probe threads.
+fn execute_probe_command(prober: &mut Prober, command: ProbeCommand) {
+    match command {
+        ProbeCommand::Start {
             check: _,
             spec,
             tenant,
@@ -341,19 +356,25 @@ fn execute_probe_effect(prober: &mut Prober, what: ProbeEffect) {
             };
             prober.start_check(tenant, spec, start);
         }
-        ProbeEffect::Retarget {
+        ProbeCommand::Retarget {
             check: _,
             spec,
             tenant,
         } => prober.retarget(tenant, spec),
-        ProbeEffect::Stop(check) => prober.stop_check(check),
-        ProbeEffect::ReportNextOutcome(check) => prober.report_next_outcome(check),
-        ProbeEffect::Expedite(check) => prober.expedite(check),
-        ProbeEffect::ProbeOnce {
+        ProbeCommand::Stop(check) => prober.stop_check(check),
+        ProbeCommand::ReportNextOutcome(check) => prober.report_next_outcome(check),
+        ProbeCommand::Expedite(check) => prober.expedite(check),
+        ProbeCommand::ProbeOnce {
             check: _,
             spec,
             tenant,
-            request_id,
-        } => prober.probe_once(tenant, spec, request_id),
+            tag,
+        } => prober.probe_once(tenant, spec, tag),
+    }
+}
+
+pub(super) fn mark_templates(host: &mut Host<FileStorage>, now: Time, marks: TemplateMarks) {
+    for (template, mark) in marks {
+        host.set_announced(now, template, mark);
     }
 }

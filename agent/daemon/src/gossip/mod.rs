@@ -1,7 +1,7 @@
 //! The gossip thread, which owns the POP core, the gossip sockets and the table writer.
 //!
 //! One mio loop passes datagrams, bulk frames, probe reports, commands and the time to the core,
-//! and executes the resulting effects. The loop never blocks on files, DNS or clients; other
+//! and executes the resulting outputs. The loop never blocks on files, DNS or clients; other
 //! threads handle those.
 
 mod bulk;
@@ -48,14 +48,16 @@ use self::bulk::BulkStreams;
 use self::command::CommandSender;
 use self::datagrams::Datagrams;
 pub(crate) use self::driver::ExitReason;
-use self::driver::GossipDriver;
+use self::driver::{GossipDriver, LogLimiter, SourceAddresses};
 use self::event_loop::WAKER;
 use self::observer::Observer;
 pub(crate) use self::observer::Timings;
 use crate::dns::TemplateMarks;
 use crate::history::Recorder;
 use crate::history::batch::RecorderBatch;
-use crate::limits::{DEMAND_BATCHES, MEMBER_REQUESTS_QUEUED};
+use crate::limits::{
+    AVOIDANCE_LINES_PER_S, DEMAND_BATCHES, MEMBER_REQUESTS_QUEUED, UNMEASURED_LINES_PER_S,
+};
 
 /// An error in starting the gossip thread. No thread is left running after this error.
 #[derive(Debug, thiserror::Error)]
@@ -96,12 +98,6 @@ pub(crate) struct Gossip {
     thread: JoinHandle<()>,
 }
 
-fn mark_templates(host: &mut Host<impl watchfire_table::Storage>, now: Time, marks: TemplateMarks) {
-    for (template, mark) in marks {
-        host.set_announced(now, template, mark);
-    }
-}
-
 impl Gossip {
     /// Binds the sockets, starts the probe threads, creates the table and starts the gossip thread.
     ///
@@ -126,8 +122,8 @@ impl Gossip {
             // the report until the next tick.
             Prober::start(config.probe.clone(), Arc::new(move || drop(waker.wake())))?
         };
-        if let Some(why) = prober.fallback() {
-            tracing::warn!("{why}");
+        if let Some(reason) = prober.fallback() {
+            tracing::warn!("{reason}");
         }
         let table = table().map_err(GossipError::Table)?;
         let (commands, receiver) = command::command_channel(waker);
@@ -137,16 +133,16 @@ impl Gossip {
         let loaded = load(&mut |marks, change| {
             let now = crate::clock::now();
             host.record_load_time(now, now.saturating_duration_since(began));
-            mark_templates(&mut host, now, marks);
+            executor::mark_templates(&mut host, now, marks);
             host.configure_origins(now, change);
         });
         host.set_local_verdicts(crate::clock::now(), config.local_verdicts);
         host.set_has_reports(config.reports.is_some());
-        let sources = local::SourceAddresses::new(config.probe.source_addrs.clone());
+        let sources = SourceAddresses::new(config.probe.source_addrs.clone());
         let name = config.name.clone();
         let statistics = prober.statistics().clone();
         let timings = Timings::new();
-        let observer = Observer::new(NodeId::of_name(&config.name), timings.clone());
+        let observer = Observer::new(NodeId::from_name(&config.name), timings.clone());
         let expects_peers = config.gossip.joins_others();
         let (epoch_sender, epoch) = watch::channel(0);
         let (kept_sender, kept) = watch::channel(Arc::new(PersistedOverrides::default()));
@@ -168,9 +164,15 @@ impl Gossip {
                     prober,
                     host,
                     sources,
-                    avoidance_log: local::AvoidanceLog::default(),
+                    avoidance_log: LogLimiter::new(
+                        AVOIDANCE_LINES_PER_S,
+                        10 * AVOIDANCE_LINES_PER_S,
+                    ),
                     rejected_senders: conditions::RejectedSenders::default(),
-                    unmeasured_log: unmeasured::UnmeasuredLog::default(),
+                    unmeasured_log: LogLimiter::new(
+                        UNMEASURED_LINES_PER_S,
+                        20 * UNMEASURED_LINES_PER_S,
+                    ),
                     epoch: epoch_sender,
                     kept: kept_sender,
                     departures: departure_sender,

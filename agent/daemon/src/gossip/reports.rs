@@ -4,7 +4,7 @@ use watchfire_api::{Reported, Triggered};
 use watchfire_core::node::Node;
 use watchfire_host::Host;
 use watchfire_table::FileStorage;
-use watchfire_wire::{CheckId, Time, Verdict};
+use watchfire_wire::{CheckId, Finding, Time, Verdict};
 
 use super::members::member_name;
 use crate::clock;
@@ -71,4 +71,12 @@ pub(super) fn origins_reported_while_up(host: &Host<FileStorage>) -> Vec<String>
 fn to_wall_ms(at: Time) -> u64 {
     let age_ms = clock::now().as_millis().saturating_sub(at.as_millis());
     clock::wall_ms().saturating_sub(age_ms)
+}
+
+/// Passes a batch of the local proxy's failure `reports` to `host`.
+pub(super) fn submit(host: &mut Host<FileStorage>, now: Time, reports: &[(Box<str>, Finding)]) {
+    for (name, finding) in reports {
+        host.report_failure(now, name, *finding);
+    }
+    host.flush(now);
 }

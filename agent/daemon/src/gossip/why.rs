@@ -35,13 +35,13 @@ pub(crate) struct Explanation {
 }
 
 /// Rewrites `why` to the state at `at_ms` (Unix milliseconds), using the last transition in
-/// `why.history` and the overrides in `decisions`. An address entry without its own override
+/// `why.history` and the overrides in `records`. An address entry without its own override
 /// inherits the override of the origin `entry_of`.
 pub(crate) fn rewind_explanation(
     why: &mut Why,
     entry_of: Option<&str>,
     at_ms: u64,
-    decisions: &DecisionHistory,
+    records: &DecisionHistory,
 ) {
     let active_override = |now: Option<OverrideStatus>, name: &str| {
         // An override that is still active has been active ever since it was made.
@@ -49,16 +49,16 @@ pub(crate) fn rewind_explanation(
         let once = || {
             Some(describe_past_override(
                 name,
-                decisions.active_at(name, at_ms)?,
+                records.active_at(name, at_ms)?,
             ))
         };
         still.or_else(once)
     };
-    let (own, inherited) = match why.operator.take() {
+    let (own, inherited) = match why.active_override.take() {
         Some(it) if it.name != why.origin => (None, Some(it)),
         own => (own, None),
     };
-    why.operator =
+    why.active_override =
         active_override(own, &why.origin).or_else(|| active_override(inherited, entry_of?));
     why.frozen = active_override(why.frozen.take(), POP);
     why.local = watchfire_api::LocalStatus::default();
@@ -185,7 +185,7 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
         deciding_check: decides,
         combine,
         checks: all,
-        operator: operator.map(|it| describe_override(overridden, it, true, host)),
+        active_override: operator.map(|it| describe_override(overridden, it, true, host)),
         frozen: frozen.map(|it| describe_override("", it, true, host)),
         told_by: None,
         history: Vec::new(),

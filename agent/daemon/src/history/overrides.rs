@@ -18,7 +18,7 @@ pub(crate) struct DecisionRecord {
     pub(crate) op: String,
     /// The operator who made the override.
     #[serde(rename = "who")]
-    pub(crate) operator: String,
+    pub(crate) author: String,
     /// The reason that the operator gave.
     #[serde(rename = "why")]
     pub(crate) reason: String,
@@ -112,7 +112,7 @@ impl DecisionHistory {
             (span.origin, span.reason) = (name.to_string(), "operator".to_owned());
             (span.began_ms, span.expires_ms) = (decided.at_ms, decided.until_ms);
             span.detail = Some(decided.reason.clone()).filter(|why| !why.is_empty());
-            span.decided_by.clone_from(&decided.operator);
+            span.decided_by.clone_from(&decided.author);
             Some(span)
         };
         (0..all.len()).filter_map(to_span).collect()
@@ -142,7 +142,7 @@ mod tests {
         DecisionRecord {
             names: names.iter().map(ToString::to_string).collect(),
             op: op.into(),
-            operator: "ann".into(),
+            author: "ann".into(),
             reason: "moved".into(),
             at_ms,
             until_ms,

@@ -395,7 +395,7 @@ fn describe(it: &OverrideStatus) -> String {
     );
     format!(
         "by {} {} ago{expiry}{reason}",
-        it.operator,
+        it.author,
         format_age(it.at_ms)
     )
 }

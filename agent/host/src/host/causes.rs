@@ -1,12 +1,9 @@
 //! Counts this agent's probes by their cause.
 
 use watchfire_core::counters::{Counter, MetricFamily};
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_probe_core::Outcome;
 use watchfire_probe_core::engine::{Report, ReportKind};
-use watchfire_table::Storage;
-
-use super::Host;
+use watchfire_wire::ProbePurpose;
 
 const HELP: &str = "Probes that passed, failed or were cancelled, by their `cause`: `schedule` (the owner's regular \
     probes), `first` (the first probe of a check without a verdict), `handover` (the first probe after \
@@ -41,33 +38,31 @@ pub(super) struct CauseCounts {
 impl CauseCounts {
     /// Counts `report` if it is the result of a one-off probe that reached its origin.
     pub(super) fn record_report(&mut self, report: &Report) {
-        if let ReportKind::Opinion {
-            request_id,
-            outcome,
-            ..
-        } = report.kind
+        if let ReportKind::Opinion { tag, outcome, .. } = report.kind
             && !matches!(outcome, Outcome::NotMeasured(_))
         {
-            let index = match ProbePurpose::of(request_id) {
+            let index = match tag.purpose {
+                ProbePurpose::Vote => 0,
                 ProbePurpose::PathTest { .. } => 1,
                 ProbePurpose::Local { .. } => 2,
                 ProbePurpose::Failover => 3,
                 ProbePurpose::Query => 4,
-                _ => 0,
             };
             self.one_off[index] += 1;
         }
     }
-}
 
-impl<H: Storage> Host<H> {
-    /// Returns the number of probes for each cause. The probe threads report few regular probes, so
-    /// those are the remainder of `measured`, the number of all probes that passed or failed.
-    pub fn count_probes_by_cause(&mut self, measured: u64, cancelled: u64) -> Vec<Counter> {
-        let mut counts = [self.node.unscheduled_probe_counts(), self.causes.one_off].concat();
+    /// Returns one counter for each cause, given the core's counts of its `unscheduled` probes.
+    pub(super) fn list_counters(
+        &mut self,
+        unscheduled: [u64; 5],
+        measured: u64,
+        cancelled: u64,
+    ) -> Vec<Counter> {
+        let mut counts = [unscheduled, self.one_off].concat();
         let scheduled = measured.saturating_sub(counts.iter().sum());
-        self.causes.scheduled = self.causes.scheduled.max(scheduled);
-        counts.extend([self.causes.scheduled, cancelled]);
+        self.scheduled = self.scheduled.max(scheduled);
+        counts.extend([self.scheduled, cancelled]);
         let counter = |(name, count): (&'static str, u64)| Counter {
             family: Some(MetricFamily {
                 name: "probes_by_cause",

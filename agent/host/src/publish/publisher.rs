@@ -5,10 +5,8 @@
 //! checks change, the origin keeps its old verdict, flagged as carried, until the new checks have
 //! one. An origin with a new address keeps nothing.
 
-mod local;
 #[cfg(test)]
 mod tests;
-mod unprobed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,14 +23,14 @@ use super::entries::{
 };
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
-use crate::effect::OriginTransition;
 use crate::origins::catalogue::{Catalogue, Viewpoint};
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::check_record::CheckRecord;
 use crate::origins::combine::{CombinedVerdict, OriginChecks};
 use crate::origins::group;
-use crate::view::LocalView;
-use crate::view::entry::published_to_entry;
+use crate::output::OriginTransition;
+use crate::view::entry::{Shown, derive_entry, published_to_entry};
+use crate::view::{Findings, LocalView};
 
 /// Keeps the shared-memory verdict table in sync with the configured origins, the verdicts of their
 /// checks and the active overrides.
@@ -42,7 +40,7 @@ pub struct Publisher<H: Storage> {
     pub(crate) view: LocalView,
     pub(crate) catalogue: Catalogue,
     me: NodeId,
-    /// The changes of origin verdicts that no `Effect::Published` reports.
+    /// The changes of origin verdicts that no `Output::Published` reports.
     pub(crate) transitions: Vec<OriginTransition>,
     /// The names that currently inherit an override: per-address entries from their origin, and
     /// origins from their group.
@@ -57,7 +55,7 @@ pub struct Publisher<H: Storage> {
 impl<H: Storage> Publisher<H> {
     /// Creates a publisher that writes to `table` on behalf of the member called `name`.
     pub(crate) fn new(table: Writer<H>, name: &str) -> Self {
-        let me = NodeId::of_name(name);
+        let me = NodeId::from_name(name);
         let mut publisher = Self {
             writer: TableWriter::new(table),
             view: LocalView::default(),
@@ -147,9 +145,14 @@ impl<H: Storage> Publisher<H> {
         });
     }
 
-    /// Records `what` as the POP's verdict on the check `id`, and updates the entries of the
+    /// Records `published` as the POP's verdict on the check `id`, and updates the entries of the
     /// origins that use the check.
-    pub(crate) fn publish_verdict(&mut self, id: CheckId, what: Option<Published>, wall_ms: u64) {
+    pub(crate) fn publish_verdict(
+        &mut self,
+        id: CheckId,
+        published: Option<Published>,
+        wall_ms: u64,
+    ) {
         let me = self.me;
         let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
@@ -160,14 +163,14 @@ impl<H: Storage> Publisher<H> {
         {
             return;
         }
-        let before = std::mem::replace(&mut record.published, what);
-        // `Effect::Published` shows a transition only if the check has a verdict before or after.
+        let before = std::mem::replace(&mut record.published, published);
+        // `Output::Published` shows a transition only if the check has a verdict before or after.
         let has_verdict =
             |it: Option<Published>| it.is_some_and(|it| it.verdict != Verdict::Unknown);
-        let is_observed = has_verdict(what) || (what.is_some() && has_verdict(before));
+        let is_observed = has_verdict(published) || (published.is_some() && has_verdict(before));
         // While the check is measured but undecided, keep any verdict that the table has from a
         // previous definition or a previous run.
-        let undecided = what.is_some_and(|what| what.is_undecided());
+        let undecided = published.is_some_and(|published| published.is_undecided());
         let entry = entry_for_check(me, record, wall_ms);
         let is_degraded = entry.flags.contains(Flags::DEGRADED);
         let lacks_path = is_degraded && has_guessed_path(record);
@@ -255,17 +258,17 @@ impl<H: Storage> Publisher<H> {
         }
     }
 
-    /// Sets the override of the origin `name` to `what`, or clears it, and rewrites the affected
+    /// Sets the override of the origin `name` to `record`, or clears it, and rewrites the affected
     /// entries. If `name` is [`POP`], starts or ends the freeze instead.
     pub(crate) fn apply_override(
         &mut self,
         name: &Arc<str>,
-        what: Option<Arc<Override>>,
+        record: Option<Arc<Override>>,
         wall_ms: u64,
     ) {
         if &**name != POP {
             self.inheriting.remove(name);
-            self.writer.overrides.set_override(name, what);
+            self.writer.overrides.set_override(name, record);
             let mut children = self.catalogue.group_members_and_entries(name);
             children.extend(self.catalogue.address_entries_of(name).cloned());
             self.inherit_override(name);
@@ -275,7 +278,7 @@ impl<H: Storage> Publisher<H> {
             }
             return;
         }
-        self.writer.set_freeze(what);
+        self.writer.set_freeze(record);
         let names: Vec<_> = self.catalogue.origin_names().cloned().collect();
         for name in names {
             self.rewrite_entry(&name, wall_ms);
@@ -364,20 +367,23 @@ impl<H: Storage> Publisher<H> {
             return;
         };
         let from = Viewpoint::Pop(self.me);
-        let CombinedVerdict::Decided(index, what) =
+        let CombinedVerdict::Decided(index, published) =
             self.catalogue.combined_verdict(name, &several, from)
         else {
             let not_yet = unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
-            let kept = self.writer.entry_with_verdict(name);
-            return self.write_entry(name, kept.unwrap_or(not_yet));
+            let retained = self.writer.entry_with_verdict(name);
+            return self.write_entry(name, retained.unwrap_or(not_yet));
         };
-        self.write_entry(name, published_to_entry(what, false));
-        if let Some(from) = self.catalogue.replace_reported_verdict(name, what.verdict) {
+        self.write_entry(name, published_to_entry(published, false));
+        if let Some(from) = self
+            .catalogue
+            .replace_reported_verdict(name, published.verdict)
+        {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
                 check: several.checks[index],
                 from,
-                verdict: what,
+                verdict: published,
             });
         }
     }
@@ -390,11 +396,11 @@ impl<H: Storage> Publisher<H> {
         let is_new = before.is_none() && !self.writer.has_measured_verdict(name);
         // The current verdict stays, flagged as carried, until the new checks have a verdict. The
         // same applies to an entry that the table has from before a restart.
-        let decided = |it: &CheckRecord| it.published.filter(|what| !what.is_undecided());
+        let decided = |it: &CheckRecord| it.published.filter(|published| !published.is_undecided());
         let carried = match before {
             Some(OriginChecks::One(id)) => {
                 let published = self.catalogue.check_record(id).and_then(decided);
-                published.map(|what| published_to_entry(what, true))
+                published.map(|published| published_to_entry(published, true))
             }
             _ => None,
         };
@@ -423,7 +429,7 @@ impl<H: Storage> Publisher<H> {
             carried.filter(|entry| record.is_none_or(|it| waits(it) || stays_down(entry, it)));
         let known_verdict = record
             .and_then(|it| it.published)
-            .filter(|what| what.verdict != Verdict::Unknown);
+            .filter(|published| published.verdict != Verdict::Unknown);
         let entry = carried.unwrap_or_else(|| match record {
             Some(record) => entry_for_check(self.me, record, wall_ms),
             None => unknown_entry(self.me, Unmeasured::NotYet, wall_ms),
@@ -441,12 +447,12 @@ impl<H: Storage> Publisher<H> {
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so
         // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);
-        if let (Some(what), OriginChecks::One(check)) = (known, checks) {
+        if let (Some(published), OriginChecks::One(check)) = (known, checks) {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
                 check: *check,
                 from: Verdict::Unknown,
-                verdict: what,
+                verdict: published,
             });
         }
         if matches!(checks, OriginChecks::Several(_)) {
@@ -583,4 +589,128 @@ fn detect_transition<H: Storage>(
         from,
         verdict: entry_to_published(entry, owner?),
     })
+}
+
+/// Applies this server's view to every entry that the publisher writes.
+impl<H: Storage> Publisher<H> {
+    /// Writes the origin `name`, for which the POP has the entry `shared`.
+    fn write_entry(&mut self, name: &Arc<str>, shared: Entry) {
+        let shown = self.derive_entry(name, shared);
+        self.writer.write_shown(name, shared, &shown);
+    }
+
+    /// Applies `change` to the findings about the check `id`, and updates the entries of its origins.
+    /// Returns whether the findings have changed.
+    pub(crate) fn update_findings(
+        &mut self,
+        id: CheckId,
+        wall_ms: u64,
+        change: impl FnOnce(&mut Findings),
+    ) -> bool {
+        let before = self.view.findings(id);
+        let mut after = before;
+        change(&mut after);
+        if after == before {
+            return false;
+        }
+        self.view.set_findings(id, after);
+        for name in self.list_single_check_origins(id) {
+            match self.writer.measured_entry(&name) {
+                Some(shared) if after.down != before.down => self.write_entry(&name, shared),
+                _ => self.write_marks(&name),
+            }
+        }
+        self.write_combinations_of(id, wall_ms);
+        true
+    }
+
+    /// Replaces the set of origins for which the proxy may have loaded another check.
+    pub(crate) fn set_unconfirmed(&mut self, origins: BTreeSet<Arc<str>>) {
+        let before = std::mem::replace(&mut self.view.unconfirmed, origins);
+        let changed = before.symmetric_difference(&self.view.unconfirmed);
+        let entries =
+            changed.flat_map(|name| self.catalogue.address_entries_of(name).chain([name]));
+        for name in Vec::from_iter(entries.cloned()) {
+            self.write_marks(&name);
+        }
+    }
+
+    /// Returns whether the origin `name` has an avoided check, without which it would not be Up.
+    #[must_use]
+    pub fn is_avoided(&self, name: &str) -> bool {
+        // The shared entry has no influence on avoidance.
+        self.derive_entry(name, Entry::default()).is_avoided
+    }
+
+    /// Returns the name, the local entry and the POP's entry of each origin that is Down on this
+    /// server alone.
+    pub fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
+        let entries = self.writer.local.iter();
+        entries.map(|(name, (local, shared))| (name, *local, *shared))
+    }
+
+    fn write_marks(&mut self, name: &str) {
+        if let Some(shared) = self.writer.measured_entry(name) {
+            let shown = self.derive_entry(name, shared);
+            self.writer.write_marks(name, &shown);
+        }
+    }
+
+    fn derive_entry(&self, name: &str, shared: Entry) -> Shown {
+        let mut shown = derive_entry(name, shared, &self.catalogue, &self.view, self.me);
+        // While nothing is in doubt, every entry stays current.
+        if !self.view.has_outdated_entries() && self.writer.table.are_all_current() {
+            shown.is_current = None;
+        }
+        shown
+    }
+}
+
+/// Applies overrides to the servers whose checks stay with their proxy.
+///
+/// Such a server has no origin. It has a table entry only while it has an override, because a permanent
+/// entry would hide an origin that is named after the server's address.
+impl<H: Storage> Publisher<H> {
+    /// Replaces the `names` of the servers whose checks stay with their proxy.
+    pub(crate) fn set_unprobed(&mut self, names: BTreeSet<Arc<str>>, wall_ms: u64) {
+        let before = std::mem::replace(&mut self.unprobed, names);
+        for name in before.difference(&self.unprobed) {
+            if !self.catalogue.contains_origin(name) {
+                self.writer.remove_origin(name);
+            }
+        }
+        for name in Vec::from_iter(self.unprobed.difference(&before).cloned()) {
+            self.rewrite_unprobed(&name, wall_ms);
+        }
+    }
+
+    /// Returns whether an override of `name` has an effect on this server.
+    #[must_use]
+    pub fn accepts_override(&self, name: &str) -> bool {
+        self.catalogue.contains_origin(name) || self.unprobed.contains(name)
+    }
+
+    /// Returns the names for which [`accepts_override`](Self::accepts_override) holds.
+    pub fn list_overridable(&self) -> impl Iterator<Item = &Arc<str>> {
+        let unprobed = self.unprobed.iter();
+        let without_origin = unprobed.filter(|name| !self.catalogue.contains_origin(name));
+        self.catalogue.origin_names().chain(without_origin)
+    }
+
+    /// Writes or removes the entry of `name`, if that is such a server.
+    fn rewrite_unprobed(&mut self, name: &Arc<str>, wall_ms: u64) {
+        // Until the overrides are loaded, only the entry from the agent's previous run shows one.
+        if !self.unprobed.contains(name)
+            || self.catalogue.contains_origin(name)
+            || !self.writer.overrides.is_loaded
+        {
+            return;
+        }
+        if self.writer.overrides.override_for(name).is_some() {
+            let unknown = unknown_entry(self.me, Unmeasured::Nobody, wall_ms);
+            self.writer.write_measured_entry(name, unknown);
+        } else {
+            self.writer.remove_origin(name);
+        }
+    }
 }

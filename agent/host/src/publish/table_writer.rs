@@ -13,7 +13,7 @@ use watchfire_wire::{NodeId, Unmeasured};
 
 use super::overrides::ActiveOverrides;
 use super::retry_queue::WriteRetryQueue;
-use crate::effect::TableProblem;
+use crate::output::TableProblem;
 use crate::view::entry::Shown;
 
 /// Wraps the table's [`Writer`]. It applies overrides and the freeze to each entry, and queues the
@@ -210,9 +210,9 @@ impl<H: Storage> TableWriter<H> {
         });
     }
 
-    /// Starts the freeze, or ends it if `what` is `None`, and updates the POP state in the table.
-    pub(crate) fn set_freeze(&mut self, what: Option<Arc<Override>>) {
-        self.overrides.set_freeze(what);
+    /// Starts the freeze, or ends it if `record` is `None`, and updates the POP state in the table.
+    pub(crate) fn set_freeze(&mut self, record: Option<Arc<Override>>) {
+        self.overrides.set_freeze(record);
         self.set_braked_since(self.braked_ms);
         self.set_unreachable(self.unreachable);
     }

@@ -21,9 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use watchfire_core::io::Published;
-use watchfire_core::probe_purpose::ProbePurpose;
 use watchfire_wire::timing::Deadlines;
-use watchfire_wire::{CheckId, Finding, Time, Unmeasured};
+use watchfire_wire::{CheckId, Finding, ProbePurpose, ProbeTag, Time, Unmeasured};
 
 use self::admission::{Admission, Purpose};
 use self::history::AvoidanceHistory;
@@ -90,7 +89,7 @@ struct Counts {
     failing: usize,
     suspects: usize,
     /// The checks that are unverified, throttled or unmeasured.
-    doubtful: usize,
+    not_current: usize,
 }
 
 /// An entry in the view's queue of deadlines.
@@ -142,8 +141,8 @@ impl LocalView {
     }
 
     /// Returns whether the view has a reason why some entry is not current.
-    pub(crate) fn has_doubts(&self) -> bool {
-        self.counts.doubtful > 0 || !self.unconfirmed.is_empty()
+    pub(crate) fn has_outdated_entries(&self) -> bool {
+        self.counts.not_current > 0 || !self.unconfirmed.is_empty()
     }
 
     pub(crate) fn findings(&self, check: CheckId) -> Findings {
@@ -164,7 +163,7 @@ impl LocalView {
         });
         let [was_doubtful, is_doubtful] = [before, findings]
             .map(|state| state.is_unverified || state.is_throttled || state.unmeasured.is_some());
-        adjust_count(&mut self.counts.doubtful, was_doubtful, is_doubtful);
+        adjust_count(&mut self.counts.not_current, was_doubtful, is_doubtful);
     }
 
     /// Forgets which of `checks` are unverified, because they leave the POP core. Their entries stay as
@@ -264,14 +263,17 @@ impl LocalView {
         Some(result)
     }
 
-    /// Registers `probe`, and returns its request ID.
-    pub(crate) fn register_probe(&mut self, probe: PendingProbe, is_single_address: bool) -> u64 {
+    /// Registers `probe`, and returns its tag.
+    pub(crate) fn register_probe(
+        &mut self,
+        probe: PendingProbe,
+        is_single_address: bool,
+    ) -> ProbeTag {
         self.counters.check_probes += 1;
-        let request_id =
-            ProbePurpose::Local { is_single_address }.request_id(self.counters.check_probes);
-        self.probes.insert(request_id, probe);
-        self.timers.insert(Timer::Probe(request_id), probe.deadline);
-        request_id
+        let id = self.counters.check_probes;
+        self.probes.insert(id, probe);
+        self.timers.insert(Timer::Probe(id), probe.deadline);
+        ProbePurpose::Local { is_single_address }.tag(id)
     }
 
     pub(crate) fn take_probe(&mut self, request_id: u64) -> Option<PendingProbe> {

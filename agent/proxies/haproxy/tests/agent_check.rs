@@ -128,7 +128,7 @@ fn haproxy_follows_the_table_through_its_agent_check() {
     let folder = tmpfs_dir();
     let path = folder.path().join("table");
     let actor = Actor {
-        node: NodeId::of_name("n1"),
+        node: NodeId::from_name("n1"),
         epoch: 1,
         boot: 2,
     };

@@ -38,11 +38,11 @@ pub(super) fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<S
             lines.insert(1, format_field(label, &format_span(it)));
         }
     }
-    if let Some(it) = &why.operator {
+    if let Some(it) = &why.active_override {
         let by = format!(
             "{}, set by {} at {}{}{}",
             op_display_name(&it.op),
-            it.operator,
+            it.author,
             format_timestamp(it.at_ms),
             format_expiry_suffix(it.until_ms),
             format_reason_suffix(&it.reason)
@@ -52,7 +52,7 @@ pub(super) fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<S
     if let Some(it) = &why.frozen {
         let by = format!(
             "by {} at {}{}{}: probe results did not change the tables",
-            it.operator,
+            it.author,
             format_timestamp(it.at_ms),
             format_expiry_suffix(it.until_ms),
             format_reason_suffix(&it.reason)

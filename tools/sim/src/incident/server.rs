@@ -8,9 +8,8 @@ use watchfire_table::arbiter::Found;
 use watchfire_table::{AddressMatch, HeapReader, Outcomes, Server, Tries};
 use watchfire_testkit::SeededRng;
 
-use super::background::Defect;
 use super::haproxy::CheckedServer;
-use super::site::Site;
+use super::site::{Defect, Site};
 use super::timeline::Timeline;
 use crate::driver::inputs;
 use crate::world::World;
@@ -214,7 +213,7 @@ impl ProxyServer {
             {
                 let name = String::from_utf8_lossy(found.origin.as_bytes());
                 inputs::with_agent(world, self.index, |agent, now| {
-                    agent.report_finding(now, &name, finding)
+                    agent.report_failures(now, [&*name], finding)
                 });
             }
         }

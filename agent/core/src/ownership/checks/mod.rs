@@ -23,11 +23,14 @@ pub(crate) use self::streak::Streak;
 pub(crate) use self::stretch::ProbeLoad;
 pub use self::stretch::Stretch;
 pub(crate) use self::witnesses::family_of;
-use self::witnesses::{Standing, Witnesses};
+use self::witnesses::{WitnessStatus, Witnesses};
 use super::config::OwnershipConfig;
 use crate::compact::{self, CheckIndex, Interner};
 use crate::io::{Carried, CheckMeta, Published};
 use crate::prefetch::prefetch;
+
+/// The minimum number of probes that can show that this node's network works.
+const REACHING_PROBES: u64 = 3;
 
 /// The configured checks, by ID and by index. Indices are dense and are reused. The entry at a free
 /// index is left over from a removed check.
@@ -48,6 +51,20 @@ pub struct Checks {
     pub(crate) witnesses: Witnesses,
     /// The load of the threads that probe these checks.
     pub(crate) load: ProbeLoad,
+}
+
+impl Index<CheckIx> for Checks {
+    type Output = Check;
+
+    fn index(&self, ix: CheckIx) -> &Check {
+        &self.all[ix as usize]
+    }
+}
+
+impl IndexMut<CheckIx> for Checks {
+    fn index_mut(&mut self, ix: CheckIx) -> &mut Check {
+        &mut self.all[ix as usize]
+    }
 }
 
 impl Checks {
@@ -231,7 +248,7 @@ impl Checks {
     }
 
     pub(crate) fn set_meta(&mut self, ix: CheckIx, meta: CheckMeta) {
-        let before = Standing::of(&self[ix]);
+        let before = WitnessStatus::of(&self[ix]);
         let shared = Meta::new(meta, &mut self.metas);
         self.change_role(ix, |check| check.meta = shared);
         self[ix].update_rare_state(|rare| rare.carried = meta.carried);
@@ -245,7 +262,7 @@ impl Checks {
     /// Removes the check at `ix` and frees its index. Probing must already have stopped.
     pub(crate) fn remove(&mut self, ix: CheckIx) {
         let check = &mut self.all[ix as usize];
-        let before = Standing::of(check);
+        let before = WitnessStatus::of(check);
         self.by_id.remove(check.id, ix);
         check.configured = false;
         if check.published.take().is_none() {
@@ -258,36 +275,36 @@ impl Checks {
     }
 
     /// Records the published verdict of the check at `ix`. Returns `true` if it has changed.
-    pub(crate) fn set_published(&mut self, ix: CheckIx, what: Option<Published>) -> bool {
+    pub(crate) fn set_published(&mut self, ix: CheckIx, published: Option<Published>) -> bool {
         let check = &mut self.all[ix as usize];
-        let before = Standing::of(check);
-        if what.is_some() {
+        let before = WitnessStatus::of(check);
+        if published.is_some() {
             check.update_rare_state(|rare| rare.outdated = None);
         }
-        if what.is_some_and(|what| what.verdict != Verdict::Unknown) {
+        if published.is_some_and(|published| published.verdict != Verdict::Unknown) {
             // From here on, the check's own slots record since when the verdict has held.
             check.update_rare_state(|rare| rare.carried = None);
         } else if let Some(before) = check.published
             && before.verdict != Verdict::Unknown
-            && what.is_some_and(|what| what.is_undecided())
+            && published.is_some_and(|published| published.is_undecided())
         {
             // A second prober has overwritten the verdict with its first result, but the table
             // keeps that verdict.
             let (verdict, since_ms) = (before.verdict, before.since_ms);
             check.update_rare_state(|rare| rare.carried = Some(Carried { verdict, since_ms }));
         }
-        if check.published == what {
+        if check.published == published {
             self.witnesses.update(Some(before), check);
             return false;
         }
         if check.published.is_none() {
             self.unpublished -= 1;
-        } else if what.is_none() {
+        } else if published.is_none() {
             self.unpublished += 1;
         }
-        check.published = what;
+        check.published = published;
         check.was_down |= check.is_down();
-        check.was_up |= what.is_some_and(|what| what.verdict == Verdict::Up);
+        check.was_up |= published.is_some_and(|published| published.verdict == Verdict::Up);
         self.witnesses.update(Some(before), check);
         true
     }
@@ -298,19 +315,30 @@ impl Checks {
         let paced = config.pace.saturating_mul(many);
         interval.min(config.first_within.max(paced))
     }
-}
 
-impl Index<CheckIx> for Checks {
-    type Output = Check;
-
-    fn index(&self, ix: CheckIx) -> &Check {
-        &self.all[ix as usize]
-    }
-}
-
-impl IndexMut<CheckIx> for Checks {
-    fn index_mut(&mut self, ix: CheckIx) -> &mut Check {
-        &mut self.all[ix as usize]
+    /// Returns whether at least a few probes have run after `since`, and most got a response. Passes
+    /// are not reported, so each check is assumed to have been probed once per interval.
+    pub(crate) fn can_reach_origins(&self, now: Time, since: Time) -> bool {
+        let is_measured = |check: &&Check| check.measured().is_some();
+        let (mut probed, mut failed) = (0, 0);
+        for check in self.sample_probed_checks().filter(is_measured) {
+            if !check.is_down() && !check.is_silent_pass() {
+                // Only probes that started at least one timeout ago are known to have ended.
+                let ended_us = now
+                    .saturating_duration_since(since)
+                    .saturating_sub(check.meta.timeout)
+                    .as_micros();
+                let interval_us = self.stretched_interval(check).as_micros().max(1);
+                probed += (ended_us * 1_000 / interval_us).min(1_000) as u64;
+                failed += 1_000
+                    * u64::from(
+                        check
+                            .streak()
+                            .is_some_and(|streak| streak.started_at >= since),
+                    );
+            }
+        }
+        probed >= 1_000 * REACHING_PROBES && 2 * failed <= probed
     }
 }
 

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use watchfire_wire::timing::Backoff;
-use watchfire_wire::{CheckId, Time, Vote};
+use watchfire_wire::{CheckId, ProbePurpose, Time, Vote};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Requests;
@@ -11,12 +11,11 @@ use super::panel::{Panel, Walk};
 use super::test::{Finding, Test};
 use crate::io::Output;
 use crate::limits::{
-    PATH_FINDING_LASTS, PATH_GAP, PATH_GAP_MAX, PATH_INSIDE_PERCENT, PATH_ORIGINS_MIN, PATH_PANEL,
+    PATH_FINDING_TTL, PATH_GAP, PATH_GAP_MAX, PATH_INSIDE_PERCENT, PATH_ORIGINS_MIN, PATH_PANEL,
     PATH_REPEATS, PATH_WALK_MAX, PATH_WATCH_GAP,
 };
 use crate::ownership::checks::Checks;
 use crate::ownership::context::Ctx;
-use crate::probe_purpose::ProbePurpose;
 
 /// The number of votes that are requested when a test finds the path silent.
 const FIRST_VOTES: usize = 3;
@@ -26,7 +25,7 @@ const FIRST_VOTES: usize = 3;
 pub(super) struct FailedPathTest {
     pub(super) panel: Panel,
     /// Whether the origins were silent, and not only the reference addresses.
-    pub(super) is_dark: bool,
+    pub(super) is_unreachable: bool,
     /// The time until which the result holds, unless the path is dead.
     pub(super) expires_at: Time,
     /// The time until which another member is known to reach an origin that is silent here.
@@ -164,7 +163,7 @@ impl Sampler {
         if !test.record_result(index, result) || test.finding != Some(Finding::Silent) {
             return;
         }
-        let lasts = PATH_FINDING_LASTS + 2 * test.panel.witnesses[index].timeout;
+        let lasts = PATH_FINDING_TTL + 2 * test.panel.witnesses[index].timeout;
         let is_disputed = self
             .confirming
             .take_if(|witness| *witness == index)
@@ -223,7 +222,7 @@ impl Sampler {
         if test.has_repeats || test.finding == Some(Finding::Silent) {
             self.repeated_at = self.tested_at;
             let lost = test.lost.max(self.loss.map_or(0, |(lost, _)| lost / 2));
-            self.loss = (lost > 0).then(|| (lost, now + PATH_FINDING_LASTS));
+            self.loss = (lost > 0).then(|| (lost, now + PATH_FINDING_TTL));
         }
         if !is_silent {
             // A silent test has not ruled out packet loss.
@@ -234,8 +233,8 @@ impl Sampler {
         }
         self.silence = Some(FailedPathTest {
             panel: test.panel.clone(),
-            is_dark: !test.reaches_origins(),
-            expires_at: now + PATH_FINDING_LASTS,
+            is_unreachable: !test.reaches_origins(),
+            expires_at: now + PATH_FINDING_TTL,
             cut_off_until: self
                 .silence
                 .as_ref()
@@ -294,9 +293,9 @@ impl Sampler {
         if let Some(test) = &self.test {
             let number = u64::from(self.number) << 9 | (family << 8 | index) as u64;
             let is_repeat = test.is_repeat(index);
-            let request_id = ProbePurpose::PathTest { is_repeat }.request_id(number);
+            let tag = ProbePurpose::PathTest { is_repeat }.tag(number);
             let check = test.panel.witnesses[index].check;
-            ctx.out.push_back(Output::ProbeOnce { check, request_id });
+            ctx.out.push_back(Output::ProbeOnce { check, tag });
         }
     }
 }

@@ -2,14 +2,13 @@
 
 use core::time::Duration;
 
-use watchfire_wire::{CheckId, First, NodeId, Time, Verdict};
+use watchfire_wire::{CheckId, FirstProbe, NodeId, Time, Verdict};
 
 use super::backup_budget::{BACKUP_START, Budgets, SHADOW_START};
 use crate::io::{Inherit, Output, Report, ReportKind};
 use crate::ownership::checks::{Basis, Check, LastResult, Probing, Request, Role, Standby};
 use crate::ownership::context::Ctx;
 use crate::ownership::placement::slot_view::SlotView;
-use crate::ownership::slot_flags::is_marked_not_current;
 
 /// Average time between the POP's slots that repeat the verdicts of a crashed member. These slots
 /// then fill about half of each batch.
@@ -32,7 +31,7 @@ pub(crate) struct Assignments {
 
 /// The timing of the first probe after this node starts to probe a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FirstProbe {
+pub(crate) enum StartTiming {
     /// The first probe runs at the check's regularly scheduled time.
     AtPhase,
     /// The first probe runs shortly before the scheduled time, so the previous owner can skip its
@@ -76,7 +75,7 @@ impl Assignments {
         check: &mut Check,
         slots: &SlotView,
         basis: Basis,
-        timing: FirstProbe,
+        timing: StartTiming,
     ) {
         let now = ctx.now;
         let meta = *check.meta;
@@ -95,8 +94,8 @@ impl Assignments {
         };
         self.budgets.charge_probes(now, basis, cost);
         let latest = match first {
-            First::At(first) => first,
-            First::Phase { .. } | First::AfterPhase(_) => now + meta.interval,
+            FirstProbe::At(first) => first,
+            FirstProbe::Phase { .. } | FirstProbe::AfterPhase(_) => now + meta.interval,
         };
         let outcome_due = latest + meta.timeout + ctx.config.outcome_slack;
         check.role = Role::Probing(Box::new(Probing::new(basis, now + paid_for, outcome_due)));
@@ -133,7 +132,7 @@ impl Assignments {
         };
         let before = core::mem::replace(&mut probing.basis, basis);
         if pays {
-            probing.paid_until = now + interval;
+            probing.charged_until = now + interval;
             self.budgets.charge_probes(now, basis, 1);
         }
         self.budgets
@@ -152,7 +151,7 @@ impl Assignments {
         };
         self.send_stop(ctx, check, basis);
         ctx.counters.starts += 1;
-        self.start_probing(ctx, check, slots, basis, FirstProbe::AtPhase);
+        self.start_probing(ctx, check, slots, basis, StartTiming::AtPhase);
     }
 
     /// Stops probing `check`, and marks this node's verdict record as released for the next owner.
@@ -226,20 +225,20 @@ impl Assignments {
         &mut self,
         ctx: &Ctx<'_>,
         check: &Check,
-        timing: FirstProbe,
-    ) -> First {
+        timing: StartTiming,
+    ) -> FirstProbe {
         let interval = check.meta.interval;
         match timing {
-            FirstProbe::AtPhase => First::PHASE,
-            FirstProbe::BeforePhase => First::Phase {
+            StartTiming::AtPhase => FirstProbe::PHASE,
+            StartTiming::BeforePhase => FirstProbe::Phase {
                 ahead: (interval / 10).min(ctx.config.handover_lead),
             },
-            FirstProbe::Within(window) if window < interval => {
-                First::At(ctx.now + offset_in_window(window, check.id.prefix()))
+            StartTiming::Within(window) if window < interval => {
+                FirstProbe::At(ctx.now + offset_in_window(window, check.id.prefix()))
             }
-            FirstProbe::Within(_) => First::PHASE,
-            FirstProbe::CatchUp => {
-                First::At(self.schedule_catch_up(ctx, interval, check.id.prefix()))
+            StartTiming::Within(_) => FirstProbe::PHASE,
+            StartTiming::CatchUp => {
+                FirstProbe::At(self.schedule_catch_up(ctx, interval, check.id.prefix()))
             }
         }
     }
@@ -263,7 +262,7 @@ impl Assignments {
 /// Returns the state from which a check's new owner continues: the verdict in `slots`, and the
 /// number of consecutive results that contradicted it. A catch-up probe replaces the last of those,
 /// because two results from one interval would change the verdict too early.
-fn inherited_state(slots: &SlotView, timing: FirstProbe) -> Option<Inherit> {
+fn inherited_state(slots: &SlotView, timing: StartTiming) -> Option<Inherit> {
     if slots.lone_down.is_some() {
         // The author has counted `fall` failures, so one probe decides.
         return Some(Inherit {
@@ -274,14 +273,11 @@ fn inherited_state(slots: &SlotView, timing: FirstProbe) -> Option<Inherit> {
     let authored = slots.winner?;
     let value = authored.slot.value;
     // A Down that is not current needs `fall` failures again.
-    let is_expired = value.verdict == Verdict::Down && is_marked_not_current(authored);
+    let is_expired = value.verdict == Verdict::Down && authored.slot.is_marked_not_current();
     (value.verdict != Verdict::Unknown && !is_expired).then_some(Inherit {
         verdict: value.verdict,
-        contrary: if authored.slot.hold.is_released() {
-            (value.contrary).saturating_sub(u8::from(timing == FirstProbe::CatchUp))
-        } else {
-            0
-        },
+        contrary: (authored.slot.handed_over_contrary())
+            .saturating_sub(u8::from(timing == StartTiming::CatchUp)),
     })
 }
 

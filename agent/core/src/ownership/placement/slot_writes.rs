@@ -6,7 +6,6 @@ use watchfire_wire::{Cause, NodeId, Reason, Verdict};
 use super::slot_view::{SlotView, is_weak};
 use crate::io::Carried;
 use crate::ownership::checks::Measured;
-use crate::ownership::slot_flags::{is_avoided, is_marked_not_current};
 use crate::replica::AuthoredSlot;
 
 /// The facts from which this node decides whether to write a verdict record (slot) for a check.
@@ -64,7 +63,7 @@ pub(crate) fn decide_write(measured: &Measured, known: &WriteFacts) -> WriteDeci
             && authored.slot.value.verdict == measured.verdict
             && !changes_effect(measured, authored.slot.value.reason)
             && !is_weak(authored)
-            && (!is_marked_not_current(authored) || measured.contrary > 0)
+            && (!authored.slot.is_marked_not_current() || measured.contrary > 0)
     });
     if known.own_wins && same {
         return WriteDecision::Nothing;
@@ -94,7 +93,7 @@ pub(crate) fn repeats_winner(measured: &Measured, slots: &SlotView) -> bool {
         let value = winner.slot.value;
         (value.verdict, measured.contrary) == (measured.verdict, 0)
             && !changes_effect(measured, value.reason)
-            && !(is_weak(winner) || is_marked_not_current(winner) || is_avoided(winner))
+            && !(is_weak(winner) || winner.slot.is_marked_not_current() || winner.slot.is_avoided())
     })
 }
 
@@ -107,22 +106,22 @@ pub(crate) fn measured_value(
     stamp: Stamp,
 ) -> Value {
     let before = slots.winner.map(|authored| authored.slot.value);
-    let kept = before.filter(|value| value.verdict == measured.verdict);
+    let unchanged = before.filter(|value| value.verdict == measured.verdict);
     let carried = carried.filter(|it| it.verdict == measured.verdict);
     let decided = before.filter(|value| value.verdict != Verdict::Unknown);
     let since_ms = match decided {
         None => carried.map(|it| it.since_ms),
-        Some(_) => kept.map(|value| value.since_ms),
+        Some(_) => unchanged.map(|value| value.since_ms),
     };
     Value {
         verdict: measured.verdict,
         reason: measured.reason,
         contrary: 0,
-        agreed: kept.map_or(votes.0, |value| value.agreed),
-        dissented: kept.map_or(votes.1, |value| value.dissented),
+        agreed: unchanged.map_or(votes.0, |value| value.agreed),
+        dissented: unchanged.map_or(votes.1, |value| value.dissented),
         latency_us: measured.latency_us,
         since_ms: since_ms.unwrap_or(stamp.wall_ms),
-        confirmed_by: kept.map_or(stamp.me, |value| value.confirmed_by),
+        confirmed_by: unchanged.map_or(stamp.me, |value| value.confirmed_by),
     }
 }
 
@@ -131,16 +130,16 @@ pub(crate) fn measured_value(
 /// contradict it.
 pub(crate) fn weak_value(verdict: Verdict, reason: Cause, slots: &SlotView, stamp: Stamp) -> Value {
     let before = slots.winner.map(|authored| authored.slot.value);
-    let kept = before.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
+    let unchanged = before.filter(|value| value.verdict == verdict && verdict != Verdict::Unknown);
     Value {
         verdict,
         reason,
         contrary: 0,
-        agreed: kept.map_or(0, |value| value.agreed),
-        dissented: kept.map_or(0, |value| value.dissented),
-        latency_us: kept.map_or(0, |value| value.latency_us),
-        since_ms: kept.map_or(stamp.wall_ms, |value| value.since_ms),
-        confirmed_by: kept.map_or(stamp.me, |value| value.confirmed_by),
+        agreed: unchanged.map_or(0, |value| value.agreed),
+        dissented: unchanged.map_or(0, |value| value.dissented),
+        latency_us: unchanged.map_or(0, |value| value.latency_us),
+        since_ms: unchanged.map_or(stamp.wall_ms, |value| value.since_ms),
+        confirmed_by: unchanged.map_or(stamp.me, |value| value.confirmed_by),
     }
 }
 
@@ -219,8 +218,8 @@ mod tests {
                 fresh: true,
                 is_retry: false,
             };
-            let what = format!("{measured:?}, {pop_verdict:?}, {written:?}");
-            assert_eq!(decide_write(&measured, &known), expected, "{what}");
+            let case = format!("{measured:?}, {pop_verdict:?}, {written:?}");
+            assert_eq!(decide_write(&measured, &known), expected, "{case}");
             let used = WriteFacts {
                 fresh: false,
                 ..known
@@ -231,7 +230,7 @@ mod tests {
             } else {
                 expected
             };
-            assert_eq!(decide_write(&measured, &used), later, "{what}, used");
+            assert_eq!(decide_write(&measured, &used), later, "{case}, used");
             let retry = WriteFacts {
                 is_retry: true,
                 ..known
@@ -240,7 +239,7 @@ mod tests {
                 (Up, WriteDecision::Down) => WriteDecision::Decline,
                 _ => expected,
             };
-            assert_eq!(decide_write(&measured, &retry), retried, "{what}, retry");
+            assert_eq!(decide_write(&measured, &retry), retried, "{case}, retry");
         }
     }
 }

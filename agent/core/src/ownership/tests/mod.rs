@@ -11,7 +11,9 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use watchfire_wire::message::replica::{Delta, Hold, Opinion, Slot, Value};
-use watchfire_wire::{Cause, CheckId, NodeId, Reason, Time, Unmeasured, Verdict, Vote};
+use watchfire_wire::{
+    Cause, CheckId, NodeId, ProbePurpose, Reason, Time, Unmeasured, Verdict, Vote,
+};
 
 use super::*;
 use crate::fixtures::test_actor as actor;
@@ -62,7 +64,7 @@ fn healthy_member(node: u64, checks: u64) -> Candidacy {
 }
 
 fn check_id(n: u32) -> CheckId {
-    CheckId::of_canonical(&n.to_le_bytes())
+    CheckId::from_canonical_bytes(&n.to_le_bytes())
 }
 
 /// Answers the first queued vote request to each peer with an abstention.
@@ -142,14 +144,14 @@ impl Bench {
         while self.ownership.backlog_deadline() <= ctx.now {
             self.ownership.process_backlog(&mut ctx);
         }
-        let is_path_probe = |output: &Output| matches!(output, Output::ProbeOnce { request_id, .. } if is_path_probe(*request_id));
+        let is_path_probe = |output: &Output| matches!(output, Output::ProbeOnce { tag, .. } if matches!(tag.purpose, ProbePurpose::PathTest { .. }));
         while let Some(index) = ctx.out.iter().position(is_path_probe)
-            && let Some(Output::ProbeOnce { check, request_id }) = ctx.out.remove(index)
+            && let Some(Output::ProbeOnce { check, tag }) = ctx.out.remove(index)
         {
             let network = self.ownership.checks().meta(check).unwrap().network;
             let answer = (self.respond)(network, self.path_probes);
             self.path_probes += 1;
-            let (generation, kind) = (0, ReportKind::Opinion { request_id, answer });
+            let (generation, kind) = (0, ReportKind::Opinion { tag, answer });
             self.ownership.on_probe_report(
                 &mut ctx,
                 &Report {
@@ -363,8 +365,7 @@ fn frozen_flags_are_published_in_batches_and_skip_removed_checks() {
     });
     bench.with_context(|ownership, ctx| ownership.on_slots_changed(ctx, &theirs));
     let frozen = |out: &VecDeque<Output>| {
-        let is_frozen =
-            |it: &&Output| matches!(it, Output::Publish { what: Some(what), .. } if what.frozen);
+        let is_frozen = |it: &&Output| matches!(it, Output::Publish { verdict: Some(published), .. } if published.frozen);
         out.iter().filter(is_frozen).count()
     };
     let mut peer = healthy_member(2, bench.advertised_hash());
@@ -465,7 +466,7 @@ fn a_persistently_late_node_sheds_checks() {
     bench.advance_with_takeovers(11, 200);
     let left = bench.ownership.probed_count();
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
-    assert!(bench.counters.given_away >= 4);
+    assert!(bench.counters.handed_over >= 4);
 }
 
 #[test]
@@ -479,9 +480,9 @@ fn two_brief_overloads_do_not_count_as_a_persistent_one() {
     bench.advance(Duration::from_secs(25));
     bench.late_since = Some(bench.now);
     bench.advance(Duration::from_secs(29));
-    assert_eq!(bench.counters.given_away, 0);
+    assert_eq!(bench.counters.handed_over, 0);
     bench.advance(Duration::from_secs(2));
-    assert_eq!(bench.counters.given_away, 1);
+    assert_eq!(bench.counters.handed_over, 1);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
-use watchfire_wire::message::{ArchivedBody, Packet, decode, encode};
+use watchfire_wire::message::{ArchivedBody, Message, Packet};
 use watchfire_wire::{Actor, NodeId};
 
 use super::world::{Datagram, World, make_profile, node_addr};
@@ -27,7 +27,7 @@ fn encode_with_rumors(
         rumors,
     };
     let mut frame = FrameBuf::new();
-    let body = encode(&packet, 1_400, &mut frame).expect("the packet fits");
+    let body = packet.encode(1_400, &mut frame).expect("the packet fits");
     Datagram {
         from: node_addr(from),
         to: node_addr(to),
@@ -58,7 +58,7 @@ fn a_non_member_gets_only_a_token_no_larger_than_its_request() {
     let mut world = World::new_converged(3, 1);
     let ping = Body::Ping {
         seq: 1,
-        to: NodeId::of_name("n0"),
+        to: NodeId::from_name("n0"),
         digest: 0,
         view: 0,
     };
@@ -69,7 +69,7 @@ fn a_non_member_gets_only_a_token_no_larger_than_its_request() {
     let forged = Body::Join {
         nonce: 5,
         token: 6,
-        asked: true,
+        found_no_conflict: true,
     };
     for body in [ping, view, forged, Body::Gossip, Body::Roster] {
         let sent = inject_and_collect_replies(
@@ -92,7 +92,7 @@ fn a_join_token_is_valid_only_for_its_address() {
     let request_id = encode_datagram(99, 0, non_member_actor(), Body::JoinRequest { nonce: 5 });
     let sent = inject_and_collect_replies(&mut world, request_id);
     let buffer = FrameBuf::from_slice(&sent[0].body);
-    let packet = decode(buffer.as_slice()).expect("the packet is valid");
+    let packet = Packet::decode(buffer.as_slice()).expect("the packet is valid");
     let ArchivedBody::Swim(watchfire_wire::message::swim::ArchivedSwim::JoinToken {
         token, ..
     }) = &packet.body
@@ -103,7 +103,7 @@ fn a_join_token_is_valid_only_for_its_address() {
         let join = Body::Join {
             nonce: 5,
             token: token.to_native(),
-            asked: false,
+            found_no_conflict: false,
         };
         let alive = Rumor {
             about: non_member_actor(),

@@ -5,7 +5,7 @@ use core::time::Duration;
 use proptest::prelude::*;
 use watchfire_wire::frame::FrameBuf;
 use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
-use watchfire_wire::message::{Packet, decode, encode};
+use watchfire_wire::message::{Message, Packet};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::world::{make_profile, node_addr};
@@ -14,7 +14,7 @@ use crate::swim::{Membership, Output, State, SwimConfig};
 
 fn local_actor() -> Actor {
     Actor {
-        node: NodeId::of_name("me"),
+        node: NodeId::from_name("me"),
         epoch: 5,
         boot: 5,
     }
@@ -39,7 +39,7 @@ fn arb_rumor() -> impl Strategy<Value = Rumor> {
     (names, 1..4_u64, 0..2_u64, 0..4_u32, 0..8_u8).prop_map(
         |(name, epoch, boot, incarnation, kind)| Rumor {
             about: Actor {
-                node: NodeId::of_name(name),
+                node: NodeId::from_name(name),
                 epoch,
                 boot,
             },
@@ -69,9 +69,9 @@ fn deliver_rumors(swim: &mut Membership, now: Time, rumors: &[Rumor]) -> Vec<Out
             rumors: rumors.to_vec(),
         };
         let mut frame = FrameBuf::new();
-        let body = encode(&packet, 1_400, &mut frame).expect("the packet fits");
+        let body = packet.encode(1_400, &mut frame).expect("the packet fits");
         let body = FrameBuf::from_slice(body.body());
-        let read = decode(body.as_slice()).expect("the packet is valid");
+        let read = Packet::decode(body.as_slice()).expect("the packet is valid");
         swim.handle_rumors(now, node_addr(9), packet.from, &read.rumors, &mut out);
     }
     out
@@ -92,7 +92,7 @@ fn introduce_instances(swim: &mut Membership, rumors: &[Rumor]) {
     for rumor in rumors {
         let name = ["a", "b", "c"]
             .into_iter()
-            .find(|name| NodeId::of_name(name) == rumor.about.node);
+            .find(|name| NodeId::from_name(name) == rumor.about.node);
         if let Some(name) = name {
             instances.push(Rumor {
                 about: rumor.about,

@@ -4,18 +4,19 @@
 //! An honest agent keeps running under the same name, so that the liar remains a member. The liar
 //! intercepts that agent's replication requests and answers them itself.
 
+use std::time::Duration;
+
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 use watchfire_core::gate::{Gate, Sealing};
 use watchfire_testkit::SeededRng;
 use watchfire_wire::limits::DATAGRAM_BYTES;
-use watchfire_wire::message::PacketType;
 use watchfire_wire::message::overrides::{Op as WireOp, Override, OverridesBody};
 use watchfire_wire::message::replica::{
     ArchivedReplica, Claim, Delta, Floor, Head, Hold, Opinion, ProbeRequest, Replica, Slot, Value,
 };
 use watchfire_wire::message::swim::{MemberState, Profile, Rumor, Swim};
-use watchfire_wire::message::{ArchivedBody, Body, Packet};
+use watchfire_wire::message::{ArchivedBody, Body, Packet, PacketType};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 
 use crate::world::host::SimHost;
@@ -44,7 +45,7 @@ pub(crate) enum ForgeryStrategy {
 
 /// A malicious member that sends forged state.
 #[derive(Debug)]
-pub(crate) struct Liar {
+pub(crate) struct Forger {
     pub(crate) host: usize,
     pub(crate) actor: Actor,
     gate: Gate,
@@ -59,7 +60,7 @@ pub(crate) struct Liar {
     pub(crate) slots_before: usize,
 }
 
-impl Liar {
+impl Forger {
     /// Creates a malicious member that impersonates `actor` on `host`, with a random forgery
     /// strategy.
     pub(crate) fn new(
@@ -107,7 +108,7 @@ impl Liar {
         };
         let strange = (0..made_up).map(|_| {
             let number = self.rng.bits().to_le_bytes();
-            CheckId::of_canonical(&number)
+            CheckId::from_canonical_bytes(&number)
         });
         let checks: Vec<CheckId> = known.into_iter().chain(strange).collect();
         for check in checks {
@@ -141,26 +142,26 @@ impl Liar {
         let it = &hosts[victim];
         let victim = it.agent.as_ref().map_or(me, |agent| agent.actor());
         let nobody = Actor {
-            node: NodeId::of_name("nobody"),
+            node: NodeId::from_name("nobody"),
             epoch: u64::MAX,
             boot: u64::MAX,
         };
-        let decision = Override {
+        let record = Override {
             counter: u64::MAX,
             by: nobody,
             op: WireOp::Down,
             at_ms: u64::MAX,
             until_ms: 0,
-            who: String::new(),
-            why: String::new(),
+            author: String::new(),
+            reason: String::new(),
             names: vec!["origin-0".into()],
         };
         let pull = self.rng.bits();
         let bodies = forge_replication_messages(me, victim, nobody, (seq, pull), check);
         let mut all: Vec<Body> = bodies.into_iter().map(Body::Replica).collect();
-        all.push(Body::Overrides(OverridesBody::Decisions {
+        all.push(Body::Overrides(OverridesBody::Records {
             hops: 0,
-            decisions: vec![decision],
+            records: vec![record],
         }));
         all.push(Body::Swim(Swim::Gossip));
         all
@@ -190,10 +191,10 @@ impl Liar {
             epoch: 1 << 62,
             ..about
         };
-        let rumor = |about, incarnation, news| Rumor {
+        let rumor = |about, incarnation, claimed| Rumor {
             about,
             incarnation,
-            state: news,
+            state: claimed,
         };
         vec![
             rumor(about, u32::MAX, MemberState::Suspect { by }),
@@ -298,11 +299,7 @@ fn forge_replication_messages(
         check,
         answer: watchfire_wire::Vote::Fail,
     };
-    let question = ProbeRequest {
-        request_id: u64::MAX,
-        check,
-        wait_ms: u32::MAX,
-    };
+    let question = ProbeRequest::new(u64::MAX, check, Duration::MAX).into_prompt();
     let head = |actor, seq| Head { actor, seq };
     [
         Replica::Notify {
@@ -330,7 +327,7 @@ fn forge_replication_messages(
             pull: u64::MAX,
             token: u64::MAX,
         },
-        Replica::SetAsk {
+        Replica::SetRequest {
             set: u64::MAX,
             from: u64::MAX,
             sums: vec![u64::MAX; 64],
