@@ -21,7 +21,7 @@ usage: watchfire-benches <agent|memory|probe|tls|table|core> [options]
   memory Measure the memory per origin in a POP, before and after reloads
   probe  Compare the probe engine with a minimal io_uring loop
   tls    Measure full TLS handshakes and session resumption in `watchfire run`
-  table  Compare table lookups with hash maps and with nginx's shared dictionary
+  table  Compare table lookups with hash maps
   core   Measure replication, ownership and the probe history
 
 Every subcommand accepts --json, and all but `core` list their other options with --help.

@@ -1,10 +1,7 @@
-//! Compares lookups in the verdict table with plain memory reads, in-process hash maps and nginx's
-//! shared dictionary.
+//! Compares lookups in the verdict table with plain memory reads and in-process hash maps.
 //!
 //! Each figure is the median CPU time of one thread over several batches. The subjects of a
 //! comparison run alternately, so that a busy machine slows both.
-
-mod nginx;
 
 use std::collections::HashMap;
 use std::hint::black_box;
@@ -46,9 +43,6 @@ struct Options {
     /// Number of reads in the test for torn reads.
     #[arg(long, default_value_t = 1_000_000_000)]
     reads: u64,
-    /// Also measure nginx's shared dictionary (requires libnginx-mod-http-lua).
-    #[arg(long)]
-    peers: bool,
     /// Print the result as one JSON object on the last line.
     #[arg(long)]
     json: bool,
@@ -57,8 +51,7 @@ struct Options {
 /// Runs the `table` subcommand with the command-line options `args`.
 ///
 /// # Errors
-/// Fails if there is not enough shared memory for the table, or if `--peers` is set and nginx is
-/// unavailable.
+/// Fails if there is not enough shared memory for the table.
 pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<()> {
     let args = std::iter::once("table".to_owned()).chain(args);
     let options = Options::try_parse_from(args).unwrap_or_else(|error| error.exit());
@@ -77,7 +70,7 @@ pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<()> {
     let maps = bench.maps();
     let hunt = hunt_torn(&folder.path().join("hunted"), options.reads)?;
     let stat = bench.reader.stat(monotonic_ns()).ok_or("the table moved")?;
-    let mut report = serde_json::json!({
+    let report = serde_json::json!({
         "names": options.names,
         "table_bytes": stat.file_bytes,
         "probe_length_mean": round(stat.probe_length_mean),
@@ -93,16 +86,6 @@ pub(crate) fn run(args: impl IntoIterator<Item = String>) -> Result<()> {
         "vs_rwlock_hashmap": round(maps.rwlock),
         "vs_concurrent_map": round(maps.concurrent),
     });
-    if options.peers {
-        progress::log("comparing with nginx's shared dictionary");
-        let peer = nginx::shared_dict(folder.path(), &path, options.names)?;
-        report["nginx_table_ns"] = round(peer.repeated.table_ns).into();
-        report["nginx_shared_dict_ns"] = round(peer.repeated.dict_ns).into();
-        report["vs_shared_dict"] = round(peer.repeated.ratio).into();
-        report["nginx_table_random_ns"] = round(peer.random.table_ns).into();
-        report["nginx_shared_dict_random_ns"] = round(peer.random.dict_ns).into();
-        report["vs_shared_dict_random"] = round(peer.random.ratio).into();
-    }
     if !options.json {
         for (key, value) in report.as_object().into_iter().flatten() {
             println!("{key:>24} {value}");

@@ -184,7 +184,7 @@ fn to_http_request(call: &AdminCall) -> HttpRequest {
         AdminCall::Evictions => get("/v1/evictions"),
         AdminCall::Query(params) => with(Method::POST, "/v1/query", to_json_value(params)),
         AdminCall::Reload(params) => with(Method::POST, "/v1/reload", to_json_value(params)),
-        AdminCall::Decide(ask) => (
+        AdminCall::Override(ask) => (
             Method::POST,
             "/v1/overrides".to_owned(),
             to_json_value(ask).to_string(),

@@ -26,7 +26,7 @@ pub enum AdminCall {
     /// Returns the changes that a reload would make.
     Diff,
     /// Applies an override, a freeze or an eviction.
-    Decide(OverrideRequest),
+    Override(OverrideRequest),
     /// Lists overrides and freezes.
     Overrides(OverridesQuery),
     /// Probes an origin once from every member.

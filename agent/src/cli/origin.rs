@@ -378,7 +378,7 @@ pub(super) fn send_override(
             "the duration given with --for must be at least 1ms".into(),
         ));
     }
-    let call = AdminCall::Decide(OverrideRequest {
+    let call = AdminCall::Override(OverrideRequest {
         op: op.to_owned(),
         names: names.to_vec(),
         for_ms,

@@ -68,7 +68,7 @@ impl OverridesHandle {
         };
         let decided = self
             .gossip
-            .send_and_await_reply(|reply| Command::Decide(request, reply));
+            .send_and_await_reply(|reply| Command::Override(request, reply));
         let decided = decided.await.ok_or("the agent is shutting down")?;
         let (decided, unknown_here) = decided.map_err(|refused| refused.to_string())?;
         let snapshot = self.gossip.send_and_await_reply(Command::Status).await;

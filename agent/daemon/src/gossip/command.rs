@@ -80,7 +80,7 @@ pub(crate) enum Command {
     Heartbeat(oneshot::Sender<Duration>),
     /// Applies an operator's override. The reply also lists the requested origin names that are not
     /// configured on this agent.
-    Decide(
+    Override(
         OverrideRequest,
         oneshot::Sender<Result<(AcceptedOverride, Vec<String>), OverrideError>>,
     ),

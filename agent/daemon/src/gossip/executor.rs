@@ -91,7 +91,7 @@ impl Executor {
                     {
                         driver
                             .recorder
-                            .submit(clock::now(), RecorderMessage::Decided(decided));
+                            .submit(clock::now(), RecorderMessage::Override(decided));
                     }
                     if let Event::Opinions(check, votes) = event {
                         record_opinions(driver, check, votes);
@@ -239,7 +239,7 @@ impl Executor {
                 );
                 driver.host.handle(now, Input::Drain(drain));
             }
-            Command::Decide(request, reply) => {
+            Command::Override(request, reply) => {
                 let unknown = overrides::list_unknown_names(&driver.host, &request.names);
                 let decided = driver.host.submit_override(now, request);
                 // The override applies even if the requester has stopped waiting for the reply.

@@ -8,10 +8,10 @@ use watchfire_host::Host;
 use watchfire_table::FileStorage;
 
 use crate::clock;
-use crate::history::DecisionRecord;
+use crate::history::OverrideRecord;
 
 /// Converts the history record `decided` to the API status of an override that has ended.
-pub(super) fn describe_past_override(name: &str, decided: &DecisionRecord) -> OverrideStatus {
+pub(super) fn describe_past_override(name: &str, decided: &OverrideRecord) -> OverrideStatus {
     OverrideStatus {
         name: name.to_owned(),
         op: decided.op.clone(),
@@ -116,12 +116,12 @@ pub(super) fn own_eviction(host: &Host<FileStorage>) -> Option<OverrideStatus> {
 
 /// Converts the override `record` to a history record. Returns `None` if `names` contains only
 /// members, as for an eviction.
-pub(super) fn to_history_record(record: &Override, names: &[Arc<str>]) -> Option<DecisionRecord> {
+pub(super) fn to_history_record(record: &Override, names: &[Arc<str>]) -> Option<OverrideRecord> {
     let names = names
         .iter()
         .filter(|name| member_name_from_key(name).is_none());
     let names: Vec<_> = names.map(ToString::to_string).collect();
-    (!names.is_empty()).then(|| DecisionRecord {
+    (!names.is_empty()).then(|| OverrideRecord {
         names,
         op: record.op.as_str().to_owned(),
         author: record.author.to_string(),

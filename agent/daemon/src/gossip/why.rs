@@ -15,7 +15,7 @@ use super::driver::GossipDriver;
 use super::members::member_name;
 use super::overrides::{describe_override, describe_past_override};
 use super::reports;
-use crate::history::DecisionHistory;
+use crate::history::OverrideHistory;
 use crate::limits::TRANSITIONS_PER_ORIGIN;
 
 /// The gossip thread's explanation of a verdict, with the data that the admin API needs to add the
@@ -41,7 +41,7 @@ pub(crate) fn rewind_explanation(
     why: &mut Why,
     entry_of: Option<&str>,
     at_ms: u64,
-    records: &DecisionHistory,
+    records: &OverrideHistory,
 ) {
     let active_override = |now: Option<OverrideStatus>, name: &str| {
         // An override that is still active has been active ever since it was made.
@@ -151,8 +151,8 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
     let (decides, combine) = match checks {
         OriginChecks::One(_) => (all.pop()?, None),
         OriginChecks::Several(several) => {
-            for (check, called) in all.iter_mut().zip(&several.check_names) {
-                check.check_name = Some(called.to_string());
+            for (check, name) in all.iter_mut().zip(&several.check_names) {
+                check.check_name = Some(name.to_string());
             }
             let decides = find_deciding_check(name, &all, driver)?;
             let entries: Vec<_> = host.catalogue().address_entries_of(name).collect();

@@ -40,7 +40,7 @@ use self::deliveries::Deliveries;
 use self::delivery::{DeliveryQueue, DeliveryThread};
 pub(crate) use self::journal::{Journal, Query};
 use self::log_limiter::LogLimiter;
-pub(crate) use self::overrides::{DecisionHistory, DecisionRecord};
+pub(crate) use self::overrides::{OverrideHistory, OverrideRecord};
 pub(crate) use self::probes::trace_to_api_records;
 use self::rotating_file::RotatingFile;
 use self::span_file::SpanFile;
@@ -67,7 +67,7 @@ pub(crate) enum RecorderMessage {
     /// Events of these origins were delivered to a destination, possibly after a delay.
     Delivered(BTreeSet<String>),
     /// An operator made an override, on this agent or on another member.
-    Decided(DecisionRecord),
+    Override(OverrideRecord),
     /// A local verdict, an avoidance or the brake began or ended.
     Span(SpanChange),
     /// A round of second opinions on a check has finished.
@@ -123,7 +123,7 @@ struct Shared {
     node: String,
     journal: Mutex<Journal>,
     spans: Mutex<SpanLog>,
-    decisions: Mutex<DecisionHistory>,
+    decisions: Mutex<OverrideHistory>,
     /// The number of messages that were dropped because the recorder's queue was full.
     lost: AtomicU64,
     /// The number of events that were dropped because the buffer of the events file was full.
@@ -236,7 +236,7 @@ impl Recorder {
     }
 
     /// Locks and returns the history of overrides.
-    pub(crate) fn lock_override_history(&self) -> MutexGuard<'_, DecisionHistory> {
+    pub(crate) fn lock_override_history(&self) -> MutexGuard<'_, OverrideHistory> {
         self.shared.decisions()
     }
 
@@ -266,7 +266,7 @@ impl Shared {
         self.spans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn decisions(&self) -> MutexGuard<'_, DecisionHistory> {
+    fn decisions(&self) -> MutexGuard<'_, OverrideHistory> {
         let decisions = self.decisions.lock();
         decisions.unwrap_or_else(PoisonError::into_inner)
     }
@@ -346,7 +346,7 @@ impl RecorderWorker {
             RecorderMessage::Span(change) => self.shared.spans().apply_change(change),
             // The requester may have stopped waiting.
             RecorderMessage::Barrier(reply) => drop(reply.send(())),
-            RecorderMessage::Decided(decided) => {
+            RecorderMessage::Override(decided) => {
                 for line in decided.to_json_lines() {
                     self.history.push(line);
                 }

@@ -11,7 +11,7 @@ use crate::limits::DECISIONS;
 
 /// An override of one or more origins, or a freeze, as a line of the history file stores it.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(crate) struct DecisionRecord {
+pub(crate) struct OverrideRecord {
     /// The affected origins. An empty name refers to the whole POP.
     pub(crate) names: Vec<String>,
     /// The operation: `auto`, `up`, `down`, `drain` or `freeze`.
@@ -34,12 +34,12 @@ const NAMES_PER_LINE: usize = 256;
 
 /// The recent overrides of the POP, including those that have ended.
 #[derive(Debug, Default)]
-pub(crate) struct DecisionHistory {
+pub(crate) struct OverrideHistory {
     /// One entry for each name of each override, in the order in which they were received.
-    all: VecDeque<(Arc<str>, Arc<DecisionRecord>)>,
+    all: VecDeque<(Arc<str>, Arc<OverrideRecord>)>,
 }
 
-impl DecisionRecord {
+impl OverrideRecord {
     /// Serializes the record as lines for the history file, splitting a long list of names.
     pub(super) fn to_json_lines(&self) -> impl Iterator<Item = String> {
         self.names.chunks(NAMES_PER_LINE).map(|names| {
@@ -53,9 +53,9 @@ impl DecisionRecord {
     }
 }
 
-impl DecisionHistory {
+impl OverrideHistory {
     /// Stores the override `decided`. At the limit, the oldest entries are evicted.
-    pub(super) fn push(&mut self, mut decided: DecisionRecord) {
+    pub(super) fn push(&mut self, mut decided: OverrideRecord) {
         let names = std::mem::take(&mut decided.names);
         let decided = Arc::new(decided);
         let each = names
@@ -67,11 +67,11 @@ impl DecisionHistory {
     }
 
     /// Returns the stored overrides with their names, the last received first.
-    pub(super) fn list_newest_first(&self) -> Vec<DecisionRecord> {
+    pub(super) fn list_newest_first(&self) -> Vec<OverrideRecord> {
         let all = Vec::from_iter(self.all.iter().rev());
-        let restore = |group: &[&(Arc<str>, Arc<DecisionRecord>)]| DecisionRecord {
+        let restore = |group: &[&(Arc<str>, Arc<OverrideRecord>)]| OverrideRecord {
             names: group.iter().rev().map(|it| it.0.to_string()).collect(),
-            ..DecisionRecord::clone(&group[0].1)
+            ..OverrideRecord::clone(&group[0].1)
         };
         let groups = all.chunk_by(|a, b| Arc::ptr_eq(&a.1, &b.1));
         groups
@@ -119,7 +119,7 @@ impl DecisionHistory {
     }
 
     /// Returns the override that was active for `name` at `at_ms`, in Unix milliseconds.
-    pub(crate) fn active_at(&self, name: &str, at_ms: u64) -> Option<&DecisionRecord> {
+    pub(crate) fn active_at(&self, name: &str, at_ms: u64) -> Option<&OverrideRecord> {
         let of_it = self.all.iter().filter(|(of, _)| **of == *name);
         let before = of_it.filter(|(_, it)| it.at_ms <= at_ms);
         // After a partition, overrides can arrive out of order, so select by their timestamps.
@@ -133,13 +133,13 @@ impl DecisionHistory {
 mod tests {
     use super::*;
 
-    fn decision_record(
+    fn override_record(
         names: &[&str],
         op: &str,
         at_ms: u64,
         until_ms: Option<u64>,
-    ) -> DecisionRecord {
-        DecisionRecord {
+    ) -> OverrideRecord {
+        OverrideRecord {
             names: names.iter().map(ToString::to_string).collect(),
             op: op.into(),
             author: "ann".into(),
@@ -151,10 +151,10 @@ mod tests {
 
     #[test]
     fn the_override_of_a_past_time_is_known_after_it_has_ended() {
-        let mut decisions = DecisionHistory::default();
-        decisions.push(decision_record(&["a", "b"], "down", 10, None));
-        decisions.push(decision_record(&["a"], "drain", 30, Some(40)));
-        decisions.push(decision_record(&["a"], "auto", 20, None));
+        let mut decisions = OverrideHistory::default();
+        decisions.push(override_record(&["a", "b"], "down", 10, None));
+        decisions.push(override_record(&["a"], "drain", 30, Some(40)));
+        decisions.push(override_record(&["a"], "auto", 20, None));
         let op = |name: &str, at_ms| decisions.active_at(name, at_ms).map(|it| it.op.clone());
         let of_a = [9, 10, 19, 20, 30, 39, 40].map(|at_ms| op("a", at_ms));
         let of_a = of_a.each_ref().map(|op| op.as_deref().unwrap_or("-"));
@@ -164,10 +164,10 @@ mod tests {
 
     #[test]
     fn an_override_with_too_many_names_keeps_the_last_ones() {
-        let mut decisions = DecisionHistory::default();
+        let mut decisions = OverrideHistory::default();
         let names: Vec<String> = (0..=DECISIONS).map(|n| format!("o{n}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let all = decision_record(&names, "up", 1, None);
+        let all = override_record(&names, "up", 1, None);
         let lines: Vec<String> = all.to_json_lines().collect();
         assert_eq!(lines.len(), DECISIONS / NAMES_PER_LINE + 1);
         for line in lines {

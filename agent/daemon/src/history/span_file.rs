@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use watchfire_api::{RecordedPeriod, SpanKind};
 
 use super::spans::{Class, Notes, Span, SpanLog};
-use super::{DecisionRecord, Shared};
+use super::{OverrideRecord, Shared};
 use crate::limits::{SPAN_FILE_BYTES, STORED_OVERRIDE_BYTES};
 
 /// The length of the first line, without its newline.
@@ -25,7 +25,7 @@ enum Line {
     Current(RecordedPeriod),
     Period(RecordedPeriod),
     Horizons([u64; 3]),
-    Override(DecisionRecord),
+    Override(OverrideRecord),
     #[serde(rename = "s")]
     Span(StoredSpan),
 }
@@ -119,7 +119,7 @@ impl SpanFile {
     }
 
     /// Loads the file into `log`, and returns its overrides. Skips lines that cannot be parsed.
-    pub(super) fn load(&self, log: &mut SpanLog) -> Vec<DecisionRecord> {
+    pub(super) fn load(&self, log: &mut SpanLog) -> Vec<OverrideRecord> {
         let (mut current, mut overrides) = (None, Vec::new());
         for line in fs::read(&self.path)
             .unwrap_or_default()
@@ -140,7 +140,7 @@ impl SpanFile {
         overrides
     }
 
-    pub(super) fn push_override(&mut self, decided: &DecisionRecord) {
+    pub(super) fn push_override(&mut self, decided: &OverrideRecord) {
         self.waiting += &Line::Override(decided.clone()).to_json();
     }
 

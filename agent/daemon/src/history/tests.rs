@@ -129,10 +129,10 @@ fn an_override_ends_with_its_expiry_or_with_the_next_one() {
     ] {
         let (names, operator, why) = (vec![name.into()], "ann".into(), String::new());
         let op = op.into();
-        shared.decisions().push(DecisionRecord {
+        shared.decisions().push(OverrideRecord {
             names,
             op,
-            operator,
+            author: operator,
             reason: why,
             at_ms,
             until_ms,

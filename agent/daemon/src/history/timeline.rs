@@ -9,7 +9,7 @@ use watchfire_api::{Record, RecordedPeriod, SpanKind};
 use watchfire_wire::Verdict;
 
 use super::spans::{Class, Notes, SpanLog};
-use super::{DecisionRecord, RecorderWorker, Transition};
+use super::{OverrideRecord, RecorderWorker, Transition};
 use crate::clock;
 use crate::limits::HISTORY_STALL_MS;
 
@@ -140,7 +140,7 @@ impl RecorderWorker {
                     if record.at_ms > recorded_ms && record.at_ms < started_ms {
                         log.import_record(record);
                     }
-                } else if let Ok(decided) = serde_json::from_str::<DecisionRecord>(line) {
+                } else if let Ok(decided) = serde_json::from_str::<OverrideRecord>(line) {
                     overrides.push(decided);
                 }
             }
@@ -150,7 +150,7 @@ impl RecorderWorker {
         overrides.sort_by_key(|decided| decided.at_ms);
         let (mut seen, mut decisions) = (HashSet::new(), self.shared.decisions());
         for mut decided in overrides {
-            let DecisionRecord {
+            let OverrideRecord {
                 names, op, at_ms, ..
             } = &mut decided;
             names.retain(|name| seen.insert((name.clone(), op.clone(), *at_ms)));

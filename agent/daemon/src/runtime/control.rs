@@ -36,7 +36,7 @@ use crate::sources::added::AddedOrigins;
 use crate::sources::reload::Configuration;
 use crate::sources::request::{ControlRequest, ReloadScope, Requests};
 use crate::state::epoch;
-use crate::state::overrides::{DecisionsFile, PersistResult};
+use crate::state::overrides::{OverridesFile, PersistResult};
 use crate::state::peers::Peers;
 
 const GOSSIP_PANICKED: &str = "the gossip thread panicked\n  \
@@ -151,7 +151,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     serve_member_requests(&mut gossip, &handles.inspector.recorder);
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
-    let decisions = DecisionsFile::new(&config.state_dir, &config.name);
+    let decisions = OverridesFile::new(&config.state_dir, &config.name);
     let mut disk_monitor = DiskMonitor::new(config);
     let names = configuration.names_view();
     let announcements = links.address_events;

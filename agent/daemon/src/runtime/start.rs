@@ -27,7 +27,7 @@ use crate::links::LinkServer;
 use crate::sources::loader::{Reading, Sources};
 use crate::sources::reload::Configuration;
 use crate::state::last_good::LastGood;
-use crate::state::overrides::DecisionsFile;
+use crate::state::overrides::OverridesFile;
 use crate::state::peers::Peers;
 use crate::state::{background, epoch, lock};
 
@@ -173,7 +173,7 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
 
 /// Creates the protocol core from `config` and the state that earlier runs persisted.
 fn build_node(config: &AgentConfig, keys: Sealing) -> Result<(Node, Peers), Box<dyn Error>> {
-    let overrides = DecisionsFile::new(&config.state_dir, &config.name).load();
+    let overrides = OverridesFile::new(&config.state_dir, &config.name).load();
     let peers = Peers::load(config, &overrides);
     let persisted_epoch = epoch::load(&config.state_dir, &config.name);
     epoch::log_if_clock_is_behind(persisted_epoch, clock::wall_ms());

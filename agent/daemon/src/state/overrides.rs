@@ -15,7 +15,7 @@ use super::{background, write_atomically};
 
 /// The file that persists the overrides known to one agent.
 #[derive(Clone, Debug)]
-pub(crate) struct DecisionsFile {
+pub(crate) struct OverridesFile {
     path: PathBuf,
     /// Whether a write failure has been logged since the last successful write.
     has_logged_failure: Arc<AtomicBool>,
@@ -56,7 +56,7 @@ struct Row {
 
 const VERSION: u32 = 1;
 
-impl DecisionsFile {
+impl OverridesFile {
     /// Creates a handle for the overrides file of `node` in `state_dir`.
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn stored_overrides_are_loaded_again() {
         let dir = tempfile::tempdir().unwrap();
-        let file = DecisionsFile::new(&dir.path().join("state"), "a");
+        let file = OverridesFile::new(&dir.path().join("state"), "a");
         assert_eq!(file.load(), PersistedOverrides::default());
         let stored = file.store(&sample_overrides());
         assert_eq!((stored.version, stored.error), (1, None));
@@ -247,7 +247,7 @@ mod tests {
     fn a_broken_file_is_set_aside() {
         for broken in ["", "{}", "{\"version\":2,\"counter\":1,\"decisions\":[]}"] {
             let dir = tempfile::tempdir().unwrap();
-            let file = DecisionsFile::new(dir.path(), "a");
+            let file = OverridesFile::new(dir.path(), "a");
             fs::write(dir.path().join("a.overrides"), broken).unwrap();
             assert_eq!(file.load(), PersistedOverrides::default());
             assert!(dir.path().join("a.overrides.bad").exists());
@@ -259,7 +259,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let blocked = dir.path().join("no-folder");
         fs::write(&blocked, "").unwrap();
-        let file = DecisionsFile::new(&blocked, "a");
+        let file = OverridesFile::new(&blocked, "a");
         assert!(file.store(&sample_overrides()).error.is_some());
     }
 }

@@ -85,10 +85,10 @@ fn read_single_header(headers: &HeaderMap, name: &str) -> Result<Vec<u8>, String
     Ok(value.to_vec())
 }
 
-fn check_length(what: &str, value: &[u8]) -> Result<(), String> {
+fn check_length(parameter: &str, value: &[u8]) -> Result<(), String> {
     if value.len() > NAME_BYTES {
         return Err(format!(
-            "{what} has {} bytes; use a name of at most {NAME_BYTES} bytes",
+            "{parameter} has {} bytes; use a name of at most {NAME_BYTES} bytes",
             value.len()
         ));
     }

@@ -123,13 +123,13 @@ pub enum TableError {
     },
     /// The table is damaged (readers only: a writer renames the file and creates a new table).
     #[error(
-        "{path} is damaged: {what}\n  help: restart the agent, which renames the damaged file and creates a new table"
+        "{path} is damaged: {cause}\n  help: restart the agent, which renames the damaged file and creates a new table"
     )]
     Corrupt {
         /// The path of the table.
         path: PathBuf,
         /// A description of the damage.
-        what: String,
+        cause: String,
     },
     /// The number of names exceeds the maximum capacity of a table.
     #[error(
@@ -174,9 +174,9 @@ impl TableError {
         match error {
             LayoutError::Foreign => Self::Foreign { path },
             LayoutError::OtherVersion(found) => Self::OtherVersion { path, found },
-            LayoutError::Corrupt(what) => Self::Corrupt {
+            LayoutError::Corrupt(cause) => Self::Corrupt {
                 path,
-                what: what.to_owned(),
+                cause: cause.to_owned(),
             },
         }
     }

@@ -395,9 +395,9 @@ fn random_u64(path: &Path) -> Result<u64, TableError> {
 /// Returns the length of `file` in words. Fails if the file is not a table, is too short for the
 /// header and owner directory, or is a sparse file on a tmpfs.
 pub(crate) fn validated_length_words(file: &File, path: &Path) -> Result<usize, TableError> {
-    let corrupt = |what: &str| TableError::Corrupt {
+    let corrupt = |cause: &str| TableError::Corrupt {
         path: path.to_owned(),
-        what: what.to_owned(),
+        cause: cause.to_owned(),
     };
     let found = read_metadata(file, path)?;
     let bytes = usize::try_from(found.len()).unwrap_or(usize::MAX);
@@ -442,7 +442,7 @@ fn check_magic_and_version(file: &File, path: &Path) -> Result<(), TableError> {
         // The file was truncated or its creation was interrupted, so replacing it loses nothing.
         return Err(TableError::Corrupt {
             path: path.to_owned(),
-            what: "the file is empty".to_owned(),
+            cause: "the file is empty".to_owned(),
         });
     }
     if !is_head || head[..WORD] != layout::MAGIC {

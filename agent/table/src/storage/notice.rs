@@ -17,7 +17,7 @@ pub enum Notice {
         /// The new path of the damaged file. Any earlier file at this path was replaced.
         aside: PathBuf,
         /// A description of the damage.
-        what: String,
+        cause: String,
     },
     /// The table's file was removed or replaced, and the writer recreated it with all entries.
     Restored {
@@ -42,9 +42,9 @@ pub enum Notice {
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::SetAside { path, aside, what } => write!(
+            Self::SetAside { path, aside, cause } => write!(
                 f,
-                "table {} was damaged ({what}); renamed it to {} and created a new table. \
+                "table {} was damaged ({cause}); renamed it to {} and created a new table. \
                  The renamed file is only needed for diagnosis",
                 path.display(),
                 aside.display()

@@ -142,9 +142,9 @@ impl Verification {
         }
     }
 
-    fn record_problem(&mut self, what: impl FnOnce() -> String) {
+    fn record_problem(&mut self, cause: impl FnOnce() -> String) {
         if self.problems.len() < PROBLEMS {
-            self.problems.push(what());
+            self.problems.push(cause());
         }
     }
 }

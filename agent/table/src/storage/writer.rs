@@ -127,7 +127,7 @@ impl<S: Storage> Writer<S> {
         };
         let (adopted, damage) = match found {
             Ok(adopted) => (adopted, None),
-            Err(TableError::Corrupt { what, .. }) => (None, Some(what)),
+            Err(TableError::Corrupt { cause, .. }) => (None, Some(cause)),
             Err(error) => return Err(error),
         };
         let is_new = adopted.is_none();
@@ -165,10 +165,10 @@ impl<S: Storage> Writer<S> {
         writer.last_rate_sample.1 = writer.header_atomic(H_WRITES).load(Ordering::Relaxed);
         writer.set_node_name(options.actor.node, &options.node_name)?;
         // Rename the damaged table last, when its replacement is ready.
-        if let Some(what) = damage {
+        if let Some(cause) = damage {
             let aside = writer.storage.set_aside()?;
             let path = writer.storage.path().to_owned();
-            writer.notice = Some(Notice::SetAside { path, aside, what });
+            writer.notice = Some(Notice::SetAside { path, aside, cause });
         }
         let found = writer.content.geometry();
         if is_new {
@@ -553,10 +553,10 @@ fn verify_and_adopt<R: std::ops::Deref<Target = [AtomicU64]>>(
     region: R,
 ) -> Result<(Content<R>, bool), TableError> {
     let view = View::new(&region).map_err(|e| TableError::from_layout_error(path, e))?;
-    if let Some(what) = Verification::verify(&view).problems.into_iter().next() {
+    if let Some(cause) = Verification::verify(&view).problems.into_iter().next() {
         return Err(TableError::Corrupt {
             path: path.to_owned(),
-            what,
+            cause,
         });
     }
     let (geometry, seed) = (view.geometry(), view.seed());
