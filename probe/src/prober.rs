@@ -78,7 +78,7 @@ struct PendingCommands {
 
 impl Prober {
     /// Starts the probe threads. `waker` is called whenever there is a report to
-    /// [`poll`](Self::poll), usually on a probe thread, and must not block.
+    /// [`poll_report`](Self::poll_report), usually on a probe thread, and must not block.
     ///
     /// # Errors
     ///

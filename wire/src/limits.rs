@@ -27,8 +27,7 @@ pub const KEY_FILE_BYTES: usize = 4_096;
 
 /// Maximum nesting depth of a gossip message. Valid messages need three levels, and a message that
 /// exceeds the limit is rejected.
-#[cfg(feature = "gossip")]
-pub(crate) const MESSAGE_DEPTH: usize = 8;
+pub const MESSAGE_DEPTH: usize = 8;
 
 /// Maximum number of membership updates that an agent reads from one packet. It ignores the rest,
 /// which gossip delivers again later.

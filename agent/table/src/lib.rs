@@ -52,7 +52,7 @@
 // This crate shares memory between processes, which safe Rust cannot express. Each unsafe block
 // states the invariant that makes it sound.
 #![allow(unsafe_code)]
-#![warn(missing_docs)]
+#![warn(missing_docs, rustdoc::private_intra_doc_links)]
 
 #[doc(hidden)]
 pub mod seqlock;

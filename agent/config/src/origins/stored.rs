@@ -499,7 +499,7 @@ pub(super) fn parse_segments(
 ///
 /// # Errors
 ///
-/// Returns the errors of all invalid origins, up to [`ERRORS_PER_FILE`].
+/// Returns the errors of all invalid origins, up to [`ERRORS_PER_FILE`](crate::limits::ERRORS_PER_FILE).
 pub fn parse(
     source: &Source,
     agent_defaults: &OriginDefaults,

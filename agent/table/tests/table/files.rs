@@ -310,7 +310,7 @@ fn assert_writer_replaces(path: &Path) -> String {
     let Some(Notice::SetAside {
         path: at,
         aside,
-        what,
+        cause,
     }) = writer.take_notice()
     else {
         panic!("the writer did not report the damaged table");
@@ -336,7 +336,7 @@ fn assert_writer_replaces(path: &Path) -> String {
     let mut again = Writer::open(path, &writer_options(64), 1).expect("it adopts");
     assert_eq!(again.take_notice(), None);
     assert_eq!(again.get(b"new"), Some(numbered_entry(5)));
-    what
+    cause
 }
 
 #[test]
