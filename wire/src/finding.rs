@@ -6,6 +6,7 @@
     feature = "gossip",
     derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)
 )]
+#[non_exhaustive]
 pub enum Severity {
     /// The sender does not count successes.
     Uncounted,
@@ -48,6 +49,7 @@ impl Severity {
     feature = "gossip",
     derive(rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)
 )]
+#[non_exhaustive]
 pub struct Finding {
     /// Whether the proxy failed to connect, which a client cannot provoke.
     pub is_connect_failure: bool,

@@ -504,6 +504,22 @@ mod tests {
     }
 
     #[test]
+    fn a_byte_order_mark_selects_the_encoding() {
+        let text = "name = \"zürich\"\n";
+        let marked = format!("\u{feff}{text}");
+        let encode = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
+        for bytes in [
+            marked.as_bytes().to_vec(),
+            encode(u16::to_le_bytes),
+            encode(u16::to_be_bytes),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), &bytes).unwrap();
+            assert_eq!(Source::read(file.path()).unwrap().text(), text, "{bytes:?}");
+        }
+    }
+
+    #[test]
     fn fifos_devices_and_directories_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let fifo = dir.path().join("fifo");

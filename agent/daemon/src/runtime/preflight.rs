@@ -198,7 +198,7 @@ fn check_table_on_tmpfs(table: &Path) -> Option<(String, String)> {
     }
     Some((
         format!("table.path: {} is not on a tmpfs", table.display()),
-        "use a path on a tmpfs, such as /run/watchfire/table".into(),
+        "mount a tmpfs on the directory, or use a path on one that `findmnt -t tmpfs` lists".into(),
     ))
 }
 
