@@ -47,7 +47,7 @@ pub use request::{
 pub use screen::{AgentSummary, RowRef, Rows, Screen, ScreenQuery};
 pub use status::{
     Braked, Dispute, Generation, HeldStatus, IntegrationStatus, KeyStatus, KeysStatus, Latency,
-    MemberStatus, NamesStatus, RemoteStatus, SourceStatus, Status, SyncStatus,
+    MemberStatus, NamesStatus, RemoteStatus, ReturnedServers, SourceStatus, Status, SyncStatus,
 };
 pub use why::{
     AddressStatus, AnswerRecord, CheckWhy, MemberProbeResult, NameStatus, ProbeRecord, Reported,

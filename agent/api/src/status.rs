@@ -219,6 +219,21 @@ pub struct IntegrationStatus {
     /// For Varnish, the backends of each pool that has no usable origin.
     #[serde(default)]
     pub empty_pools: Vec<String>,
+    /// Up to 200 pools that have taken removed servers back within the last 10 s.
+    #[serde(default)]
+    pub returned: Vec<ReturnedServers>,
+}
+
+/// The servers that a pool uses although it would otherwise remove them.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
+pub struct ReturnedServers {
+    /// The pool's name.
+    pub pool: String,
+    /// The number of those servers.
+    pub servers: usize,
+    /// `strained` if a remaining server is unusually late or failing, or `unavailable` if the proxy has taken
+    /// all remaining servers out or they are full.
+    pub reason: String,
 }
 
 /// A lasting difference between a converted check and the proxy's own check.

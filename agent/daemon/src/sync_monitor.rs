@@ -8,11 +8,11 @@ use std::time::Instant;
 use socket2::Type;
 use tokio::net::UnixDatagram;
 use tokio::task::AbortHandle;
-use watchfire_api::{IntegrationStatus, SyncStatus};
+use watchfire_api::{IntegrationStatus, ReturnedServers, SyncStatus};
 use watchfire_config::TableConfig;
 use watchfire_haproxy::sync::heartbeat::{self, Heartbeat};
-use watchfire_haproxy::sync::limits::HEARTBEAT_BYTES;
-use watchfire_table::ReaderHeartbeat;
+use watchfire_table::limits::READER_HEARTBEAT_BYTES;
+use watchfire_table::{PoolReturn, ReaderHeartbeat};
 
 use crate::limits::{SYNC_MEMORY, SYNC_PROCESSES, SYNC_SILENCE};
 use crate::links::Links;
@@ -53,6 +53,14 @@ fn insert<T>(known: &mut Heartbeats<T>, name: String, heartbeat: T, now: Instant
     }
 }
 
+fn describe_return(found: &PoolReturn) -> ReturnedServers {
+    ReturnedServers {
+        pool: found.pool.clone(),
+        servers: found.servers,
+        reason: found.reason.as_str().to_owned(),
+    }
+}
+
 impl SyncMonitor {
     fn record(&self, datagram: &[u8], now: Instant) {
         if let Some(it) = Heartbeat::parse(datagram) {
@@ -83,6 +91,7 @@ impl SyncMonitor {
             status.dry_run = status.name.starts_with(DRY_RUN);
             status.problem.clone_from(&heartbeat.problem);
             (status.servers, status.matched) = (heartbeat.servers, heartbeat.matched);
+            status.returned = heartbeat.returns.iter().map(describe_return).collect();
             status
         };
         known.values().map(status).collect()
@@ -172,7 +181,7 @@ impl SyncSocket {
 }
 
 async fn receive(socket: UnixDatagram, monitor: SyncMonitor) {
-    let mut buffer = [0; HEARTBEAT_BYTES];
+    let mut buffer = vec![0; READER_HEARTBEAT_BYTES];
     while let Ok(length) = socket.recv(&mut buffer).await {
         monitor.record(&buffer[..length], Instant::now());
         // The pause bounds the CPU time that a flood can take from the control thread.

@@ -316,9 +316,9 @@ static void reset_members(struct pool *pool) {
 }
 
 static watchfire_evaluation rank(struct pool *pool, const watchfire_table *table,
-                                 watchfire_avoidance *avoidance, uint64_t now_ns) {
+                                 bool is_final, uint64_t now_ns) {
     const watchfire_ranking ranking = {.rule = pool->settings.rule,
-                                       .avoidance = avoidance,
+                                       .avoids = is_final,
                                        .has_own_panic_mode = pool->settings.has_envoy_panic};
     return watchfire_rank(&ranking, table, pool->servers, pool->members, pool->count, now_ns);
 }
@@ -465,7 +465,7 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     /* The first ranking decides which hosts can be withheld. Avoidance must know them, so it waits for
      * the second, which repeats no lookup. */
     reset_members(pool);
-    bool is_in_panic = rank(pool, table, NULL, now_ns).is_in_panic;
+    bool is_in_panic = rank(pool, table, false, now_ns).is_in_panic;
     if (is_in_panic && !pool->is_in_panic) {
         log_line(ENVOY_WARNING, pool->settings.cluster,
                  "entered panic mode: too few hosts are usable, so Down hosts receive requests");
@@ -477,7 +477,7 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     if (pool->settings.keeps_removed_hosts) {
         retire_unchecked_hosts(pool, table, now_ns);
     }
-    pool->needs_polling |= rank(pool, table, &pool->avoidance, now_ns).has_avoided;
+    pool->needs_polling |= rank(pool, table, true, now_ns).is_temporary;
     admit_refusing_hosts(pool, now_ns);
     pool->is_dirty = true;
     pool->has_usable_host = false;

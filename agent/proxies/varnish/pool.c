@@ -112,7 +112,7 @@ static bool select_members(struct vmod_watchfire_pool *pool, const watchfire_tab
             .state = pool->members[i]->available ? WATCHFIRE_IN_SERVICE : WATCHFIRE_OUT_OF_SERVICE,
         };
     }
-    const watchfire_ranking ranking = {.rule = pool->rule, .avoidance = &pool->avoidance};
+    const watchfire_ranking ranking = {.rule = pool->rule, .avoids = 1};
     watchfire_evaluation result =
         watchfire_rank(&ranking, table, pool->servers, pool->ranked, pool->count, now_ns);
     int best = 1;

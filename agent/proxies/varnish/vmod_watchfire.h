@@ -174,7 +174,7 @@ struct vmod_watchfire_pool {
     watchfire_server *servers;
     watchfire_member *ranked;
     watchfire_tracker *tracker;
-    watchfire_avoidance avoidance;
+    watchfire_removals removals;
     uint64_t evaluated_ns;
     bool has_table; /* Whether the table was open at the last evaluation. */
     bool handing_over;

@@ -72,10 +72,10 @@ typedef struct watchfire_picked {
 
 /* The ranks of a server, best first. */
 #define WATCHFIRE_RANK_PREFERRED 0
-#define WATCHFIRE_RANK_TRY_LAST 1 /* avoided or degraded */
+#define WATCHFIRE_RANK_TRY_LAST 1 /* avoided, degraded or failing */
 #define WATCHFIRE_RANK_BACKUP 2
 #define WATCHFIRE_RANK_BACKUP_TRY_LAST 3
-#define WATCHFIRE_RANK_LAST_RESORT 4 /* refuses connections, and may have restarted */
+#define WATCHFIRE_RANK_LAST_RESORT 4 /* refuses or closes connections, and may have restarted */
 #define WATCHFIRE_RANK_UNUSED 5
 
 /* Opens a client, or returns NULL. The agent need not be running, and every server
@@ -96,14 +96,18 @@ watchfire_client *watchfire_client_open(const char *name, const char *const *opt
  *   share_percent=NUMBER  so does a smaller share of them; default 0
  *   when_stale=POLICY     last_resort (default), static or open
  *   avoid=true or false   default true
- *   statuses=LIST         the statuses that are failures; default 403,500,502-504 */
+ *   statuses=LIST         the statuses that are failures; default 403,500,502-504
+ *   return_down=BOOLEAN   Down servers return while the others are strained; default
+ *                         false. Enable it unless a check selects a role.
+ *   try_timeout_ms=NUMBER the proxy's timeout for a response header, if below 2500 */
 watchfire_server_pool *watchfire_pool_new(const watchfire_client *client, const char *name,
                                           const char *const *servers,
                                           const char *const *options, watchfire_error *error);
 
 /* Writes the server of the request's next try to *server, and returns 1. It is an
  * untried one with the best rank, chosen by weighted round robin. Returns 0 if none
- * is left, or after 15 tries. Then pass on the last response, if there is one. */
+ * is left, or after 15 tries. Then pass on the last response, if there is one.
+ * After WATCHFIRE_TRY_NO_RESPONSE, it skips the servers that are strained. */
 int watchfire_pool_pick(const watchfire_server_pool *pool, watchfire_tried *tried,
                         watchfire_picked *server);
 
@@ -287,6 +291,15 @@ const watchfire_table *watchfire_lazy_table(const watchfire_lazy *lazy, uint64_t
 void watchfire_lazy_heartbeat(const watchfire_lazy *lazy, const char *name,
                               size_t servers, size_t matched, uint64_t now_ns);
 
+/* The reasons why a pool uses servers that it would otherwise remove. */
+#define WATCHFIRE_RETURN_STRAINED 0    /* a remaining server is unusually late or failing */
+#define WATCHFIRE_RETURN_UNAVAILABLE 1 /* the proxy has taken them all out, or they are full */
+
+/* Makes the heartbeats of the next 10 s say that a pool has taken servers back, for one
+ * of those reasons. Does nothing if servers is 0. */
+void watchfire_lazy_note_return(const watchfire_lazy *lazy, const void *pool, size_t pool_bytes,
+                                size_t servers, uint8_t reason, uint64_t now_ns);
+
 /* Notifies the agent that the integration called name cannot work because of
  * problem. Call it instead of watchfire_lazy_heartbeat. */
 void watchfire_lazy_problem(const watchfire_lazy *lazy, const char *name,
@@ -434,8 +447,8 @@ int watchfire_awaits_failure(const watchfire_table *table, uint64_t now_ns, int 
 int watchfire_ends_stale_verdicts(int has_failed, uint16_t status);
 
 /* Returns 1 if server is a last resort, and otherwise 0. Such a server is Down because
- * it refuses connections, and may have restarted since. A pool without panic mode
- * has none. Do not count a last resort among the tries that a request has left. */
+ * it refuses or closes connections, and may have restarted since. A pool without panic
+ * mode has none. Do not count a last resort among the tries that a request has left. */
 int watchfire_is_last_resort(const watchfire_table *table,
                              const watchfire_server *server, uint64_t now_ns,
                              int has_panic_mode);
@@ -452,7 +465,7 @@ int watchfire_route(const watchfire_table *table,
                     uint64_t now_ns, const watchfire_rule *rule,
                     uint8_t *usages);
 
-/* The state of early avoidance in one pool. Initialize it to zero. */
+/* Reserved for the state of early avoidance in one pool. Initialize it to zero. */
 typedef struct watchfire_avoidance {
     uint64_t opaque[2];
 } watchfire_avoidance;
@@ -463,10 +476,8 @@ typedef struct watchfire_avoidance {
  *
  * Origins that are Up, but whose last probes have failed or are overdue, become
  * TRY_LAST if half of the primary servers and the rule's minimums stay in use.
- * If too many qualify, avoidance is suspended for a growing time.
- *
- * Returns 1 if a server qualifies. In that case, the function allocates memory,
- * and the pool must be evaluated again about once a second. */
+ * Returns 1 if a server qualifies. Unlike watchfire_rank, this function cannot
+ * notice that the remaining servers are overloaded. */
 int watchfire_avoid(watchfire_avoidance *state, const watchfire_table *table,
                     const watchfire_server *servers, size_t count, size_t lost,
                     uint64_t now_ns, const watchfire_rule *rule, uint8_t *usages);
@@ -497,30 +508,51 @@ typedef struct watchfire_member {
     uint8_t is_looked_up;
     uint8_t rank;           /* the result: WATCHFIRE_RANK_PREFERRED ... _UNUSED */
     uint8_t is_last_resort; /* it has that rank unless the pool uses it */
-    uint8_t opaque[7];
+    uint8_t try_state;      /* WATCHFIRE_TRIES_NORMAL ..., if the pool watches the tries */
+    uint8_t opaque[6];
 } watchfire_member;
+
+/* The time of a pool's latest removal. Initialize it to zero. */
+typedef struct watchfire_removals {
+    uint64_t opaque[2];
+} watchfire_removals;
+
+/* The servers that return although they are Down. */
+#define WATCHFIRE_RETURN_NO_DOWN 0
+#define WATCHFIRE_RETURN_DEFAULT_CHECKS 1 /* Watchfire has chosen their check */
+#define WATCHFIRE_RETURN_ALL_DOWNS 2
 
 /* The settings and the state with which a pool is ranked. */
 typedef struct watchfire_ranking {
     watchfire_rule rule;
-    const watchfire_paths *paths;   /* NULL skips the rule for a missing health path */
-    watchfire_avoidance *avoidance; /* NULL skips early avoidance */
-    uint8_t has_failed_try;         /* since awaits_failure was first set */
-    uint8_t has_own_panic_mode;     /* the proxy has one, which allows a last resort */
+    const watchfire_paths *paths; /* NULL skips the rule for a missing health path */
+    watchfire_removals *removals; /* NULL skips the return of removed servers */
+    /* Returns the outcomes of the server at index. It may be NULL, and so may its result. */
+    const struct watchfire_outcomes *(*find_outcomes)(void *context, size_t index);
+    void *context;
+    uint8_t returning_downs;    /* WATCHFIRE_RETURN_NO_DOWN ... _ALL_DOWNS */
+    uint8_t avoids;             /* apply early avoidance */
+    uint8_t ejects;             /* judge servers without a current verdict by their tries */
+    uint8_t has_failed_try;     /* since awaits_failure was first set */
+    uint8_t has_own_panic_mode; /* the proxy has one, which allows a last resort and a return */
 } watchfire_ranking;
 
 typedef struct watchfire_evaluation {
-    size_t matched; /* the number of servers that match an origin */
+    size_t matched;        /* the number of servers that match an origin */
+    size_t returned;       /* the number of removed servers that have returned */
+    uint8_t return_reason; /* WATCHFIRE_RETURN_STRAINED or _UNAVAILABLE */
     uint8_t is_in_panic;
-    uint8_t has_avoided;    /* rank the pool again about once a second */
-    uint8_t needs_statuses; /* do that too, and call watchfire_record_status */
+    uint8_t is_temporary;   /* rank the pool again about once a second */
+    uint8_t watches_tries;  /* rank it again when the try state of a server changes */
+    uint8_t needs_statuses; /* rank it once a second, and call watchfire_record_status */
     uint8_t awaits_failure; /* see watchfire_ends_stale_verdicts */
 } watchfire_evaluation;
 
 /* Sets the rank of each of a pool's count members, whose names are in servers. It
- * applies the rules above in their order: the stale policy, panic mode, the missing
- * health path, early avoidance and the last resort. Prefer it to the calls for single
- * rules. It allocates memory, and aborts the process if none is left. */
+ * applies all rules in their order: the stale policy, panic mode, the missing health path,
+ * the pool's own tries, early avoidance, the last resort and the return of removed servers.
+ * Prefer it to the calls for single rules.
+ * It allocates memory, and aborts the process if none is left. */
 watchfire_evaluation watchfire_rank(const watchfire_ranking *ranking,
                                     const watchfire_table *table,
                                     const watchfire_server *servers,
@@ -668,6 +700,25 @@ void watchfire_record_success(watchfire_outcomes *outcomes);
 int watchfire_record_tries(watchfire_outcomes *outcomes, uint32_t successes,
                            uint32_t errors, uint32_t connect_failures,
                            uint64_t now_ns);
+
+/* The results of a server's recent tries. */
+#define WATCHFIRE_TRIES_NORMAL 0
+#define WATCHFIRE_TRIES_MILDLY_STRAINED 1 /* unusually many may be late or fail */
+#define WATCHFIRE_TRIES_STRAINED 2        /* they do */
+#define WATCHFIRE_TRIES_FAILING 3         /* they keep failing */
+#define WATCHFIRE_TRIES_DUE_FOR_RETEST 4  /* they did until a few seconds ago */
+
+/* Records the time until a try's response header or its end, after its outcome, and
+ * returns the server's new try state. timeout_ms is the proxy's timeout for the try, or 0.
+ * has_failed is 0 or 1, or -1 for a try without an outcome. */
+uint8_t watchfire_record_duration(watchfire_outcomes *outcomes, uint32_t duration_ms,
+                                  uint32_t timeout_ms, int has_failed, uint64_t now_ns);
+
+uint8_t watchfire_try_state(const watchfire_outcomes *outcomes, uint64_t now_ns);
+
+/* Makes a server that is due for a retest count as failing again, until a new try
+ * succeeds. Call it when the proxy begins to use that server. */
+void watchfire_begin_retest(watchfire_outcomes *outcomes, uint64_t now_ns);
 
 /* Reports a finding of outcomes, with the results of watchfire_report. If that
  * fails, a failed try repeats the finding after 100 ms. */

@@ -101,10 +101,11 @@ pub use self::{
 #[cfg(not(loom))]
 #[doc(hidden)]
 pub use self::{
-    connection::{heartbeat::ReaderHeartbeat, link, outcome_table},
+    connection::heartbeat::{PoolReturn, ReaderHeartbeat},
+    connection::{link, outcome_table, outcomes::TimedTry},
     control::{arbiter, controller, trial},
-    routing::{answer, last_resort, missing_path, ranking},
-    routing::{avoidance::Avoidance, host_index::HostIndex},
+    routing::strain::{Removals, ReturnReason, ReturningDowns, TryState},
+    routing::{answer, avoidance, host_index::HostIndex, last_resort, missing_path, ranking},
     storage::backend::{HeapReader, HeapStorage, Storage},
     storage::verify::{Stat, Verification},
     storage::writer::{Writer, WriterOptions},
@@ -121,9 +122,23 @@ pub type WhenStale = StalePolicy;
 #[cfg(not(loom))]
 #[must_use]
 pub fn monotonic_ns() -> u64 {
-    nix::time::clock_gettime(nix::time::ClockId::CLOCK_MONOTONIC).map_or(0, |now| {
+    read_clock_ns(nix::time::ClockId::CLOCK_MONOTONIC)
+}
+
+/// Returns that time as of the kernel's last tick, which is a few milliseconds old and much cheaper to read.
+#[cfg(not(loom))]
+#[inline]
+fn coarse_monotonic_ns() -> u64 {
+    read_clock_ns(nix::time::ClockId::CLOCK_MONOTONIC_COARSE)
+}
+
+#[cfg(not(loom))]
+#[inline]
+fn read_clock_ns(clock: nix::time::ClockId) -> u64 {
+    nix::time::clock_gettime(clock).map_or(0, |now| {
         let seconds = u64::try_from(now.tv_sec()).unwrap_or(0);
         seconds * 1_000_000_000 + u64::try_from(now.tv_nsec()).unwrap_or(0)
     })
 }
+
 pub use watchfire_wire::{Cause, Finding, Severity};

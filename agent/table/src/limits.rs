@@ -94,12 +94,15 @@ pub(crate) const VERIFICATION_GAPS_MS: [u64; 4] = [10_000, 40_000, 160_000, 300_
 /// proxy's own check fails, in milliseconds. A converted check waits as long as its `rise` can take.
 pub(crate) const MAINTENANCE_GRACE_MS: u32 = 10_000;
 
-/// Time for which a pool first suspends early avoidance after too many of its origins have qualified, in
-/// seconds. It doubles with each further suspension.
-pub(crate) const AVOIDANCE_SUSPENSION_MIN_S: u32 = 5;
+/// Maximum number of pools with a returned server that one heartbeat lists. `watchfire status` and the metric
+/// omit the others.
+pub(crate) const RETURNS_PER_HEARTBEAT: usize = 200;
 
-/// Maximum time for which a pool suspends early avoidance, in seconds.
-pub(crate) const AVOIDANCE_SUSPENSION_MAX_S: u32 = 320;
+/// Time for which the heartbeats list a pool after it has last used a returned server, in nanoseconds.
+pub(crate) const RETURN_MEMORY_NS: u64 = 10_000_000_000;
+
+/// Maximum size of a reader's heartbeat, in bytes. The agent ignores the rest.
+pub const READER_HEARTBEAT_BYTES: usize = 64 << 10;
 
 /// Time in which an origin that is Down must accept a connection after a reload of HAProxy, if a backup
 /// can serve its pool. Otherwise, the origin stays Down.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use watchfire_api::{Status, TrialSummary};
+use watchfire_api::{ReturnedServers, Status, TrialSummary};
 
 use super::coverage;
 use crate::phrases::{count_with_noun, format_age};
@@ -51,6 +51,8 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
             .name
             .strip_prefix("the ")
             .map_or_else(|| integration.name.clone(), |rest| format!("The {rest}"));
+        let returned = integration.returned.iter().take(limit);
+        lines.extend(returned.map(|returned| describe_return(&name, returned)));
         if !coverage::accounts_for(status, integration) {
             let servers = count_with_noun(integration.servers, "server");
             lines.push(format!(
@@ -77,6 +79,18 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
     lines.extend(describe_rates(status).unwrap_or_default());
     lines.extend(readers);
     lines
+}
+
+fn describe_return(integration: &str, returned: &ReturnedServers) -> String {
+    let reason = match returned.reason.as_str() {
+        "unavailable" => "the remaining servers are full or have been taken out",
+        _ => "a remaining server is unusually late or failing",
+    };
+    format!(
+        "{integration} has taken {} back into the pool {}, because {reason}.",
+        count_with_noun(returned.servers, "server"),
+        returned.pool
+    )
 }
 
 fn describe_trial(trial: &TrialSummary) -> Vec<String> {

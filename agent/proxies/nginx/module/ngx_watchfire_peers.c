@@ -233,13 +233,13 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
     const watchfire_ranking ranking = {
         .rule = upstream->rule,
         .paths = &module->paths,
-        .avoidance = &upstream->avoidance,
+        .avoids = 1,
         .has_failed_try = upstream->marks->is_open != 0,
     };
     watchfire_evaluation result = watchfire_rank(&ranking, module->table, servers, members, count, now_ns);
 
     upstream->panic = result.is_in_panic;
-    upstream->has_avoided = result.has_avoided;
+    upstream->has_avoided = result.is_temporary;
     upstream->needs_statuses = result.needs_statuses;
     upstream->awaits_failure = result.awaits_failure;
     if (!result.awaits_failure) {

@@ -4,7 +4,7 @@ use std::ffi::{CStr, CString, OsStr, c_char, c_void};
 use std::os::unix::ffi::OsStrExt as _;
 use std::ptr;
 
-use watchfire_table::{LazyReader, Reader};
+use watchfire_table::{LazyReader, Reader, ReturnReason};
 
 /// Creates a handle for the table at `path`, without accessing the file.
 ///
@@ -62,6 +62,24 @@ pub unsafe extern "C" fn watchfire_lazy_heartbeat(
     // SAFETY: The caller guarantees that `lazy` is valid, and that `name` is NUL-terminated.
     let (lazy, name) = unsafe { (&*lazy, CStr::from_ptr(name)) };
     lazy.send_heartbeat(&name.to_string_lossy(), servers, matched, now_ns);
+}
+
+/// Makes the next heartbeats say that a pool has taken `servers` back.
+///
+/// # Safety
+/// `pool` must point to `pool_bytes` readable bytes.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_lazy_note_return(
+    lazy: &LazyReader,
+    pool: *const c_void,
+    pool_bytes: usize,
+    servers: usize,
+    reason: ReturnReason,
+    now_ns: u64,
+) {
+    // SAFETY: The caller guarantees that these bytes are readable.
+    let pool = unsafe { super::bytes_from_raw(pool, pool_bytes) };
+    lazy.note_return(&String::from_utf8_lossy(pool), servers, reason, now_ns);
 }
 
 /// Reports to the table's agent that the integration `name` cannot work because of `problem`.

@@ -4,7 +4,7 @@ use std::ffi::{c_int, c_void};
 
 use nix::errno::Errno;
 use watchfire_table::outcome_table::{OutcomeSlot, OutcomeTable};
-use watchfire_table::{Finding, Reporter, Severity, Tries, monotonic_ns};
+use watchfire_table::{Finding, Reporter, Severity, TimedTry, Tries, TryState, monotonic_ns};
 
 use super::bytes_from_raw;
 
@@ -39,6 +39,35 @@ pub extern "C" fn watchfire_record_tries(
 ) -> c_int {
     slot.record(Tries::new(successes, errors, connect_failures), now_ns)
         .map_or(0, encode_finding)
+}
+
+/// Records the duration of a try, and returns the server's new state. `has_failed` is negative without an outcome.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_record_duration(
+    slot: &OutcomeSlot,
+    duration_ms: u32,
+    timeout_ms: u32,
+    has_failed: c_int,
+    now_ns: u64,
+) -> TryState {
+    let ended = TimedTry {
+        duration_ms,
+        timeout_ms,
+        has_failed: (has_failed >= 0).then_some(has_failed > 0),
+    };
+    slot.record_duration(ended, now_ns)
+}
+
+/// Returns the result of a server's recent tries.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_try_state(slot: &OutcomeSlot, now_ns: u64) -> TryState {
+    slot.try_state(now_ns)
+}
+
+/// Makes a server that is due for a retest count as failing again.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_begin_retest(slot: &OutcomeSlot, now_ns: u64) {
+    slot.begin_retest(now_ns);
 }
 
 fn encode_finding(finding: Finding) -> c_int {

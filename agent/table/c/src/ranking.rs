@@ -1,13 +1,14 @@
 //! The C functions that rank a pool, and those that apply one of the ranking's rules.
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_void};
 use std::slice;
 use std::sync::atomic::AtomicU64;
 
 use watchfire_table::last_resort::{is_last_resort, needs_last_resort};
 use watchfire_table::missing_path::{PathKey, PathMemory, PathResult};
+use watchfire_table::outcome_table::OutcomeSlot;
 use watchfire_table::ranking::{Evaluation, Member, Ranking};
-use watchfire_table::{Avoidance, Reader, StalePolicy, Usage};
+use watchfire_table::{Reader, Removals, ReturningDowns, StalePolicy, TryState, Usage, avoidance};
 
 use super::{Rule, ServerNames, policy_from_c};
 
@@ -17,7 +18,12 @@ use super::{Rule, ServerNames, policy_from_c};
 pub struct RankingArguments {
     rule: Rule,
     paths: *const Paths,
-    avoidance: *mut Avoidance,
+    removals: *mut Removals,
+    find_outcomes: Option<unsafe extern "C" fn(*mut c_void, usize) -> *const OutcomeSlot>,
+    context: *mut c_void,
+    returning_downs: ReturningDowns,
+    avoids: u8,
+    ejects: u8,
     has_failed_try: u8,
     has_own_panic_mode: u8,
 }
@@ -25,7 +31,8 @@ pub struct RankingArguments {
 /// Sets the rank of each of a pool's `members`.
 ///
 /// # Safety
-/// The pointers in `arguments` must be null or valid, and no other thread may use the state of avoidance.
+/// The pointers in `arguments` must be null or valid, as must the results of its function. No other thread may
+/// use its removals.
 /// `servers` and `members` must hold `count` valid values each.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_rank(
@@ -48,7 +55,10 @@ pub unsafe extern "C" fn watchfire_rank(
         // SAFETY: The caller guarantees that the pointer is null, or that it and its slots are valid.
         paths: unsafe { arguments.paths.as_ref().map(|paths| paths.as_memory()) },
         // SAFETY: The caller guarantees that the pointer is null, or valid and not in use.
-        avoidance: unsafe { arguments.avoidance.as_mut() },
+        removals: unsafe { arguments.removals.as_mut() },
+        returning_downs: arguments.returning_downs,
+        avoids: arguments.avoids != 0,
+        ejects: arguments.ejects != 0,
         has_failed_try: arguments.has_failed_try != 0,
         has_own_panic_mode: arguments.has_own_panic_mode != 0,
     };
@@ -59,7 +69,21 @@ pub unsafe extern "C" fn watchfire_rank(
     }
     let freshness = table.map(|table| table.freshness(now_ns));
     let find = |index| table?.find_match(&server(index), now_ns);
-    ranking.rank(members, freshness, now_ns, &mut Vec::new(), find)
+    let find_try_state = |index| {
+        // SAFETY: The caller guarantees that the function accepts its context, and returns null or valid outcomes.
+        let outcomes = arguments
+            .find_outcomes
+            .and_then(|find| unsafe { find(arguments.context, index).as_ref() });
+        outcomes.map_or(TryState::Normal, |outcomes| outcomes.try_state(now_ns))
+    };
+    ranking.rank(
+        members,
+        freshness,
+        now_ns,
+        &mut Vec::new(),
+        find,
+        find_try_state,
+    )
 }
 
 /// Returns 1 if a pool with the policy `when_stale` must watch its tries, and otherwise 0.
@@ -176,10 +200,10 @@ pub unsafe extern "C" fn watchfire_record_status(
 ///
 /// # Safety
 /// The requirements of [`watchfire_route`](super::watchfire_route) apply, and `usages` must hold its
-/// results. `state` must be valid and not in use by another thread.
+/// results.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_avoid(
-    state: *mut Avoidance,
+    state: *mut c_void,
     table: *const Reader,
     servers: *const ServerNames,
     count: usize,
@@ -210,7 +234,7 @@ pub unsafe extern "C" fn watchfire_avoid(
 /// The requirements of [`watchfire_avoid`] apply, and `weights` must be null or hold `count` values.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_avoid_weighted(
-    state: *mut Avoidance,
+    _state: *mut c_void,
     table: *const Reader,
     servers: *const ServerNames,
     weights: *const u32,
@@ -225,9 +249,8 @@ pub unsafe extern "C" fn watchfire_avoid_weighted(
     }
     // SAFETY: The caller guarantees valid pointers, a table that is open or null, and `count` values
     // of `Usage`.
-    let (state, table, rule, usages) = unsafe {
+    let (table, rule, usages) = unsafe {
         (
-            &mut *state,
             table.as_ref(),
             *rule,
             slice::from_raw_parts_mut(usages.cast::<Usage>(), count),
@@ -246,11 +269,10 @@ pub unsafe extern "C" fn watchfire_avoid_weighted(
         // SAFETY: `index` is less than `count`, and the caller guarantees `count` weights.
         unsafe { *weights.add(index) }
     };
-    c_int::from(state.apply(
+    c_int::from(avoidance::apply(
         &rule.to_pool_rule(),
         lost_weight,
         usages,
-        now_ns,
         weight,
         is_avoided,
     ))

@@ -1,10 +1,12 @@
 //! The options of a client and of a pool, and their text form for C, Lua and command lines.
 
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use crate::limits::CLIENT_SERVERS;
-use crate::{PoolRule, StalePolicy};
+use crate::{PoolRule, ReturningDowns, StalePolicy};
 
 /// An option or a server that cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,7 +83,8 @@ impl ClientOptions {
     }
 }
 
-/// The options of a [`Pool`](super::Pool). The defaults are those of the nginx module after the quick start.
+/// The options of a [`Pool`](super::Pool). Except for [`return_down`](Self::return_down), the defaults are those
+/// of the nginx module after the quick start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PoolOptions {
@@ -97,6 +100,12 @@ pub struct PoolOptions {
     pub avoid: bool,
     /// The statuses, from 400 to 599, that count as failures. The default is 403, 500, 502, 503 and 504.
     pub statuses: Vec<u16>,
+    /// Whether servers that are Down return while the remaining ones are strained, as avoided ones do. The default
+    /// is `false`. Enable it unless a check selects a role, such as the primary of a database.
+    pub return_down: bool,
+    /// The time for which the proxy waits for the response header of one try. The pool does not enforce it, but
+    /// needs it to notice late tries before they time out. Without it, the pool assumes at least 2.5 s.
+    pub try_timeout: Option<Duration>,
 }
 
 impl Default for PoolOptions {
@@ -107,13 +116,16 @@ impl Default for PoolOptions {
             when_stale: StalePolicy::default(),
             avoid: true,
             statuses: vec![403, 500, 502, 503, 504],
+            return_down: false,
+            try_timeout: None,
         }
     }
 }
 
 impl PoolOptions {
     /// Applies one of `at_least=NUMBER`, `share_percent=NUMBER`, `when_stale=last_resort|static|open`,
-    /// `avoid=true|false` and `statuses=LIST`. The list is `none`, or has the form `429,500-504`.
+    /// `avoid=true|false`, `return_down=true|false`, `try_timeout_ms=NUMBER` and `statuses=LIST`. The list is
+    /// `none`, or has the form `429,500-504`.
     ///
     /// # Errors
     /// Fails for any other `setting`.
@@ -131,13 +143,19 @@ impl PoolOptions {
             ("when_stale", "open") => self.when_stale = StalePolicy::Open,
             ("when_stale", _) => return Err(invalid("last_resort, static or open")),
             ("avoid", _) => self.avoid = parse(value, setting, "true or false")?,
+            ("return_down", _) => self.return_down = parse(value, setting, "true or false")?,
+            ("try_timeout_ms", _) => {
+                let ms: NonZeroU32 =
+                    parse(value, setting, "a whole number of milliseconds above 0")?;
+                self.try_timeout = Some(Duration::from_millis(ms.get().into()));
+            }
             ("statuses", _) => {
                 let expected = "none, or statuses and ranges from 400 to 599, such as 429,500-504";
                 self.statuses = parse_statuses(value).ok_or_else(|| invalid(expected))?;
             }
             _ => {
                 return Err(invalid(
-                    "a value for at_least, share_percent, when_stale, avoid or statuses",
+                    "a value for at_least, share_percent, when_stale, avoid, return_down, try_timeout_ms or statuses",
                 ));
             }
         }
@@ -167,6 +185,9 @@ fn parse_statuses(list: &str) -> Option<Vec<u16>> {
 pub(super) struct Rules {
     pub(super) pool: PoolRule,
     pub(super) avoids: bool,
+    pub(super) returning_downs: ReturningDowns,
+    /// It is 0 if the timeout is unknown.
+    pub(super) try_timeout_ms: u32,
     /// One bit for each status from 400.
     failure_statuses: [u8; 25],
 }
@@ -188,6 +209,13 @@ impl Rules {
                 when_stale: options.when_stale,
             },
             avoids: options.avoid,
+            returning_downs: match options.return_down {
+                true => ReturningDowns::All,
+                false => ReturningDowns::None,
+            },
+            try_timeout_ms: (options.try_timeout).map_or(0, |timeout| {
+                timeout.as_millis().clamp(1, u32::MAX.into()) as u32
+            }),
             failure_statuses,
         }
     }

@@ -13,7 +13,9 @@ use super::tried::{Picked, Tried, Try};
 use crate::routing::last_resort::needs_last_resort;
 use crate::routing::missing_path::PathKey;
 use crate::routing::ranking::Evaluation;
-use crate::{Finding, Outcomes, Rank, StalePolicy, Tries, monotonic_ns};
+use crate::{
+    Finding, Outcomes, Rank, TimedTry, Tries, TryState, coarse_monotonic_ns, monotonic_ns,
+};
 
 /// A set of servers that can replace each other. Threads share it by reference, or in an [`Arc`].
 ///
@@ -40,8 +42,8 @@ pub(super) struct PoolState {
     cursor: AtomicU64,
     pub(super) rules: Rules,
     needs_statuses: AtomicBool,
-    staleness: AtomicU8,
-    _padding: [u8; 16],
+    watches_tries: AtomicBool,
+    _padding: [u8; 8],
 }
 
 // An `Arc` puts 16 bytes before the state.
@@ -50,11 +52,6 @@ const _: () = {
     let cursor = std::mem::offset_of!(PoolState, cursor);
     assert!(16 + cursor >= 56 && size_of::<PoolState>() - cursor >= 64);
 };
-
-// With `StalePolicy::LastResort`, the Down verdicts of a stale table apply until a try fails.
-const FRESH: u8 = 0;
-const AWAITS_FAILURE: u8 = 1;
-const FAILED_OPEN: u8 = 2;
 
 /// One version of a pool's list of servers.
 #[derive(Debug, Default)]
@@ -77,8 +74,8 @@ impl Pool {
             cursor: AtomicU64::new(0),
             evaluated_in: AtomicU64::new(0),
             needs_statuses: AtomicBool::new(false),
-            staleness: AtomicU8::new(FRESH),
-            _padding: [0; 16],
+            watches_tries: AtomicBool::new(false),
+            _padding: [0; 8],
         });
         Self { client, state }
     }
@@ -111,7 +108,8 @@ impl Pool {
     /// with the best [`Rank`].
     ///
     /// Returns `None` if no server is left, or after 15 tries. The proxy should then pass on the last
-    /// response that it has received, if any.
+    /// response that it has received, if any. After [`Try::NoResponse`], the pick skips the servers that are
+    /// unusually late or failing, because the repetition would deepen their overload.
     #[inline]
     pub fn pick(&self, tried: &mut Tried) -> Option<Picked> {
         self.refresh();
@@ -124,7 +122,8 @@ impl Pool {
         // A retry must not advance the rotation, or a failing server could get every first try.
         let draw =
             (self.state.cursor.load(Relaxed) ^ tried.count() as u64).wrapping_mul(GOLDEN_RATIO);
-        let index = servers.draw_untried(tried, draw >> 16)?;
+        let is_candidate = |member: &Member| self.is_candidate(member, tried);
+        let index = servers.draw(tried, is_candidate, draw >> 16)?;
         Some(self.start_try(&servers, index, tried))
     }
 
@@ -145,7 +144,7 @@ impl Pool {
             let Some(member) = servers
                 .members
                 .get(index)
-                .filter(|member| !tried.contains(member.key))
+                .filter(|member| self.is_candidate(member, tried))
             else {
                 continue;
             };
@@ -181,21 +180,28 @@ impl Pool {
         {
             self.state.mark_outdated();
         }
-        match outcome {
-            Try::Cancelled | Try::StaleConnection => return,
-            Try::Status(status) if self.state.rules.is_failure(status) => {
-                self.record_failure(key, Tries::new(0, 1, 0));
-            }
-            Try::Status(_) | Try::Succeeded => shared.outcomes().find(key).record_successes(1),
-            Try::ConnectFailed => self.record_failure(key, Tries::new(0, 0, 1)),
-            Try::Closed | Try::NoResponse => self.record_failure(key, Tries::new(0, 1, 0)),
-        }
-        let (has_failed, status) = match outcome {
-            Try::Status(status) => (false, status),
-            _ => (outcome != Try::Succeeded, 0),
+        let failure = match outcome {
+            Try::StaleConnection => return,
+            Try::Status(status) if self.state.rules.is_failure(status) => Some(Tries::new(0, 1, 0)),
+            Try::Status(_) | Try::Succeeded | Try::Cancelled => None,
+            Try::ConnectFailed => Some(Tries::new(0, 0, 1)),
+            Try::Closed | Try::NoResponse => Some(Tries::new(0, 1, 0)),
         };
-        if StalePolicy::ends_verdicts(has_failed, status) {
-            self.state.fail_open_if_stale();
+        let (outcomes, now_ns) = (shared.outcomes().find(key), coarse_monotonic_ns());
+        let has_failed = (outcome != Try::Cancelled).then_some(failure.is_some());
+        if let Some(tries) = failure {
+            self.record_failure(key, outcomes, tries, now_ns);
+        } else if has_failed.is_some() {
+            outcomes.record_successes(1);
+        }
+        let ended = TimedTry {
+            duration_ms: tried.duration_ms(now_ns),
+            timeout_ms: self.state.rules.try_timeout_ms,
+            has_failed,
+        };
+        let try_state = outcomes.record_duration(ended, now_ns);
+        if self.state.watches_tries.load(Relaxed) {
+            self.compare_try_state(key, tried.last_index(), try_state);
         }
     }
 
@@ -255,17 +261,47 @@ impl Pool {
     fn start_try(&self, servers: &Servers, index: usize, tried: &mut Tried) -> Picked {
         let member = &servers.members[index];
         self.client.shared.note_pick();
-        tried.start(member.key);
+        let now_ns = coarse_monotonic_ns();
+        tried.start(member.key, index, now_ns);
+        if member.try_state() == TryState::DueForRetest {
+            self.client
+                .shared
+                .outcomes()
+                .find(member.key)
+                .begin_retest(now_ns);
+            self.state.mark_outdated();
+        }
         Picked {
             address: member.server.address,
             index,
         }
     }
 
+    /// Returns whether the request may try `member` next, if its rank allows that.
+    fn is_candidate(&self, member: &Member, tried: &Tried) -> bool {
+        let is_strained = || {
+            let outcomes = self.client.shared.outcomes().find(member.key);
+            outcomes.try_state(coarse_monotonic_ns()).is_unusual()
+        };
+        !(tried.contains(member.key) || tried.has_timed_out() && is_strained())
+    }
+
+    /// Marks the pool as outdated if its last evaluation had another `try_state` for the server `key`.
+    fn compare_try_state(&self, key: u64, likely_index: usize, try_state: TryState) {
+        let servers = self.state.servers.load();
+        let mut members = servers
+            .members
+            .get(likely_index)
+            .into_iter()
+            .chain(&servers.members);
+        let member = members.find(|member| member.key == key);
+        if member.is_some_and(|member| member.try_state() != try_state) {
+            self.state.mark_outdated();
+        }
+    }
+
     #[cold]
-    fn record_failure(&self, key: u64, tries: Tries) {
-        let now_ns = monotonic_ns();
-        let outcomes = self.client.shared.outcomes().find(key);
+    fn record_failure(&self, key: u64, outcomes: &Outcomes, tries: Tries, now_ns: u64) {
         if let Some(finding) = outcomes.record(tries, now_ns) {
             self.send_report(key, outcomes, finding, now_ns);
         }
@@ -298,26 +334,13 @@ impl PoolState {
         self.evaluated_in.store(0, Relaxed);
     }
 
-    /// Records that an evaluation begins in `epoch`. Returns whether a try has failed in the stale table.
-    pub(super) fn begin_evaluation(&self, epoch: u64) -> bool {
+    pub(super) fn begin_evaluation(&self, epoch: u64) {
         self.evaluated_in.store(epoch, Relaxed);
-        self.staleness.load(Relaxed) == FAILED_OPEN
     }
 
     pub(super) fn end_evaluation(&self, result: &Evaluation) {
         self.needs_statuses.store(result.needs_statuses, Relaxed);
-        if result.awaits_failure {
-            self.staleness.fetch_max(AWAITS_FAILURE, Relaxed);
-        } else {
-            self.staleness.store(FRESH, Relaxed);
-        }
-    }
-
-    fn fail_open_if_stale(&self) {
-        if self.staleness.load(Relaxed) == AWAITS_FAILURE {
-            self.staleness.store(FAILED_OPEN, Relaxed);
-            self.mark_outdated();
-        }
+        self.watches_tries.store(result.watches_tries, Relaxed);
     }
 }
 
@@ -356,12 +379,17 @@ impl Servers {
         (self.members.get(index)?.rank() < Rank::LastResort).then_some(index)
     }
 
-    /// Returns an untried server with the best rank. `draw` selects it in proportion to the weights.
+    /// Returns a candidate with the best rank. `draw` selects it in proportion to the weights.
     #[inline(never)]
-    fn draw_untried(&self, tried: &Tried, draw: u64) -> Option<usize> {
+    fn draw(
+        &self,
+        tried: &Tried,
+        is_candidate: impl Fn(&Member) -> bool,
+        draw: u64,
+    ) -> Option<usize> {
         let untried = || {
             let members = self.members.iter().enumerate();
-            members.filter(|(_, member)| !tried.contains(member.key))
+            members.filter(|(_, member)| is_candidate(member))
         };
         let (rank, first) = untried()
             .map(|(index, member)| (member.rank(), index))

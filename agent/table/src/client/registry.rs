@@ -11,8 +11,8 @@ use super::pool::{PoolState, Servers};
 use super::server::AddressText;
 use crate::limits::POOLS_PER_TICK;
 use crate::routing::missing_path::PathKey;
-use crate::routing::ranking::{self, Ranking};
-use crate::{Avoidance, Changes, Rank, Reader, Tracker, Usage};
+use crate::routing::ranking::{self, Evaluation, Ranking};
+use crate::{Changes, Rank, Reader, Removals, Tracker, Usage};
 
 #[derive(Debug, Default)]
 pub(super) struct Registry {
@@ -36,7 +36,7 @@ pub(super) struct Registry {
 #[derive(Debug)]
 struct PoolEntry {
     pool: Arc<PoolState>,
-    avoidance: Avoidance,
+    removals: Removals,
     servers: u32,
     matched: u32,
     is_pending: bool,
@@ -54,7 +54,7 @@ impl Registry {
         let pool = Arc::new(create(id));
         self.entries[id] = Some(PoolEntry {
             pool: Arc::clone(&pool),
-            avoidance: Avoidance::default(),
+            removals: Removals::default(),
             servers: 0,
             matched: 0,
             is_pending: false,
@@ -116,17 +116,19 @@ impl Registry {
         id: usize,
         servers: &Servers,
         now_ns: u64,
-    ) {
-        let Some(entry) = &mut self.entries[id] else {
-            return;
-        };
+    ) -> Option<Evaluation> {
+        let entry = self.entries[id].as_mut()?;
         let pool = &*entry.pool;
+        pool.begin_evaluation(client.epoch.load(Relaxed));
         let table = client.table.opened();
         let ranking = Ranking {
             rule: pool.rules.pool,
             paths: Some(client.shared.paths()),
-            avoidance: pool.rules.avoids.then_some(&mut entry.avoidance),
-            has_failed_try: pool.begin_evaluation(client.epoch.load(Relaxed)),
+            removals: Some(&mut entry.removals),
+            returning_downs: pool.rules.returning_downs,
+            avoids: pool.rules.avoids,
+            ejects: true,
+            has_failed_try: false,
             has_own_panic_mode: false,
         };
         self.ranked.clear();
@@ -136,13 +138,24 @@ impl Registry {
         }));
         let freshness = table.map(|table| table.freshness(now_ns));
         let find = |index: usize| servers.members[index].find_origin(&pool.name, table, now_ns);
-        let result = ranking.rank(&mut self.ranked, freshness, now_ns, &mut self.usages, find);
+        let outcomes = client.shared.outcomes();
+        let find_try_state =
+            |index: usize| outcomes.find(servers.members[index].key).try_state(now_ns);
+        let result = ranking.rank(
+            &mut self.ranked,
+            freshness,
+            now_ns,
+            &mut self.usages,
+            find,
+            find_try_state,
+        );
         pool.end_evaluation(&result);
         for (member, ranked) in servers.members.iter().zip(&self.ranked) {
-            member.set_rank(match ranked.weight {
+            let rank = match ranked.weight {
                 0 => Rank::Unused,
                 _ => ranked.rank,
-            });
+            };
+            member.set_results(rank, ranked.try_state);
         }
         servers.update_schedule();
 
@@ -150,9 +163,10 @@ impl Registry {
         self.matched = self.matched + result.matched - entry.matched as usize;
         entry.servers = servers.members.len() as u32;
         entry.matched = result.matched as u32;
-        if result.has_avoided || result.needs_statuses {
+        if result.is_temporary || result.needs_statuses {
             entry.schedule(&mut self.pending);
         }
+        Some(result)
     }
 
     /// Evaluates the pools whose ranks depend on the time, and outdated ones that have had no request, so
@@ -164,7 +178,14 @@ impl Registry {
             if let Some(entry) = &mut self.entries[id] {
                 entry.is_pending = false;
             }
-            self.evaluate_current(client, id, now_ns);
+            if let Some(result) = self.evaluate_current(client, id, now_ns)
+                && let Some(entry) = &self.entries[id]
+            {
+                let (servers, reason) = (result.returned, result.return_reason);
+                client
+                    .table
+                    .note_return(&entry.pool.name, servers, reason, now_ns);
+            }
         }
         let remaining = self.unvisited.saturating_sub(POOLS_PER_TICK - count);
         for id in remaining..std::mem::replace(&mut self.unvisited, remaining) {
@@ -172,11 +193,14 @@ impl Registry {
         }
     }
 
-    pub(super) fn evaluate_current(&mut self, client: &ClientState, id: usize, now_ns: u64) {
-        if let Some(entry) = &self.entries[id] {
-            let servers = entry.pool.servers.load();
-            self.evaluate(client, id, &servers, now_ns);
-        }
+    pub(super) fn evaluate_current(
+        &mut self,
+        client: &ClientState,
+        id: usize,
+        now_ns: u64,
+    ) -> Option<Evaluation> {
+        let servers = self.entries[id].as_ref()?.pool.servers.load();
+        self.evaluate(client, id, &servers, now_ns)
     }
 
     /// Returns the origin name that one server looks for, if the pools have servers and none matches.

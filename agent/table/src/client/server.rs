@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use super::options::{InvalidSetting, parse};
 use crate::storage::layout::hash_name;
-use crate::{Lookup, Rank, Reader, Server, ServerMatch};
+use crate::{Lookup, Rank, Reader, Server, ServerMatch, TryState};
 
 /// One server of a [`Pool`](super::Pool). Its address identifies it.
 ///
@@ -111,6 +111,7 @@ pub(super) struct Member {
     /// Identifies the pool's name and the address in every process. It is never zero.
     pub(super) key: u64,
     rank: AtomicU8,
+    try_state: AtomicU8,
     /// The sum of the weights up to this server, among those with the pool's best rank.
     pub(super) weight_so_far: AtomicU64,
 }
@@ -123,6 +124,7 @@ impl Member {
             server,
             key: key.max(1),
             rank: AtomicU8::new(Rank::Unused as u8),
+            try_state: AtomicU8::new(TryState::Normal as u8),
             weight_so_far: AtomicU64::new(0),
         }
     }
@@ -132,8 +134,14 @@ impl Member {
         Rank::ALL[usize::from(self.rank.load(Relaxed))]
     }
 
-    pub(super) fn set_rank(&self, rank: Rank) {
+    #[inline]
+    pub(super) fn try_state(&self) -> TryState {
+        TryState::ALL[usize::from(self.try_state.load(Relaxed))]
+    }
+
+    pub(super) fn set_results(&self, rank: Rank, try_state: TryState) {
         self.rank.store(rank as u8, Relaxed);
+        self.try_state.store(try_state as u8, Relaxed);
     }
 
     /// Returns the names by which the server matches an origin. `address` is the text of its address.

@@ -43,14 +43,19 @@ pub struct Picked {
 #[repr(C)]
 pub struct Tried {
     keys: [u64; TRIES_PER_REQUEST],
-    count: u32,
-    /// The state of the last try. It is an integer because C supplies the memory.
-    state: u32,
+    /// The start of the last try, on a clock that wraps.
+    began_ms: u32,
+    /// The lowest bits of its server's index, which usually save a search.
+    index: u16,
+    count: u8,
+    /// Its state. It is an integer because C supplies the memory.
+    state: u8,
 }
 
-const RUNNING: u32 = 1;
-const UNANSWERED: u32 = 2;
-const ENDED: u32 = 3;
+const RUNNING: u8 = 1;
+const UNANSWERED: u8 = 2;
+const TIMED_OUT: u8 = 3;
+const ENDED: u8 = 4;
 
 impl Tried {
     /// Returns the number of tries that the request has started.
@@ -81,9 +86,27 @@ impl Tried {
         self.state == UNANSWERED
     }
 
+    /// Returns whether the last response has timed out.
+    pub(super) const fn has_timed_out(&self) -> bool {
+        self.state == TIMED_OUT
+    }
+
+    /// Returns the index at which the server of the last try probably is.
+    pub(super) const fn last_index(&self) -> usize {
+        self.index as usize
+    }
+
+    /// Returns the time since the last try began.
     #[inline]
-    pub(super) const fn start(&mut self, key: u64) {
+    pub(super) const fn duration_ms(&self, now_ns: u64) -> u32 {
+        ((now_ns / 1_000_000) as u32).wrapping_sub(self.began_ms)
+    }
+
+    #[inline]
+    pub(super) const fn start(&mut self, key: u64, index: usize, now_ns: u64) {
         self.keys[self.count()] = key;
+        self.began_ms = (now_ns / 1_000_000) as u32;
+        self.index = index as u16;
         self.count += 1;
         self.state = RUNNING;
     }
@@ -95,9 +118,10 @@ impl Tried {
             return None;
         }
         let key = *self.keys.get(self.count().checked_sub(1)?)?;
-        self.count -= u32::from(outcome == Try::StaleConnection);
+        self.count -= u8::from(outcome == Try::StaleConnection);
         self.state = match outcome {
             Try::ConnectFailed | Try::Closed => UNANSWERED,
+            Try::NoResponse => TIMED_OUT,
             _ => ENDED,
         };
         Some(key)

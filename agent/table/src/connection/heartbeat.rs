@@ -1,11 +1,39 @@
 //! The datagram with which an integration reports its state to the agent, for `watchfire doctor`.
 //!
 //! Its lines are `reader`, the integration's name, the number of servers, the number of matched
-//! servers, and the problem, which may be empty. Agents ignore datagrams of an unknown kind.
+//! servers, and the problem, which may be empty. Each further line describes a pool that has taken servers
+//! back: the reason, their number and the pool's name. Agents ignore datagrams of an unknown kind.
 
+use std::fmt::Write as _;
 use std::os::unix::net::UnixDatagram;
 
+use crate::ReturnReason;
+use crate::limits::{RETURN_MEMORY_NS, RETURNS_PER_HEARTBEAT};
 use crate::routing::lazy::LazyReader;
+
+/// A pool that has recently used servers which it would otherwise remove.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolReturn {
+    /// The pool's name.
+    pub pool: String,
+    /// The number of those servers.
+    pub servers: usize,
+    /// The reason why they have returned.
+    pub reason: ReturnReason,
+}
+
+impl PoolReturn {
+    fn parse(line: &str) -> Option<Self> {
+        let (name, rest) = line.split_once(' ')?;
+        let (servers, pool) = rest.split_once(' ')?;
+        let mut reasons = ReturnReason::ALL.into_iter();
+        Some(Self {
+            pool: pool.to_owned(),
+            servers: servers.parse().ok()?,
+            reason: reasons.find(|reason| reason.as_str() == name)?,
+        })
+    }
+}
 
 /// The state of an integration that reads the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +46,8 @@ pub struct ReaderHeartbeat {
     pub matched: usize,
     /// The reason why the integration does not work, such as a stale table, if there is one.
     pub problem: Option<String>,
+    /// The pools that have recently taken servers back.
+    pub returns: Vec<PoolReturn>,
 }
 
 impl ReaderHeartbeat {
@@ -31,6 +61,10 @@ impl ReaderHeartbeat {
             servers: lines.next()?.parse().ok()?,
             matched: lines.next()?.parse().ok()?,
             problem: Some(lines.next()?.to_owned()).filter(|it| !it.is_empty()),
+            returns: lines
+                .take(RETURNS_PER_HEARTBEAT)
+                .filter_map(PoolReturn::parse)
+                .collect(),
         })
     }
 }
@@ -44,6 +78,20 @@ impl LazyReader {
     pub fn send_heartbeat(&self, name: &str, servers: usize, matched: usize, now_ns: u64) {
         let problem = self.find_problem(now_ns).unwrap_or_default();
         self.send_state(name, servers, matched, &problem);
+    }
+
+    /// Makes the next heartbeats say that `pool` has taken `servers` back, unless that number is 0. Call it
+    /// about once a second while that lasts.
+    #[doc(hidden)]
+    pub fn note_return(&self, pool: &str, servers: usize, reason: ReturnReason, now_ns: u64) {
+        if servers == 0 {
+            return;
+        }
+        let pool = format!("{:.64}", pool.replace(char::is_control, " "));
+        let mut returns = self.lock_returns();
+        if returns.len() < RETURNS_PER_HEARTBEAT || returns.contains_key(&pool) {
+            returns.insert(pool, (servers, reason, now_ns + RETURN_MEMORY_NS));
+        }
     }
 
     /// Returns the reason why the table has no verdicts, or only old ones.
@@ -63,7 +111,17 @@ impl LazyReader {
 
     pub(crate) fn send_state(&self, name: &str, servers: usize, matched: usize, problem: &str) {
         let name = name.replace('\n', " ");
-        let datagram = format!("reader\n{name:.256}\n{servers}\n{matched}\n{problem}");
+        let problem = problem.lines().next().unwrap_or_default();
+        let mut datagram = format!("reader\n{name:.256}\n{servers}\n{matched}\n{problem}");
+        let now_ns = crate::monotonic_ns();
+        self.lock_returns()
+            .retain(|pool, (servers, reason, until_ns)| {
+                let is_recent = now_ns < *until_ns;
+                if is_recent {
+                    let _ = write!(datagram, "\n{} {servers} {pool}", reason.as_str());
+                }
+                is_recent
+            });
         let mut path = self.path().as_os_str().to_owned();
         path.push(".sync");
         let _ = UnixDatagram::unbound().and_then(|socket| {

@@ -14,7 +14,6 @@ const SEARCHED_SLOTS: usize = 16;
 pub struct OutcomeSlot {
     key: AtomicU64,
     outcomes: Outcomes,
-    reserved: [AtomicU64; 2],
 }
 
 const _: () = assert!(size_of::<OutcomeSlot>() == 128);

@@ -8,6 +8,11 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use watchfire_wire::{Finding, Severity};
 
+use self::strain::Strain;
+pub use self::strain::TimedTry;
+use crate::TryState;
+
+mod strain;
 #[cfg(test)]
 mod tests;
 
@@ -24,8 +29,14 @@ const PRIOR_SUCCESSES: f32 = 10.0;
 const FAILING_SHARE: f32 = 0.4;
 
 /// The times without a success from which a failing server has the two highest severities.
-const SUSTAINED_MS: u64 = 1_000;
-const OUTAGE_MS: u64 = 4_000;
+const SUSTAINED_MS: u32 = 1_000;
+const OUTAGE_MS: u32 = 4_000;
+
+/// The time after its last failure at which a failing server is due for a retest.
+const RETEST_AFTER_MS: u32 = 5_000;
+
+/// The largest difference between the clock readings of two workers that race.
+const SKEW_MS: u32 = 1_000;
 
 /// The time after a report in which only a more severe finding of that kind is reported.
 const REPORT_GAP_MS: u64 = 1_000;
@@ -83,6 +94,9 @@ impl Tries {
 #[repr(C)]
 pub struct Outcomes {
     successes: AtomicU64,
+    strain: Strain,
+    /// The time of a failing server's last failure or retest, or 0 if a later try has succeeded.
+    failing_at_ms: AtomicU32,
     /// The detectors of error responses and of failed connections.
     detectors: [Detector; 2],
 }
@@ -112,12 +126,13 @@ impl Outcomes {
                 .into_iter()
                 .filter(|(failures, _)| *failures > 0)
                 .map(|(failures, kind)| {
-                    kind.with_severity(self.detector_of(kind).assess(
-                        failures,
-                        tries.successes,
-                        earlier,
-                        now_ms,
-                    ))
+                    let detector = self.detector_of(kind);
+                    let severity =
+                        detector.assess(failures, tries.successes, earlier, now_ms as u32);
+                    if severity >= Severity::Failing || self.failing_at_ms.load(Relaxed) != 0 {
+                        self.failing_at_ms.store((now_ms as u32).max(1), Relaxed);
+                    }
+                    kind.with_severity(severity)
                 });
         let finding = findings
             .filter(|finding| {
@@ -133,6 +148,45 @@ impl Outcomes {
             .then_some(finding)
     }
 
+    /// Records the duration of a try whose outcome has already been recorded, and returns the new state.
+    #[doc(hidden)]
+    #[inline]
+    pub fn record_duration(&self, ended: TimedTry, now_ns: u64) -> TryState {
+        let now_ms = (now_ns / 1_000_000) as u32;
+        self.strain.record(ended, now_ms);
+        // A try that began before the last failure is no evidence of a recovery.
+        let failing_at_ms = self.failing_at_ms.load(Relaxed);
+        if failing_at_ms != 0
+            && ended.has_failed == Some(false)
+            && elapsed_ms(failing_at_ms, now_ms) >= ended.duration_ms
+        {
+            self.failing_at_ms.store(0, Relaxed);
+        }
+        self.try_state(now_ns)
+    }
+
+    /// Returns the result of the recent tries.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn try_state(&self, now_ns: u64) -> TryState {
+        let now_ms = (now_ns / 1_000_000) as u32;
+        match self.failing_at_ms.load(Relaxed) {
+            0 => self.strain.state(now_ms),
+            at_ms if elapsed_ms(at_ms, now_ms) < RETEST_AFTER_MS => TryState::Failing,
+            _ => TryState::DueForRetest,
+        }
+    }
+
+    /// Makes a server that is due for a retest count as failing again, until a new try succeeds.
+    #[doc(hidden)]
+    pub fn begin_retest(&self, now_ns: u64) {
+        if self.try_state(now_ns) == TryState::DueForRetest {
+            let now_ms = (now_ns / 1_000_000) as u32;
+            self.failing_at_ms.store(now_ms.max(1), Relaxed);
+        }
+    }
+
     /// Allows an early repetition of `finding`, whose report could not be sent.
     pub fn record_unsent(&self, finding: Finding, now_ns: u64) {
         let muted = pack_muted(now_ns / 1_000_000 + RETRY_GAP_MS, finding.severity);
@@ -142,6 +196,8 @@ impl Outcomes {
     /// Forgets all tries, so that the value can describe another server.
     pub fn clear(&self) {
         self.successes.store(0, Relaxed);
+        self.strain.clear();
+        self.failing_at_ms.store(0, Relaxed);
         for detector in &self.detectors {
             let Detector {
                 seen_successes,
@@ -151,10 +207,11 @@ impl Outcomes {
                 evidence,
                 usual,
             } = detector;
-            for word in [seen_successes, muted, run_began_ms] {
+            for word in [seen_successes, muted] {
                 word.store(0, Relaxed);
             }
             for word in [
+                run_began_ms,
                 run_length,
                 &evidence.0,
                 &usual.runs.0,
@@ -180,7 +237,7 @@ struct Detector {
     /// The time until which findings are not reported, and the highest such severity.
     muted: AtomicU64,
     /// The time of the first failure since the last success, and the number of those failures.
-    run_began_ms: AtomicU64,
+    run_began_ms: AtomicU32,
     run_length: AtomicU32,
     /// The cumulative sum (CUSUM) of the evidence for [`FAILING_SHARE`], in bits.
     evidence: AtomicF32,
@@ -189,16 +246,16 @@ struct Detector {
 
 impl Detector {
     /// Records `failures` among `successes`, which follow the server's `earlier` successes.
-    fn assess(&self, failures: u32, successes: u32, earlier: u64, now_ms: u64) -> Severity {
+    fn assess(&self, failures: u32, successes: u32, earlier: u64, now_ms: u32) -> Severity {
         let seen = self
             .seen_successes
             .fetch_max(earlier.saturating_add(successes.into()), Relaxed);
         let preceding = earlier.saturating_sub(seen) as f32;
-        let success_bits = log2(1.0 - FAILING_SHARE);
-        let remaining = |evidence: f32| (evidence + preceding * success_bits).max(0.0);
+        let remaining = |evidence: f32| (evidence + preceding * success_bits()).max(0.0);
         let evidence_at = |share: f32, before: f32| {
-            let failure_bits = log2((share + FAILING_SHARE * (1.0 - share)) / share);
-            remaining(before) + failures as f32 * failure_bits + successes as f32 * success_bits
+            remaining(before)
+                + failures as f32 * failure_bits(share)
+                + successes as f32 * success_bits()
         };
 
         if earlier > seen || successes > 0 || self.run_began_ms.load(Relaxed) == 0 {
@@ -212,7 +269,7 @@ impl Detector {
                 seconds: if began_ms == 0 {
                     0.0
                 } else {
-                    now_ms.saturating_sub(began_ms) as f32 / 1e3
+                    elapsed_ms(began_ms, now_ms) as f32 / 1e3
                 },
             };
             let usual = self.usual.load();
@@ -238,7 +295,7 @@ impl Detector {
             .fetch_add(in_a_row, Relaxed)
             .saturating_add(in_a_row);
         let is_long_run = run_length as f32 * -log2(usual.share()) >= threshold;
-        match now_ms.saturating_sub(self.run_began_ms.load(Relaxed)) {
+        match elapsed_ms(self.run_began_ms.load(Relaxed), now_ms) {
             OUTAGE_MS.. if is_long_run => Severity::Outage,
             SUSTAINED_MS.. if is_long_run => Severity::Sustained,
             _ if is_long_run || evidence >= threshold => Severity::Failing,
@@ -259,6 +316,23 @@ impl Detector {
         };
         self.muted.try_update(Relaxed, Relaxed, claim).is_ok()
     }
+}
+
+/// Returns the evidence that one failure gives against the usual `share` of failures.
+fn failure_bits(share: f32) -> f32 {
+    log2((share + FAILING_SHARE * (1.0 - share)) / share)
+}
+
+#[inline]
+fn success_bits() -> f32 {
+    log2(1.0 - FAILING_SHARE)
+}
+
+/// Returns the time between two readings of a clock that wraps after 49 days.
+#[inline]
+const fn elapsed_ms(earlier_ms: u32, now_ms: u32) -> u32 {
+    let with_skew = now_ms.wrapping_sub(earlier_ms).wrapping_add(SKEW_MS);
+    with_skew.saturating_sub(SKEW_MS)
 }
 
 const fn pack_muted(until_ms: u64, severity: Severity) -> u64 {
@@ -338,8 +412,14 @@ impl Usual {
 struct AtomicF32(AtomicU32);
 
 impl AtomicF32 {
+    #[inline]
     fn load(&self) -> f32 {
         f32::from_bits(self.0.load(Relaxed))
+    }
+
+    #[inline]
+    fn store(&self, value: f32) {
+        self.0.store(value.to_bits(), Relaxed);
     }
 
     /// Applies `change`, and returns the new value.
@@ -352,6 +432,7 @@ impl AtomicF32 {
 
 /// Returns the binary logarithm of a positive `value` to within 0.01. `f32::log2` would require every
 /// program with the static library to link libm.
+#[inline]
 fn log2(value: f32) -> f32 {
     let bits = value.to_bits();
     let fraction = (bits & 0x7f_ffff) as f32 / 0x80_0000 as f32;

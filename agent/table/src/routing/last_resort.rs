@@ -1,4 +1,4 @@
-//! Decides when a request tries a server that is Down because it refuses connections.
+//! Decides when a request tries a server that is Down because it refuses or closes connections.
 //!
 //! In a rolling restart, such a server listens again before its verdict changes, while the next one
 //! stops. It counts as no try of a request, because a proxy that expects another try discards the
@@ -13,9 +13,17 @@ use crate::{Flags, ServerMatch, TableVerdict};
 /// A pool without panic mode has none, because it may select a role, and a restarted server can have another.
 #[must_use]
 pub fn is_last_resort(found: &ServerMatch, has_panic_mode: bool) -> bool {
+    // A port forwarder accepts a connection, and then closes it while its server is not listening.
+    const REASONS: [Reason; 5] = [
+        Reason::ConnectRefused,
+        Reason::ConnectReset,
+        Reason::SendReset,
+        Reason::ReceiveReset,
+        Reason::ClosedEarly,
+    ];
     let refuses = found.lookup.entry().is_some_and(|entry| {
         entry.verdict == TableVerdict::Down
-            && entry.reason == Reason::ConnectRefused.cause()
+            && REASONS.iter().any(|reason| entry.reason == reason.cause())
             && !entry.flags.contains(Flags::FORCED)
     });
     has_panic_mode

@@ -1,5 +1,6 @@
 //! A reader for a proxy that can start before its agent.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,9 +9,13 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use crate::limits::OPEN_RETRY_NS;
 use crate::routing::reader::Reader;
 use crate::routing::rule::{self, StalePolicy, Usage};
+use crate::routing::strain::ReturnReason;
 use crate::storage::error::TableError;
 
 type Observer = Box<dyn Fn(Option<&TableError>) + Send + Sync>;
+
+/// The number of each pool's returned servers, the reason, and the time until which heartbeats list the pool.
+type Returns = BTreeMap<String, (usize, ReturnReason, u64)>;
 
 /// Opens a table at its first use, and retries while the table is missing or unreadable. Share it
 /// between threads by reference.
@@ -21,6 +26,7 @@ pub struct LazyReader {
     /// The error of the last attempt. The thread that makes an attempt holds this lock.
     error: Mutex<Option<TableError>>,
     observer: Option<Observer>,
+    returns: Mutex<Returns>,
 }
 
 impl LazyReader {
@@ -33,6 +39,7 @@ impl LazyReader {
             next_attempt_ns: AtomicU64::new(0),
             error: Mutex::new(None),
             observer: None,
+            returns: Mutex::default(),
         }
     }
 
@@ -102,6 +109,10 @@ impl LazyReader {
             *last_error = error;
         }
         self.opened()
+    }
+
+    pub(crate) fn lock_returns(&self) -> MutexGuard<'_, Returns> {
+        self.returns.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_error(&self) -> MutexGuard<'_, Option<TableError>> {

@@ -1,13 +1,15 @@
 //! Ranks the servers of one pool, for the client and for the modules of nginx, Envoy and Varnish.
 //!
 //! [`Ranking::rank`] applies the rules in their order: the stale policy, panic mode, the missing health path,
-//! avoidance and the last resort.
+//! the pool's own tries, avoidance, the last resort and the return of removed servers.
 
-use super::avoidance::Avoidance;
+use super::avoidance;
 use super::last_resort::is_last_resort;
 use super::missing_path::{PathKey, PathMemory, PathResult};
 use super::rule::{self, OriginClass, PoolRule, StalePolicy, Usage};
 use super::server::ServerMatch;
+use super::strain::{Removals, ReturnReason, ReturningDowns, TryState, is_unavailable};
+use crate::storage::entry::{Flags, TableVerdict};
 use crate::storage::view::Freshness;
 
 /// A pool's preference for a server, best first. A try goes to an untried server with the best rank.
@@ -19,14 +21,15 @@ use crate::storage::view::Freshness;
 pub enum Rank {
     /// A primary server that is healthy, or that the pool cannot spare.
     Preferred,
-    /// A primary server that is avoided or degraded, or Down in a stale table.
+    /// A primary server that is avoided or degraded, that is Down in a stale table, or that keeps failing
+    /// without a current verdict.
     TryLast,
     /// A backup that would otherwise be preferred.
     Backup,
     /// A backup that would otherwise be tried last.
     BackupTryLast,
-    /// A server that is Down because it refuses connections, and that may have restarted since. It is
-    /// tried only after all better ones, and only if the last try got no response.
+    /// A server that is Down because it refuses or closes connections, and that may have restarted
+    /// since. It is tried only after all better ones, and only if the last try got no response.
     LastResort,
     /// A server that is Down, drained or disabled.
     #[default]
@@ -61,6 +64,44 @@ pub enum MemberState {
     OutOfService,
 }
 
+/// The part of a server's entry that decides how its pool treats the tries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+enum Standing {
+    /// The server has no current verdict, so its tries decide.
+    #[default]
+    Unverified,
+    /// It is Down in a stale table, and returns once the usable servers have failed.
+    StaleDown,
+    /// It is Down, but returns while the others are strained.
+    ReturningDown,
+    /// It has another current verdict, or an override.
+    Settled,
+}
+
+impl Standing {
+    fn of(found: Option<&ServerMatch>, returning_downs: ReturningDowns) -> Self {
+        let Some((found, entry)) = found.and_then(|found| Some((found, found.lookup.entry()?)))
+        else {
+            return Self::Unverified;
+        };
+        let is_fresh = found.lookup.freshness().fresh;
+        let may_return = match returning_downs {
+            ReturningDowns::None => false,
+            ReturningDowns::WithDefaultCheck => found.fails_default_check,
+            ReturningDowns::All => true,
+        };
+        match entry.verdict {
+            _ if entry.flags.contains(Flags::FORCED) => Self::Settled,
+            TableVerdict::Down if !is_fresh => Self::StaleDown,
+            TableVerdict::Down if may_return && is_unavailable(&entry) => Self::ReturningDown,
+            TableVerdict::Up if !is_fresh || found.is_unverified => Self::Unverified,
+            TableVerdict::Unknown => Self::Unverified,
+            _ => Self::Settled,
+        }
+    }
+}
+
 /// One server of a pool. It has the layout of `watchfire_member`, and all zeros are a valid value.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
@@ -79,6 +120,11 @@ pub struct Member {
     pub rank: Rank,
     /// Whether the server has the rank [`Rank::LastResort`] unless the pool uses it.
     pub is_last_resort: bool,
+    /// The result of its recent tries, if the pool [watches them](Evaluation::watches_tries).
+    pub try_state: TryState,
+    /// Whether the pool has removed it because of those tries.
+    is_ejected: bool,
+    standing: Standing,
     is_matched: bool,
     is_avoided: bool,
     class: OriginClass,
@@ -104,12 +150,14 @@ impl Member {
         &mut self,
         found: Option<&ServerMatch>,
         policy: StalePolicy,
-        has_panic_mode: bool,
+        ranking: &Ranking<'_>,
     ) {
         self.is_looked_up = true;
         self.is_matched = found.is_some();
         self.is_avoided = found.is_some_and(|found| found.is_avoided);
-        self.is_last_resort = found.is_some_and(|found| is_last_resort(found, has_panic_mode));
+        self.is_last_resort =
+            found.is_some_and(|found| is_last_resort(found, ranking.has_panic_mode()));
+        self.standing = Standing::of(found, ranking.returning_downs);
         self.class = OriginClass::from_lookup(found.map(|found| &found.lookup), policy);
         self.path = PathResult::of(found);
     }
@@ -125,6 +173,26 @@ impl Member {
             MemberState::InService if self.is_backup == is_backup => self.weight,
             _ => 0,
         }
+    }
+
+    /// Returns whether the proxy can send requests to the server, unless the pool removes it.
+    fn is_in_service(&self) -> bool {
+        self.state == MemberState::InService && self.weight > 0
+    }
+
+    /// Returns whether the pool has removed the server, and takes it back if the others need that.
+    fn may_return(&self, has_panic_mode: bool) -> bool {
+        let is_removed = match self.rank {
+            Rank::Preferred | Rank::Backup => false,
+            _ if self.is_ejected => true,
+            Rank::TryLast | Rank::BackupTryLast => {
+                has_panic_mode && self.standing != Standing::StaleDown
+            }
+            Rank::LastResort | Rank::Unused => {
+                has_panic_mode && self.standing == Standing::ReturningDown
+            }
+        };
+        is_removed && self.is_in_service()
     }
 
     /// Sets the rank from the `usage` that the pool's rules have given the server.
@@ -152,8 +220,14 @@ pub struct Ranking<'a> {
     pub rule: PoolRule,
     /// The memory for the missing health path, or `None` to skip that rule.
     pub paths: Option<PathMemory<'a>>,
-    /// The state of early avoidance, or `None` to skip that rule.
-    pub avoidance: Option<&'a mut Avoidance>,
+    /// The state of the return of removed servers, or `None` to skip that rule.
+    pub removals: Option<&'a mut Removals>,
+    /// The servers that this rule returns although they are Down.
+    pub returning_downs: ReturningDowns,
+    /// Whether the pool applies early avoidance.
+    pub avoids: bool,
+    /// Whether the pool judges servers without a current verdict by their tries, because the proxy does not.
+    pub ejects: bool,
     /// Whether a try has failed since the pool began to [await a failure](Evaluation::awaits_failure).
     pub has_failed_try: bool,
     /// Whether the proxy has a panic mode of its own, which allows a last resort like that of `rule`.
@@ -166,10 +240,16 @@ pub struct Ranking<'a> {
 pub struct Evaluation {
     /// The number of servers that match an origin.
     pub matched: usize,
+    /// The number of removed servers that have returned.
+    pub returned: usize,
+    /// The reason for that.
+    pub return_reason: ReturnReason,
     /// Whether the pool is in panic mode.
     pub is_in_panic: bool,
     /// Whether the ranks depend on the time, so that the ranking must be repeated once a second.
-    pub has_avoided: bool,
+    pub is_temporary: bool,
+    /// Whether they depend on the [`TryState`] of the servers.
+    pub watches_tries: bool,
     /// Whether they depend on the statuses of the responses.
     pub needs_statuses: bool,
     /// Whether they depend on a failed try, because the table is stale.
@@ -177,15 +257,17 @@ pub struct Evaluation {
 }
 
 impl Ranking<'_> {
-    /// Sets the rank of each of `members`. `freshness` is that of the table, if there is one, and
-    /// `find_origin` matches the server with an index in it. `usages` is a reusable buffer.
+    /// Sets the rank of each of `members`. `freshness` is that of the table, if there is one. `find_origin`
+    /// matches the server with an index in it, and `find_try_state` returns the result of that server's recent
+    /// tries. `usages` is a reusable buffer.
     pub fn rank(
-        self,
+        mut self,
         members: &mut [Member],
         freshness: Option<Freshness>,
         now_ns: u64,
         usages: &mut Vec<Usage>,
         find_origin: impl Fn(usize) -> Option<ServerMatch>,
+        find_try_state: impl Fn(usize) -> TryState,
     ) -> Evaluation {
         let mut result = Evaluation {
             awaits_failure: self.rule.when_stale.awaits_failure(freshness),
@@ -196,28 +278,48 @@ impl Ranking<'_> {
         } else {
             self.rule.when_stale
         };
-        let has_panic_mode = self.has_own_panic_mode || self.rule.has_panic_mode();
         let mut lost_weight = 0;
         for (index, member) in members.iter_mut().enumerate() {
             if !member.is_looked_up {
-                member.set_entry(find_origin(index).as_ref(), policy, has_panic_mode);
+                member.set_entry(find_origin(index).as_ref(), policy, &self);
             }
+            (member.try_state, member.is_ejected) = (TryState::Normal, false);
             result.matched += usize::from(member.is_matched);
             if member.state != MemberState::InService && !member.is_backup {
                 lost_weight += u64::from(member.weight);
             }
         }
 
+        // Reading the states of every pool would make the memory of idle ones resident.
+        let watch_tries = |members: &mut [Member], result: &mut Evaluation| {
+            if !std::mem::replace(&mut result.watches_tries, true) {
+                for (index, member) in members.iter_mut().enumerate() {
+                    member.try_state = find_try_state(index);
+                    result.is_temporary |=
+                        member.try_state.is_unusual() || member.state == MemberState::Failing;
+                }
+            }
+        };
+        let ejects =
+            self.ejects && policy != StalePolicy::Static && members.iter().any(lacks_verdict);
+        if ejects {
+            watch_tries(members, &mut result);
+        }
+
         usages.resize(members.len(), Usage::Use);
-        let classify = |index: usize| match members[index].state {
-            MemberState::OutOfService => OriginClass::Excluded,
-            _ => members[index].class,
+        let uses_stale_downs = ejects && have_usable_servers_failed(members);
+        let classify = |index: usize| match &members[index] {
+            member if member.state == MemberState::OutOfService => OriginClass::Excluded,
+            member if member.standing == Standing::StaleDown && uses_stale_downs => {
+                OriginClass::Good
+            }
+            member => member.class,
         };
         result.is_in_panic = rule::apply_thresholds(&self.rule, classify, usages);
 
-        if let Some(paths) = self.paths {
-            // The primary servers and the backups are spared separately.
-            for (is_backup, lost_weight) in [(false, lost_weight), (true, 0)] {
+        // The primary servers and the backups are spared separately.
+        for (is_backup, lost_weight) in [(false, lost_weight), (true, 0)] {
+            if let Some(paths) = self.paths {
                 result.needs_statuses |= paths.apply(usages, lost_weight, |index| {
                     let member = &members[index];
                     let path = if member.is_in_group(is_backup) {
@@ -228,21 +330,117 @@ impl Ranking<'_> {
                     (member.path_key, member.weight_in_group(is_backup), path)
                 });
             }
+            if ejects {
+                self.eject_failing(members, usages, is_backup);
+            }
         }
 
-        if let Some(avoidance) = self.avoidance
-            && !result.is_in_panic
-            && members.iter().any(|member| member.is_in_group(false))
-        {
+        if self.avoids && !result.is_in_panic {
             let weight = |index: usize| members[index].weight_in_group(false);
             let is_avoided = |index: usize| members[index].is_avoided;
-            result.has_avoided =
-                avoidance.apply(&self.rule, lost_weight, usages, now_ns, weight, is_avoided);
+            result.is_temporary |=
+                avoidance::apply(&self.rule, lost_weight, usages, weight, is_avoided);
         }
 
-        for (member, usage) in members.iter_mut().zip(usages) {
-            member.set_rank(*usage);
+        set_ranks(members, usages);
+        let has_panic_mode = self.has_panic_mode();
+        if let Some(removals) = self.removals.take() {
+            let removed = members
+                .iter()
+                .filter(|member| member.may_return(has_panic_mode));
+            let removed = removed.count();
+            removals.update(removed, now_ns);
+            if removed > 0 {
+                watch_tries(members, &mut result);
+                (result.returned, result.return_reason) =
+                    return_servers(members, has_panic_mode, |state| {
+                        removals.is_strained(state, now_ns)
+                    });
+            }
+        }
+        for member in members {
+            if member.is_ejected && member.try_state == TryState::DueForRetest {
+                member.set_rank(Usage::Use);
+            }
         }
         result
+    }
+
+    const fn has_panic_mode(&self) -> bool {
+        self.has_own_panic_mode || self.rule.has_panic_mode()
+    }
+
+    /// Demotes the servers of one group that keep failing without a current verdict, if half of the weight
+    /// that the verdicts leave stays in use.
+    fn eject_failing(&self, members: &mut [Member], usages: &mut [Usage], is_backup: bool) {
+        set_ranks(members, usages);
+        let is_used = |member: &Member| matches!(member.rank, Rank::Preferred | Rank::Backup);
+        let weight = |index: usize| match &members[index] {
+            member if is_used(member) => member.weight_in_group(is_backup),
+            _ => 0,
+        };
+        let keeps_failing =
+            |index: usize| lacks_verdict(&members[index]) && members[index].try_state.has_failed();
+        avoidance::apply(&self.rule, 0, usages, weight, keeps_failing);
+        for (member, usage) in members.iter_mut().zip(usages) {
+            member.is_ejected |=
+                is_used(member) && member.is_in_service() && *usage == Usage::TryLast;
+        }
+    }
+}
+
+fn set_ranks(members: &mut [Member], usages: &[Usage]) {
+    for (member, usage) in members.iter_mut().zip(usages) {
+        member.set_rank(*usage);
+    }
+}
+
+fn lacks_verdict(member: &Member) -> bool {
+    matches!(member.standing, Standing::Unverified | Standing::StaleDown)
+}
+
+/// Returns whether the pool has usable primary servers, and each of them is strained or has failed.
+fn have_usable_servers_failed(members: &[Member]) -> bool {
+    let is_usable = |member: &&Member| {
+        member.weight_in_group(false) > 0
+            && member.standing != Standing::StaleDown
+            && member.class.usage() != Usage::DoNotUse
+    };
+    let mut usable = members.iter().filter(is_usable).peekable();
+    usable.peek().is_some() && usable.all(|member| member.try_state != TryState::Normal)
+}
+
+/// Takes the removed servers back if the remaining ones cannot serve. Returns their number, and the reason.
+fn return_servers(
+    members: &mut [Member],
+    has_panic_mode: bool,
+    is_strained: impl Fn(TryState) -> bool,
+) -> (usize, ReturnReason) {
+    let usable = || {
+        let members = members.iter();
+        members.filter(|member| member.is_in_service() && member.rank < Rank::LastResort)
+    };
+    let best = usable().map(|member| member.rank).min();
+    let remaining = || usable().filter(|member| Some(member.rank) == best);
+    let is_any_strained = remaining().any(|member| is_strained(member.try_state));
+    let are_all_failing = remaining().all(|member| member.try_state == TryState::Failing);
+    let is_needed = |member: &Member| match best {
+        // A request reaches a last resort by itself, and only if it needs one.
+        None => !member.is_last_resort,
+        Some(Rank::Preferred | Rank::TryLast) => is_any_strained && !member.is_backup,
+        Some(_) if member.is_backup => is_any_strained,
+        // A primary server takes all requests from the backups, so it must be the better choice.
+        Some(_) => are_all_failing && member.try_state != TryState::Failing,
+    };
+    let mut returned = 0;
+    for member in members {
+        if member.may_return(has_panic_mode) && is_needed(member) {
+            member.set_rank(Usage::Use);
+            returned += 1;
+        }
+    }
+    match best {
+        Some(_) => (returned, ReturnReason::Strained),
+        None => (returned, ReturnReason::Unavailable),
     }
 }

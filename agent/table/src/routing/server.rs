@@ -62,6 +62,9 @@ pub struct ServerMatch {
     /// Whether the origin is degraded only because it answers a guessed health path with a 4xx status. That
     /// says little about its requests, so prefer other servers only if they have most of the pool's weight.
     pub lacks_health_path: bool,
+    /// Whether the origin is Down by a check that Watchfire has chosen for a proxy that has none.
+    #[doc(hidden)]
+    pub fails_default_check: bool,
 }
 
 impl<'a> Server<'a> {
@@ -285,9 +288,12 @@ fn match_server(table: &impl Table, server: &Server<'_>, now_ns: u64) -> Option<
             }) && found.lookup.freshness().fresh
                 && !found.is_unverified
                 && table.read(|view| view.is_avoided(found.origin.as_bytes())) == Some(true);
-            found.lacks_health_path = entry
-                .is_some_and(|entry| entry.flags.contains(Flags::DEGRADED))
-                && table.read(|view| view.lacks_health_path(found.origin.as_bytes())) == Some(true);
+            let is_degraded = entry.is_some_and(|entry| entry.flags.contains(Flags::DEGRADED));
+            let is_down = entry.is_some_and(|entry| entry.verdict == TableVerdict::Down);
+            let is_guessed = (is_degraded || is_down)
+                && table.read(|view| view.has_guessed_check(found.origin.as_bytes())) == Some(true);
+            found.lacks_health_path = is_guessed && is_degraded;
+            found.fails_default_check = is_guessed && is_down;
             return Some(found);
         }
         of_other_host = Some(found);
@@ -312,6 +318,7 @@ fn match_name(table: &impl Table, origin: OriginName, now_ns: u64) -> Option<Ser
             is_unverified: is_unverified == Some(true),
             is_avoided: false,
             lacks_health_path: false,
+            fails_default_check: false,
         }),
     }
 }

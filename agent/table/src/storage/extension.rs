@@ -171,12 +171,12 @@ impl<'a> Extension<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     Avoided,
-    /// The origin is degraded only because it lacks a health path that was guessed.
-    LacksHealthPath,
+    /// The origin is degraded or Down by a check that was guessed.
+    GuessedCheck,
 }
 
 impl Mark {
-    pub(crate) const ALL: [Self; 2] = [Self::Avoided, Self::LacksHealthPath];
+    pub(crate) const ALL: [Self; 2] = [Self::Avoided, Self::GuessedCheck];
 }
 
 /// One bit per slot that is set if its entry has a certain [`Mark`].

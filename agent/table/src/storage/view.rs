@@ -315,8 +315,8 @@ impl<'a> View<'a> {
         )
     }
 
-    pub(crate) fn lacks_health_path(&self, name: &[u8]) -> Option<bool> {
-        let bits = MarkBits::find(Mark::LacksHealthPath, self.words, self.slots.len())?;
+    pub(crate) fn has_guessed_check(&self, name: &[u8]) -> Option<bool> {
+        let bits = MarkBits::find(Mark::GuessedCheck, self.words, self.slots.len())?;
         Some(bits.contains(self.index_of(self.find_slot(self.hash(name), name)?)))
     }
 

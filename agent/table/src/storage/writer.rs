@@ -277,7 +277,7 @@ impl<S: Storage> Writer<S> {
     pub fn set_lacks_health_path(&mut self, name: &[u8], lacks_path: bool) {
         self.content.set_mark(
             name,
-            Mark::LacksHealthPath,
+            Mark::GuessedCheck,
             lacks_path && self.get(name).is_some(),
         );
     }

@@ -1,6 +1,7 @@
 //! The metrics of the sources that the agent polls for origins, and of the integrations.
 
 use watchfire_api::{FollowedProxy, SourceStatus, Status, SyncStatus};
+use watchfire_table::ReturnReason;
 
 use crate::metrics::writer::{EncodeResult, FamilyWriter, ms_to_seconds, saturating_i64};
 
@@ -61,6 +62,20 @@ pub(super) fn encode_proxies(status: &Status, writer: &mut FamilyWriter<'_, '_>)
     let age = |since_ms| ms_to_seconds(crate::clock::wall_ms().saturating_sub(since_ms));
     writer.write_labelled_seconds_gauge("staged_edit_age", "Time for which a followed proxy's files have differed from the version that it has loaded, \
          in seconds, or 0.", &series_per_proxy(status, |proxy| proxy.staged_ms.map_or(0.0, age)))?;
+    let count_pools = |reason: ReturnReason| {
+        let pools = status
+            .integrations
+            .iter()
+            .flat_map(|integration| &integration.returned);
+        let count = pools.filter(|pool| pool.reason == reason.as_str()).count();
+        ([("reason", reason.as_str())], saturating_i64(count))
+    };
+    writer.write_labelled_gauge(
+        "pools_with_returned_servers",
+        "Pools of the local proxies that have taken removed servers back within the last 10 s. The `reason` is \
+         `strained` if a remaining server is unusually late or failing, or `unavailable` if none is left.",
+        &ReturnReason::ALL.map(count_pools),
+    )?;
     let steering = status
         .integrations
         .iter()

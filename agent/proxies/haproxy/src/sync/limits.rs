@@ -43,7 +43,7 @@ pub(crate) const QUOTED_CHARS: usize = 120;
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Maximum size of a heartbeat, in bytes. The description of a problem is truncated to fit.
-pub const HEARTBEAT_BYTES: usize = 1_024;
+pub(crate) const HEARTBEAT_BYTES: usize = 1_024;
 
 /// Interval at which `watchfire sync haproxy` reads the failure counters of HAProxy's backends.
 pub const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(500);

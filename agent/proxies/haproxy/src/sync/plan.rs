@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use watchfire_table::Avoidance;
 use watchfire_table::PoolRule;
 use watchfire_table::arbiter::{Found, Ruling};
 
@@ -66,8 +65,6 @@ struct ServerState {
     is_disputed: bool,
     /// The time by which the origin must accept a connection to keep its fresh start after this reload.
     connection_deadline_ms: Option<u64>,
-    /// The state of the backend, if this is its first server.
-    avoidance: Avoidance,
 }
 
 impl ServerState {
@@ -258,13 +255,7 @@ impl Planner {
                 self.authority.arbitrate(servers, states, &entries, rule);
             let is_in_panic = evaluate_backend(&mut members, rule, &mut scratch);
             if !is_in_panic {
-                avoid_members(
-                    &mut members,
-                    &mut states[0].avoidance,
-                    rule,
-                    self.authority.now_ms * 1_000_000,
-                    &mut scratch.1,
-                );
+                avoid_members(&mut members, rule, &mut scratch.1);
             }
             for ((server, state), member) in servers.iter().zip(states).zip(&members) {
                 let (was_claimed, target) = (state.is_claimed, member.target(server));

@@ -2,8 +2,8 @@
 
 use watchfire_table::arbiter::Found;
 use watchfire_table::{
-    AddressMatch, Avoidance, Entry, Flags, Freshness, Lookup, PoolRule, StalePolicy, TableVerdict,
-    Usage, rule,
+    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, StalePolicy, TableVerdict, Usage,
+    avoidance, rule,
 };
 
 use super::servers::{Check, Health, Server};
@@ -231,13 +231,7 @@ pub(super) fn evaluate_backend(
 }
 
 /// Applies early avoidance to the evaluated `members` of one backend. `usages` is a reusable buffer.
-pub(super) fn avoid_members(
-    members: &mut [Member],
-    state: &mut Avoidance,
-    rule: PoolRule,
-    now_ns: u64,
-    usages: &mut Vec<Usage>,
-) {
+pub(super) fn avoid_members(members: &mut [Member], rule: PoolRule, usages: &mut Vec<Usage>) {
     usages.clear();
     usages.extend(
         members
@@ -254,9 +248,7 @@ pub(super) fn avoid_members(
             0
         }
     };
-    state.apply(&rule, 0, usages, now_ns, weight, |index| {
-        members[index].is_avoided
-    });
+    avoidance::apply(&rule, 0, usages, weight, |index| members[index].is_avoided);
     for (member, usage) in members.iter_mut().zip(usages) {
         if *usage == Usage::TryLast {
             member.usage = Usage::TryLast;

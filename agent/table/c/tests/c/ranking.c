@@ -49,17 +49,15 @@ static const watchfire_rule RULE = {.at_least = 1, .when_stale = WATCHFIRE_LAST_
 static const watchfire_paths NO_MEMORY = {NULL, 0};
 
 static watchfire_evaluation expect_with_all_rules(const char *pool, const char *expected) {
-    watchfire_avoidance avoidance = {{0}};
     set_pool(pool);
-    return expect((watchfire_ranking){.rule = RULE, .paths = &NO_MEMORY, .avoidance = &avoidance},
-                  FRESH_NS, expected);
+    return expect((watchfire_ranking){.rule = RULE, .paths = &NO_MEMORY, .avoids = 1}, FRESH_NS, expected);
 }
 
 static void the_rules_apply_in_their_order(void) {
     watchfire_evaluation result = expect_with_all_rules("up absent degraded +up +degraded refusing down", "PPpBbru");
-    assert(result.matched == 6 && !result.is_in_panic && !result.has_avoided && !result.awaits_failure);
+    assert(result.matched == 6 && !result.is_in_panic && !result.is_temporary && !result.awaits_failure);
     assert(expect_with_all_rules("down refusing draining", "PPu").is_in_panic);
-    assert(expect_with_all_rules("avoided up", "pP").has_avoided);
+    assert(expect_with_all_rules("avoided up", "pP").is_temporary);
     expect_with_all_rules("avoided +up +avoided", "PBB");
     expect_with_all_rules("pathless up up +pathless +up", "pPPBB");
     /* Avoidance counts the server that the rule for the missing path has kept. */

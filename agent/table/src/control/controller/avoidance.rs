@@ -1,7 +1,7 @@
 //! Applies early avoidance to the controls of one pool.
 
 use super::Control;
-use crate::{Avoidance, PoolRule, Usage};
+use crate::{PoolRule, Usage, avoidance};
 
 /// A server as the rule for avoidance sees it.
 pub(super) struct Member {
@@ -14,22 +14,16 @@ pub(super) struct Member {
 
 /// Changes the `controls` of the avoided `members` that the pool can spare. Returns `true` if the call
 /// must be repeated about once a second.
-pub(super) fn avoid(
-    state: &mut Avoidance,
-    members: &[Member],
-    controls: &mut [Control],
-    now_ns: u64,
-) -> bool {
+pub(super) fn avoid(members: &[Member], controls: &mut [Control]) -> bool {
     let usage = |(member, control): (&Member, &Control)| match member.is_usable {
         true if !matches!(control, Control::Down | Control::Verify) => Usage::Use,
         _ => Usage::DoNotUse,
     };
     let mut usages = Vec::from_iter(members.iter().zip(&*controls).map(usage));
-    let has_avoided = state.apply(
+    let has_avoided = avoidance::apply(
         &PoolRule::default(),
         0,
         &mut usages,
-        now_ns,
         |index| members[index].weight,
         |index| members[index].is_avoided && controls[index] == Control::Up,
     );

@@ -14,7 +14,7 @@ use self::server::ControlledServer;
 use crate::connection::link::Link;
 use crate::control::arbiter::{Arbiter, Candidate, Found};
 use crate::control::trial::Trial;
-use crate::{Avoidance, Changes, Reader, Server, ServerMatch, TableVerdict, Tracker};
+use crate::{Changes, Reader, Server, ServerMatch, TableVerdict, Tracker};
 
 /// The minimum interval at which a pool is evaluated while it waits for the results of its probes.
 const RESULT_POLL_MS: u64 = 100;
@@ -79,7 +79,6 @@ impl Observation {
 struct Pool {
     servers: Vec<ControlledServer>,
     due_ms: Option<u64>,
-    avoidance: Avoidance,
     /// The probes per hour of the running probes, and of all probes.
     probes: [u64; 2],
 }
@@ -303,12 +302,7 @@ impl Controller {
                 is_avoided: is_avoided && candidate.converted_check().is_some(),
             });
         }
-        if avoidance::avoid(
-            &mut self.pools[index].avoidance,
-            &members,
-            &mut controls,
-            now_ns,
-        ) {
+        if avoidance::avoid(&members, &mut controls) {
             due_ms = due_ms.into_iter().chain([now_ms + AVOIDANCE_POLL_MS]).min();
         }
         self.avoiding_pools.remove(&index);
