@@ -789,6 +789,12 @@ impl<H: Storage> Host<H> {
         self.publisher.set_unconfirmed(origins);
     }
 
+    /// Sets the `origins` for which the operator has replaced the path or the kind of a guessed check. Such a
+    /// check may select a role, so nginx never takes them back while they are Down.
+    pub fn set_adjusted_origins(&mut self, origins: BTreeSet<Arc<str>>) {
+        self.publisher.set_adjusted(origins);
+    }
+
     /// Sets the `names` of the servers whose checks stay with the local proxy, so that overrides apply
     /// to them without an origin. The first call must precede the first change of the origins.
     pub fn set_unprobed_servers(&mut self, now: Time, names: BTreeSet<Arc<str>>) {

@@ -20,6 +20,12 @@ typedef enum { ENVOY_UNHEALTHY = 0, ENVOY_DEGRADED = 1, ENVOY_HEALTHY = 2 } envo
 typedef enum { ENVOY_INFO = 2, ENVOY_WARNING = 3, ENVOY_ERROR = 4 } envoy_log_level;
 typedef enum { ENVOY_RESPONSE_CODE = 15 } envoy_attribute;
 
+/* Except for the first, these are nanoseconds since the start of the try, or -1. */
+typedef struct {
+    int64_t start_time, complete, first_sent, last_sent, first_received, last_received;
+    int64_t first_forwarded, last_forwarded;
+} envoy_timing;
+
 /* The response flags UT, UR, UF, UC and UPE of Envoy's access log. */
 #define ENVOY_UPSTREAM_TIMEOUT 0x4u
 #define ENVOY_UPSTREAM_RESET 0x10u
@@ -56,6 +62,7 @@ void envoy_dynamic_module_callback_health_checker_scheduler_report(void *schedul
                                                                    envoy_health health);
 void envoy_dynamic_module_callback_health_checker_scheduler_delete(void *scheduler);
 uint64_t envoy_dynamic_module_callback_access_logger_get_response_flags(void *envoy_logger);
+void envoy_dynamic_module_callback_access_logger_get_timing_info(void *envoy_logger, envoy_timing *timing);
 bool envoy_dynamic_module_callback_access_logger_get_attribute_int(void *envoy_logger,
                                                                    envoy_attribute attribute,
                                                                    uint64_t *value);

@@ -32,7 +32,7 @@ static void *run_thread(void *unused) {
     for (;;) {
         pthread_mutex_lock(&lock);
         results_run_timer(watchfire_now_ns());
-        bool has_reported = logger_send_report();
+        bool has_event = logger_handle_event();
         uint64_t heartbeat_ns = pools_send_heartbeats(watchfire_now_ns());
         if (watchfire_now_ns() >= tables_links_due_ns()) {
             pools_announce();
@@ -42,7 +42,7 @@ static void *run_thread(void *unused) {
         uint64_t due_ns = wakes_at_ns = earlier(work_ns, heartbeat_ns);
         pthread_mutex_unlock(&lock);
         struct timespec due = {(time_t)(due_ns / SECOND_NS), (long)(due_ns % SECOND_NS)};
-        if (!has_reported) {
+        if (!has_event) {
             sem_clockwait(&wakeups, CLOCK_MONOTONIC, &due);
         }
     }

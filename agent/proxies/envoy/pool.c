@@ -193,9 +193,13 @@ struct host *pool_add_host(struct pool *pool, void *envoy_session) {
     pool->servers[host->index] = settings_describe_host(&pool->settings, host->address);
     pool->members[host->index] = (watchfire_member){.weight = 1, .rank = WATCHFIRE_RANK_PREFERRED};
     pool->has_new_hosts = true;
+    const struct host *known = pools_find_host(pool->settings.cluster, host->address);
+    if (known) {
+        host->outcomes = known->outcomes;
+        host->tries = known->tries;
+    }
     /* A host is new if it joins a running cluster, which the replacement of a cluster is too. */
     if (pool->settings.new_host_wait_seconds && (pool->has_results || pool->predecessors)) {
-        const struct host *known = pools_find_host(pool->settings.cluster, host->address);
         uint64_t until_ns = watchfire_now_ns() + pool->settings.new_host_wait_seconds * SECOND_NS;
         host->waits_until_ns = known ? known->waits_until_ns : until_ns;
     }
@@ -315,10 +319,18 @@ static void reset_members(struct pool *pool) {
     pool->chunks_to_route = 0;
 }
 
-static watchfire_evaluation rank(struct pool *pool, const watchfire_table *table,
-                                 bool is_final, uint64_t now_ns) {
+static const watchfire_outcomes *find_outcomes(void *pool, size_t index) {
+    return ((const struct pool *)pool)->hosts[index]->outcomes;
+}
+
+static watchfire_evaluation rank(struct pool *pool, const watchfire_table *table, bool has_all_rules,
+                                 uint64_t now_ns) {
     const watchfire_ranking ranking = {.rule = pool->settings.rule,
-                                       .avoids = is_final,
+                                       .removals = has_all_rules ? &pool->removals : NULL,
+                                       .find_outcomes = find_outcomes,
+                                       .context = pool,
+                                       .avoids = has_all_rules,
+                                       .ejects = has_all_rules,
                                        .has_own_panic_mode = pool->settings.has_envoy_panic};
     return watchfire_rank(&ranking, table, pool->servers, pool->members, pool->count, now_ns);
 }
@@ -384,15 +396,43 @@ static void retire_unchecked_hosts(struct pool *pool, const watchfire_table *tab
     }
 }
 
-void pool_record_connect_failure(struct host *host, atomic_uint *unconnected_tries, uint64_t now_ns) {
+bool pool_record_tries(struct host *host, watchfire_outcomes *outcomes, struct tries *tries,
+                       bool is_connect_failure, uint64_t now_ns) {
     struct pool *pool = host->pool;
-    host->unconnected_tries = unconnected_tries;
-    host->unconnected_until_ns = now_ns + UNREACHABLE_NS;
+    host->outcomes = outcomes;
+    host->tries = tries;
+    if (is_connect_failure) {
+        host->unconnected_until_ns = now_ns + UNREACHABLE_NS;
+    } else if (!pool->watches_tries) {
+        return false;
+    }
     pool->chunks_to_route |= UINT64_C(1) << (host->index / chunk_size(pool));
+    return true;
 }
 
 static bool fails_to_connect(const struct host *host) {
-    return host->unconnected_tries && atomic_load(host->unconnected_tries) >= UNREACHABLE_TRIES;
+    return host->tries && atomic_load(&host->tries->unconnected) >= UNREACHABLE_TRIES;
+}
+
+/* Applies the try states of the last ranking. The module does not see the start of a try, so the retest of a
+ * host lasts until the next evaluation. */
+static void apply_try_states(struct pool *pool, bool is_stale, uint64_t now_ns) {
+    for (size_t i = 0; i < pool->count; i++) {
+        watchfire_member *member = &pool->members[i];
+        const struct host *host = pool->hosts[i];
+        if (!host->tries) {
+            continue;
+        }
+        atomic_store(&host->tries->known_state, member->try_state);
+        if (member->try_state == WATCHFIRE_TRIES_DUE_FOR_RETEST && member->is_ejected) {
+            watchfire_begin_retest(host->outcomes, now_ns);
+            pool->needs_polling = true;
+        } else if (member->try_state == WATCHFIRE_TRIES_FAILING && member->rank == WATCHFIRE_RANK_TRY_LAST &&
+                   (member->is_ejected || is_stale)) {
+            /* By default, Envoy would still send a degraded host a part of the requests. */
+            member->rank = WATCHFIRE_RANK_UNUSED;
+        }
+    }
 }
 
 /* While every usable primary host is unreachable, also uses the pool's last resorts. */
@@ -423,8 +463,8 @@ static void admit_refusing_hosts(struct pool *pool, uint64_t now_ns) {
         if (!pool->is_unreachable || pool_uses(pool, i)) {
             continue;
         }
-        if (!was_unreachable && host->unconnected_tries) {
-            atomic_store(host->unconnected_tries, 0);
+        if (!was_unreachable && host->tries) {
+            atomic_store(&host->tries->unconnected, 0);
         }
         /* A host that still refuses connections would take the backups' share of the requests. */
         if (unreachable == usable || !fails_to_connect(host)) {
@@ -477,8 +517,14 @@ void pool_evaluate(struct pool *pool, uint64_t now_ns) {
     if (pool->settings.keeps_removed_hosts) {
         retire_unchecked_hosts(pool, table, now_ns);
     }
-    pool->needs_polling |= rank(pool, table, true, now_ns).is_temporary;
+    watchfire_evaluation result = rank(pool, table, true, now_ns);
+    pool->needs_polling |= result.is_temporary;
+    pool->watches_tries = result.watches_tries;
+    table_note_return(pool->table, pool->settings.cluster, &result, now_ns);
     admit_refusing_hosts(pool, now_ns);
+    if (result.watches_tries) {
+        apply_try_states(pool, result.awaits_failure, now_ns);
+    }
     pool->is_dirty = true;
     pool->has_usable_host = false;
     for (size_t i = 0; i < pool->count && !pool->has_usable_host; i++) {

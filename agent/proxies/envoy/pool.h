@@ -16,6 +16,14 @@
 /* The state of a host's check. See results.h. */
 enum check { CHECK_NOT_STARTED, CHECK_ANSWERED, CHECK_DEFERRED, CHECK_HELD };
 
+/* The logger's knowledge of a host, beside its outcomes. Any thread may access it. */
+struct tries {
+    /* The number of tries in a row that have failed to connect. */
+    atomic_uint unconnected;
+    /* The try state that the host's pool knows, or is about to learn. */
+    atomic_uchar known_state;
+};
+
 struct host {
     struct pool *pool;
     /* The position in the arrays of the pool. */
@@ -30,8 +38,10 @@ struct host {
     uint64_t waits_until_ns;
     /* Whether a running agent had an entry for the host at the last evaluation. */
     bool is_checked;
-    /* The logger's count of tries in a row that have failed to connect, and the time until which it applies. */
-    atomic_uint *unconnected_tries;
+    /* Both are NULL until the logger has seen a bad try. */
+    watchfire_outcomes *outcomes;
+    struct tries *tries;
+    /* The time until which the count of failed connections applies. */
     uint64_t unconnected_until_ns;
 
     void *scheduler;
@@ -66,7 +76,8 @@ struct pool {
     /* The last evaluation, and the changes to the table and the hosts since then. */
     watchfire_tracker *tracker;
     uint64_t evaluated_at_ns;
-    watchfire_avoidance avoidance;
+    watchfire_removals removals;
+    bool watches_tries;
     bool is_in_panic;
     bool has_usable_host;
     /* Whether the connections to all usable primary hosts fail. */
@@ -132,8 +143,10 @@ uint64_t pools_send_heartbeats(uint64_t now_ns);
 /* Announces the addresses of the pools whose hosts have changed. */
 void pools_announce(void);
 
-/* Records a report of a failed connection to `host`. `unconnected_tries` must stay valid. */
-void pool_record_connect_failure(struct host *host, atomic_uint *unconnected_tries, uint64_t now_ns);
+/* Records that the logger has seen a failure of `host`, or a change of its try state. The pointers must stay
+ * valid. Returns whether the pool must be evaluated again. */
+bool pool_record_tries(struct host *host, watchfire_outcomes *outcomes, struct tries *tries,
+                       bool is_connect_failure, uint64_t now_ns);
 
 /* Applies the pool rule to all hosts, unless the last results are recent enough. */
 void pool_evaluate(struct pool *pool, uint64_t now_ns);

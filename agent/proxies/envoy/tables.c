@@ -131,6 +131,12 @@ void tables_poll_links(uint64_t now_ns) {
     links_due_ns = now_ns + (is_busy ? LINK_BUSY_NS : LINK_IDLE_NS);
 }
 
+void table_note_return(struct table *table, const char *cluster, const watchfire_evaluation *result,
+                       uint64_t now_ns) {
+    watchfire_lazy_note_return(table->handle, cluster, strlen(cluster), result->returned,
+                               result->return_reason, now_ns);
+}
+
 void tables_send_heartbeats(uint64_t now_ns) {
     for (struct table *table = LIST_FIRST(&tables); table; table = LIST_NEXT(table, link)) {
         watchfire_lazy_heartbeat(table->handle, integration_name, table->hosts, table->matched, now_ns);

@@ -22,6 +22,10 @@ uint64_t tables_version(uint64_t now_ns);
 /* Adds the hosts of a pool to the next heartbeat for the agent of `table`. */
 void table_count_hosts(struct table *table, size_t hosts, size_t matched);
 
+/* Adds the hosts that `result` has taken back into `cluster`, if any, to the next heartbeats. */
+void table_note_return(struct table *table, const char *cluster, const watchfire_evaluation *result,
+                       uint64_t now_ns);
+
 /* Records that Envoy has created or removed a cluster, so that the agent applies its files. */
 void tables_record_load(void);
 void tables_record_check(void);

@@ -79,6 +79,11 @@ uint64_t envoy_dynamic_module_callback_access_logger_get_response_flags(void *en
     return ENVOY_UPSTREAM_CONNECT_FAILURE;
 }
 
+void envoy_dynamic_module_callback_access_logger_get_timing_info(void *envoy_logger, envoy_timing *timing) {
+    (void)envoy_logger;
+    *timing = (envoy_timing){.first_received = -1};
+}
+
 bool envoy_dynamic_module_callback_access_logger_get_attribute_int(void *envoy_logger,
                                                                    envoy_attribute attribute,
                                                                    uint64_t *value) {

@@ -1,6 +1,7 @@
-/* Observes the outcome of fetches, for failure reports and because Varnish has no
- * passive health check that would notice a failing backend while the table is stale. */
+/* Observes the outcome and the duration of fetches, for failure reports and for the pool's rules. */
 #include "vmod_watchfire.h"
+
+#include <vtim.h>
 
 /* One try of a fetch. */
 struct attempt {
@@ -9,14 +10,13 @@ struct attempt {
     unsigned retries;
     /* The bytes of request headers that the earlier tries have sent. */
     uint64_t sent_bytes;
+    VCL_TIME began;
 };
 
 void wf_report(struct wf_reports *reports, struct wf_backend *backend, bool is_connect_failure) {
     uint64_t now_ns = watchfire_now_ns();
-    int finding = reports->reporter ? watchfire_record_tries(&backend->outcomes, 0, !is_connect_failure,
-                                                             is_connect_failure, now_ns)
-                                    : 0;
-    if (finding == 0) {
+    int finding = watchfire_record_tries(&backend->outcomes, 0, !is_connect_failure, is_connect_failure, now_ns);
+    if (finding == 0 || !reports->reporter) {
         return;
     }
     char origin[WATCHFIRE_NAME_BYTES];
@@ -46,6 +46,13 @@ static void record_outcome(VRT_CTX, struct attempt *attempt, bool has_failed, bo
     } else {
         watchfire_record_success(&attempt->member->target->outcomes);
     }
+    /* A try without a response keeps the time of an earlier one. */
+    VCL_TIME ended = ctx->bo->t_resp >= attempt->began ? ctx->bo->t_resp : VTIM_real();
+    VCL_DURATION duration = ended > attempt->began ? ended - attempt->began : 0;
+    VCL_DURATION timeout = attempt->member->target->details->first_byte_timeout;
+    watchfire_record_duration(&attempt->member->target->outcomes, (uint32_t)(duration * 1e3),
+                              timeout > 0 && timeout < 60 ? (uint32_t)(timeout * 1e3) : 0, is_reported,
+                              watchfire_now_ns());
     attempt->member = NULL;
 }
 
@@ -78,7 +85,7 @@ void wf_observe_retry(VRT_CTX) {
 
 void wf_observe_fetch(VRT_CTX, struct wf_member *member) {
     wf_observe_retry(ctx);
-    if (!ctx->bo || !(member->pool->reports.reporter || atomic_load(&member->pool->observes_fetches))) {
+    if (!ctx->bo) {
         return;
     }
     /* The allocations fail if the workspace is full. */
@@ -89,6 +96,6 @@ void wf_observe_fetch(VRT_CTX, struct wf_member *member) {
     }
     if (task && task->priv) {
         *(struct attempt *)task->priv =
-            (struct attempt){member, ctx->bo->retries, ctx->bo->acct.bereq_hdrbytes};
+            (struct attempt){member, ctx->bo->retries, ctx->bo->acct.bereq_hdrbytes, VTIM_real()};
     }
 }

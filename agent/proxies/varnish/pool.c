@@ -31,6 +31,7 @@ void wf_pool_add(struct vmod_watchfire_pool *pool, struct wf_member *member) {
         pool->servers = resize(pool->servers, pool->capacity, sizeof *pool->servers);
         pool->ranked = resize(pool->ranked, pool->capacity, sizeof *pool->ranked);
     }
+    pool->ranked[pool->count] = (watchfire_member){0};
     pool->members[pool->count++] = member;
     atomic_store(&pool->polled_ns, 0);
     AZ(pthread_mutex_unlock(&pool->lock));
@@ -43,7 +44,8 @@ static bool is_verdict_rejected(const struct wf_backend *backend) {
            (control == WATCHFIRE_CONTROL_UNMATCHED && backend->details->probe);
 }
 
-/* Updates each member's `available`, `is_failing` and `is_rejected`. Returns true if one changed. */
+/* Updates each member's `available`, `is_failing` and `is_rejected`. Returns true if one of those
+ * or a try state has changed. */
 static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool, uint64_t now_ns) {
     bool changed = false;
     for (size_t i = 0; i < pool->count; i++) {
@@ -56,6 +58,8 @@ static bool poll_availability(VRT_CTX, struct vmod_watchfire_pool *pool, uint64_
         bool is_rejected = is_verdict_rejected(member->target);
         changed |= available != member->available || is_failing != member->is_failing ||
                    is_rejected != member->is_rejected;
+        changed |= pool->watches_tries &&
+                   watchfire_try_state(&member->target->outcomes, now_ns) != pool->ranked[i].try_state;
         member->is_rejected = is_rejected;
         member->available = available;
         member->is_failing = is_failing;
@@ -97,6 +101,10 @@ static int get_preference(const struct vmod_watchfire_pool *pool, size_t index) 
     return rank == WATCHFIRE_RANK_PREFERRED ? 3 : 2;
 }
 
+static const watchfire_outcomes *find_outcomes(void *pool, size_t index) {
+    return &((const struct vmod_watchfire_pool *)pool)->members[index]->target->outcomes;
+}
+
 /* Matches each member and sets its `selected` field. Returns true in panic mode.
  *
  * The panic rule only sees the available members. Otherwise a backend that is Up
@@ -112,9 +120,16 @@ static bool select_members(struct vmod_watchfire_pool *pool, const watchfire_tab
             .state = pool->members[i]->available ? WATCHFIRE_IN_SERVICE : WATCHFIRE_OUT_OF_SERVICE,
         };
     }
-    const watchfire_ranking ranking = {.rule = pool->rule, .avoids = 1};
+    const watchfire_ranking ranking = {.rule = pool->rule,
+                                       .removals = &pool->removals,
+                                       .find_outcomes = find_outcomes,
+                                       .context = pool,
+                                       .avoids = 1};
     watchfire_evaluation result =
         watchfire_rank(&ranking, table, pool->servers, pool->ranked, pool->count, now_ns);
+    pool->watches_tries = result.watches_tries;
+    watchfire_lazy_note_return(pool->table->handle, pool->name, strlen(pool->name), result.returned,
+                               result.return_reason, now_ns);
     int best = 1;
     for (size_t i = 0; i < pool->count; i++) {
         best = get_preference(pool, i) > best ? get_preference(pool, i) : best;

@@ -177,6 +177,7 @@ struct vmod_watchfire_pool {
     watchfire_removals removals;
     uint64_t evaluated_ns;
     bool has_table; /* Whether the table was open at the last evaluation. */
+    bool watches_tries;
     bool handing_over;
     bool panic;
 };

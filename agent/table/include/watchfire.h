@@ -509,7 +509,8 @@ typedef struct watchfire_member {
     uint8_t rank;           /* the result: WATCHFIRE_RANK_PREFERRED ... _UNUSED */
     uint8_t is_last_resort; /* it has that rank unless the pool uses it */
     uint8_t try_state;      /* WATCHFIRE_TRIES_NORMAL ..., if the pool watches the tries */
-    uint8_t opaque[6];
+    uint8_t is_ejected;     /* its tries have removed it, except for a retest or a return */
+    uint8_t opaque[5];
 } watchfire_member;
 
 /* The time of a pool's latest removal. Initialize it to zero. */

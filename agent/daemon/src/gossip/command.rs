@@ -31,6 +31,8 @@ pub(crate) enum Command {
     /// Sets the origins for which the proxy may have loaded another check. The reply proves that the
     /// table has all earlier changes.
     Unconfirmed(BTreeSet<Arc<str>>, oneshot::Sender<()>),
+    /// Sets the origins for which the operator has replaced a guessed check.
+    Adjusted(BTreeSet<Arc<str>>),
     /// Sets the servers whose checks stay with their proxy.
     Unprobed(BTreeSet<Arc<str>>),
     /// Requests whether an origin accepts a connection from this server.

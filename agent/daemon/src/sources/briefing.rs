@@ -49,6 +49,8 @@ pub(crate) struct ConvertedFile {
     pub(super) changed: Vec<Arc<str>>,
     /// The servers that have their own check, but no origin in this file.
     pub(super) skipped: Vec<Arc<str>>,
+    /// The servers of nginx whose check the operator has defined, and which may therefore select a role.
+    pub(super) adjusted: Vec<Arc<str>>,
     /// The servers that have HAProxy's `init-state`.
     pub(super) with_init_state: Vec<String>,
     /// The assumptions about the proxy's environment.
@@ -168,6 +170,11 @@ impl Briefing {
     pub(crate) fn list_skipped(&self) -> BTreeSet<Arc<str>> {
         let skipped = self.files.iter().flat_map(|file| &file.skipped);
         skipped.cloned().collect()
+    }
+
+    pub(super) fn list_adjusted(&self) -> BTreeSet<Arc<str>> {
+        let adjusted = self.files.iter().flat_map(|file| &file.adjusted);
+        adjusted.cloned().collect()
     }
 
     /// Returns each server that is left to the proxy's own check because that check may have changed since the

@@ -228,6 +228,9 @@ impl Configuration {
     /// Notifies the integrations as soon as the table agrees with the published checks.
     async fn confirm_checks(&self, unconfirmed: BTreeSet<Arc<str>>, gossip: &CommandSender) {
         gossip
+            .send(Command::Adjusted(self.briefing.list_adjusted()))
+            .await;
+        gossip
             .send(Command::Unprobed(self.briefing.list_skipped()))
             .await;
         gossip

@@ -1,7 +1,6 @@
 //! Converts between the POP's verdicts and table entries.
 
 use watchfire_core::io::Published;
-use watchfire_probe_core::Kind;
 use watchfire_table::{Entry, Flags, TableVerdict};
 use watchfire_wire::{NodeId, Unmeasured, Verdict};
 
@@ -44,20 +43,6 @@ pub(super) fn entry_for_check(me: NodeId, record: &CheckRecord, wall_ms: u64) ->
         verdict: record.verdict().into(),
         ..unknown_entry(me, refused.unwrap_or(Unmeasured::NotYet), wall_ms)
     }
-}
-
-/// Returns whether every 4xx status, and nothing else, makes the origin degraded. Such a check allows for
-/// an origin that lacks its path.
-pub(super) fn has_guessed_path(record: &CheckRecord) -> bool {
-    let Kind::Http(http) = &record.spec().template().kind else {
-        return false;
-    };
-    let extra = http
-        .extra
-        .as_ref()
-        .filter(|extra| extra.degraded_after.is_none() && extra.degraded.headers.is_empty());
-    let statuses = extra.and_then(|extra| extra.degraded.status.as_ref());
-    statuses.is_some_and(|set| (100..600).all(|status| set.contains(status) == (status / 100 == 4)))
 }
 
 pub(super) fn unknown_entry(me: NodeId, reason: Unmeasured, wall_ms: u64) -> Entry {

@@ -15,12 +15,10 @@ use smallvec::SmallVec;
 use watchfire_core::io::{Carried, Output, Published};
 use watchfire_core::overrides::{Override, POP};
 use watchfire_core::prefetch::{BATCH, prefetch};
-use watchfire_table::{Entry, Flags, ProbedAddress, Storage, TableVerdict, Writer};
+use watchfire_table::{Entry, ProbedAddress, Storage, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Unmeasured, Verdict};
 
-use super::entries::{
-    entry_for_check, entry_to_published, has_guessed_path, measured_verdict, unknown_entry,
-};
+use super::entries::{entry_for_check, entry_to_published, measured_verdict, unknown_entry};
 use super::table_writer::TableWriter;
 use super::verdict_counts::VerdictCounts;
 use crate::origins::catalogue::{Catalogue, Viewpoint};
@@ -172,8 +170,6 @@ impl<H: Storage> Publisher<H> {
         // previous definition or a previous run.
         let undecided = published.is_some_and(|published| published.is_undecided());
         let entry = entry_for_check(me, record, wall_ms);
-        let is_degraded = entry.flags.contains(Flags::DEGRADED);
-        let lacks_path = is_degraded && has_guessed_path(record);
         let is_combined = !record.multi_check_origins().is_empty();
         for name in SmallVec::<_, 2>::from(record.single_check_origins()) {
             if undecided && self.writer.has_measured_verdict(&name) {
@@ -183,11 +179,6 @@ impl<H: Storage> Publisher<H> {
             if !is_observed {
                 self.transitions
                     .extend(detect_transition(&self.writer, &name, id, entry));
-            }
-            if is_degraded {
-                self.writer
-                    .table
-                    .set_lacks_health_path(name.as_bytes(), lacks_path);
             }
             self.write_entry(&name, entry);
         }
@@ -438,12 +429,7 @@ impl<H: Storage> Publisher<H> {
             self.transitions
                 .extend(detect_transition(&self.writer, name, *check, entry));
         }
-        let lacks_path =
-            entry.flags.contains(Flags::DEGRADED) && record.is_some_and(has_guessed_path);
         self.write_entry(name, entry);
-        self.writer
-            .table
-            .set_lacks_health_path(name.as_bytes(), lacks_path);
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so
         // the origin's first transition is queued here.
         let known = known_verdict.filter(|_| is_new);
@@ -626,8 +612,21 @@ impl<H: Storage> Publisher<H> {
 
     /// Replaces the set of origins for which the proxy may have loaded another check.
     pub(crate) fn set_unconfirmed(&mut self, origins: BTreeSet<Arc<str>>) {
-        let before = std::mem::replace(&mut self.view.unconfirmed, origins);
-        let changed = before.symmetric_difference(&self.view.unconfirmed);
+        self.replace_origins(|view| &mut view.unconfirmed, origins);
+    }
+
+    /// Replaces the set of origins for which the operator has replaced a guessed check.
+    pub(crate) fn set_adjusted(&mut self, origins: BTreeSet<Arc<str>>) {
+        self.replace_origins(|view| &mut view.adjusted, origins);
+    }
+
+    fn replace_origins(
+        &mut self,
+        set: fn(&mut LocalView) -> &mut BTreeSet<Arc<str>>,
+        origins: BTreeSet<Arc<str>>,
+    ) {
+        let before = std::mem::replace(set(&mut self.view), origins);
+        let changed = before.symmetric_difference(set(&mut self.view));
         let entries =
             changed.flat_map(|name| self.catalogue.address_entries_of(name).chain([name]));
         for name in Vec::from_iter(entries.cloned()) {

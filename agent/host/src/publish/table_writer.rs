@@ -72,10 +72,13 @@ impl<H: Storage> TableWriter<H> {
         self.write_marks(name, shown);
     }
 
-    /// Stores whether the origin `name` is current and avoided.
+    /// Stores whether the origin `name` is current and avoided, and whether its check is a guess.
     pub(crate) fn write_marks(&mut self, name: &str, shown: &Shown) {
         if let Some(is_current) = shown.is_current {
             self.table.set_current(name.as_bytes(), is_current);
+        }
+        if let Some(is_guessed) = shown.has_guessed_check {
+            self.table.set_guessed_check(name.as_bytes(), is_guessed);
         }
         self.has_avoided |= shown.is_avoided;
         if self.has_avoided {

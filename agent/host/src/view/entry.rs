@@ -1,6 +1,10 @@
 //! Derives an origin's table entry from the shared verdict and this server's view.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use watchfire_core::io::Published;
+use watchfire_probe_core::Kind;
 use watchfire_table::{Entry, EntryName, Flags, TableVerdict};
 use watchfire_wire::{CheckId, NodeId, Reason, Verdict};
 
@@ -18,6 +22,8 @@ pub(crate) struct Shown {
     /// Whether a proxy may rely on the entry in place of its own check. `None` keeps the table's value.
     pub(crate) is_current: Option<bool>,
     pub(crate) is_avoided: bool,
+    /// Whether a guessed check has made the entry degraded or Down. It is `None` for any other entry.
+    pub(crate) has_guessed_check: Option<bool>,
 }
 
 /// Returns the state of the origin `name`, whose checks have given the POP the entry `shared`.
@@ -66,7 +72,7 @@ pub(crate) fn derive_entry(
     let is_verified = |id: CheckId| !view.findings(id).is_unverified;
     let is_carried = shared.flags.contains(Flags::CARRIED);
     let is_current = match shared.verdict {
-        _ if is_unconfirmed(name, view) => false,
+        _ if is_listed(name, &view.unconfirmed) => false,
         _ if ids.iter().any(|&id| view.findings(id).is_throttled) => false,
         _ if ids.iter().any(|&id| is_unmeasured(id)) => false,
         TableVerdict::Down if !is_carried => ids.iter().any(|&id| is_down(id) && is_verified(id)),
@@ -86,6 +92,18 @@ pub(crate) fn derive_entry(
         _ => false,
     };
 
+    let find_kind = || match checks {
+        Some(OriginChecks::One(id)) => Some(&catalogue.check_record(*id)?.spec().template().kind),
+        _ => None,
+    };
+    let has_guessed_check = if entry.verdict == TableVerdict::Down {
+        let is_default = |kind| matches!(kind, &Kind::Tcp(_)) || has_guessed_path(kind);
+        Some(find_kind().is_some_and(is_default) && !is_listed(name, &view.adjusted))
+    } else {
+        let is_degraded = entry.flags.contains(Flags::DEGRADED);
+        is_degraded.then(|| find_kind().is_some_and(has_guessed_path))
+    };
+
     Shown {
         entry,
         local_down,
@@ -96,12 +114,26 @@ pub(crate) fn derive_entry(
             Some(is_current)
         },
         is_avoided,
+        has_guessed_check,
     }
 }
 
-/// Returns whether the proxy may have loaded another check for `name`, or for the origin of that address entry.
-fn is_unconfirmed(name: &str, view: &LocalView) -> bool {
-    let origins = &view.unconfirmed;
+/// Returns whether every 4xx status, and nothing else, makes the origin degraded. Such a check allows for
+/// an origin that lacks its path.
+fn has_guessed_path(kind: &Kind) -> bool {
+    let Kind::Http(http) = kind else {
+        return false;
+    };
+    let extra = http
+        .extra
+        .as_ref()
+        .filter(|extra| extra.degraded_after.is_none() && extra.degraded.headers.is_empty());
+    let statuses = extra.and_then(|extra| extra.degraded.status.as_ref());
+    statuses.is_some_and(|set| (100..600).all(|status| set.contains(status) == (status / 100 == 4)))
+}
+
+/// Returns whether `origins` contain `name`, or the origin of that address entry.
+fn is_listed(name: &str, origins: &BTreeSet<Arc<str>>) -> bool {
     !origins.is_empty()
         && (origins.contains(name)
             || EntryName::parse(name).is_some_and(|entry| origins.contains(entry.origin)))

@@ -120,6 +120,8 @@ pub(crate) struct LocalView {
     probes: BTreeMap<u64, PendingProbe>,
     /// The origins for which the proxy may have loaded another check.
     pub(crate) unconfirmed: BTreeSet<Arc<str>>,
+    /// The origins for which the operator has replaced the path or the kind of a guessed check.
+    pub(crate) adjusted: BTreeSet<Arc<str>>,
     /// The checks that this agent probes on their schedule, and that may need a local check too.
     pub(crate) owned: BTreeMap<CheckId, OwnedCheck>,
     /// Whether the last probe of the path had no route, for IPv4 and for IPv6.

@@ -26,6 +26,18 @@ has_response_header(const session_upstream_t *session)
     return session->state->header_time != (ngx_msec_t) -1;
 }
 
+static ngx_msec_t
+get_response_time(const session_upstream_t *session)
+{
+    return session->state->header_time;
+}
+
+static ngx_msec_t
+get_timeout(const session_upstream_t *session)
+{
+    return session->conf->read_timeout;
+}
+
 static ngx_uint_t
 get_status(const session_upstream_t *session)
 {
@@ -112,9 +124,8 @@ filter_header(ngx_http_request_t *request)
     if (session != NULL && session->peer.free == free_peer && session->peer.sockaddr != NULL) {
         hooks_t *hooks = get_hooks(session->upstream);
 
-        if (sends_reports(&hooks->upstream) && has_response_header(session)) {
-            record_outcome(hooks, session, find_outcome(hooks, session, 0));
-            record_status(hooks, session);
+        if (has_response_header(session)) {
+            record_try(hooks, session, 0);
             open_after_failure(hooks, session, 0);
             /* No retry can follow, and the end of this try must not count it again. */
             session->peer.free = hooks->original_free_peer;
@@ -134,7 +145,7 @@ install_hooks_and_filter(ngx_conf_t *cf)
     {
         return NGX_ERROR;
     }
-    if (module->reports.enabled) {
+    if (module->upstreams.nelts > 0) {
         next_header_filter = ngx_http_top_header_filter;
         ngx_http_top_header_filter = filter_header;
     }

@@ -30,6 +30,19 @@ find_outcome(const hooks_t *hooks, const session_upstream_t *session, ngx_uint_t
     return session->connected ? TRY_SUCCEEDED : TRY_WITHOUT_OUTCOME;
 }
 
+static ngx_msec_t
+get_response_time(const session_upstream_t *session)
+{
+    return session->state->connect_time;
+}
+
+static ngx_msec_t
+get_timeout(const session_upstream_t *session)
+{
+    (void) session;
+    return 0;
+}
+
 static ngx_uint_t
 get_status(const session_upstream_t *session)
 {

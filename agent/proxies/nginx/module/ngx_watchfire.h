@@ -22,7 +22,7 @@
 #define NGX_WATCHFIRE_DRAINING ((ngx_uint_t) 0x8)
 
 /* The shortest time between two polls of the table's changes. It bounds how often a burst of
- * writes can make a worker evaluate a large upstream. */
+ * writes or of bad tries can make a worker evaluate a large upstream. */
 #define NGX_WATCHFIRE_POLL_MS 5
 
 #define NGX_WATCHFIRE_ERROR_BYTES 512
@@ -52,6 +52,7 @@ typedef struct {
 /* A peer of nginx. The pointers are valid while its upstream is locked. */
 typedef struct {
     watchfire_server server;
+    const struct sockaddr *sockaddr;
     ngx_uint_t *down;
     ngx_uint_t *tries; /* the number of usable peers in this peer's list */
     /* A field that records that the module has set NGX_WATCHFIRE_DRAINING, because any further bit
@@ -59,9 +60,18 @@ typedef struct {
     ngx_msec_t *drain_owner;
     uint32_t weight;
     unsigned has_failed:1; /* nginx skips the peer because of `max_fails` */
+    unsigned is_full:1;    /* it has reached `max_conns` */
     unsigned backup:1;
     unsigned resolves:1; /* the workers resolve its name */
 } ngx_watchfire_peer_t;
+
+/* A try that has ended, or whose response header has arrived. */
+typedef struct {
+    int has_failed; /* -1 if it has no outcome, for example because the client has left */
+    ngx_flag_t is_connect_failure;
+    ngx_msec_t duration;
+    ngx_msec_t timeout;
+} ngx_watchfire_try_t;
 
 /* The response statuses that cause a report. */
 typedef struct {
@@ -81,8 +91,6 @@ typedef struct {
 typedef struct {
     const char *path;
     watchfire_reporter *reporter;       /* NULL until this worker's first report */
-    watchfire_outcomes *outcomes;       /* a hash table in shared memory */
-    size_t outcome_slots;
     ngx_watchfire_counters_t *counters; /* in shared memory */
     /* The statuses of upstreams that set none of their own. NULL selects the default. */
     const ngx_watchfire_statuses_t *statuses;
@@ -129,6 +137,7 @@ struct ngx_watchfire_upstream_s {
      * upstream resets the second to 0. */
     ngx_uint_t marked_peers_version;
     uint64_t marked_table_version;
+    ngx_msec_t marked_ms;
     /* The sum of the hashes of the servers that match no origin, as of the last scan. */
     uint64_t unmatched_hash;
     /* The numbers of all servers and of the matched ones, as of the last scan. */
@@ -139,7 +148,8 @@ struct ngx_watchfire_upstream_s {
     ngx_str_t name;
     void *conf; /* nginx's own configuration of the upstream */
     watchfire_rule rule;
-    watchfire_avoidance avoidance;
+    watchfire_removals removals;
+    watchfire_evaluation evaluation; /* the result of this worker's last marking */
     ngx_array_t *origins; /* sorted by server; NULL if there are none */
     const ngx_watchfire_statuses_t *report_statuses;
     unsigned reports_off:1; /* the upstream has `watchfire_reports off` */
@@ -147,10 +157,8 @@ struct ngx_watchfire_upstream_s {
     unsigned enabled:1;
     unsigned has_zone:1;
     unsigned is_scanned:1; /* unmatched_hash is current */
-    unsigned has_avoided:1;    /* a server qualifies for early avoidance, which depends on the time */
-    unsigned needs_statuses:1; /* a server has lost its health path, so the responses of all workers decide */
-    unsigned awaits_failure:1; /* the table is stale, and the policy is last_resort */
-    unsigned panic:1;
+    unsigned has_new_tries:1; /* a try since the last marking may change the marks */
+    unsigned is_exhausted:1;  /* a request has just found no peer, so the full ones count as failed */
     unsigned logged_panic:1;
 };
 
@@ -171,6 +179,8 @@ struct ngx_watchfire_s {
     ngx_array_t upstreams; /* pointers to the enabled upstreams */
     ngx_event_t timer;
     ngx_watchfire_reports_t reports;
+    watchfire_outcomes *outcomes; /* a hash table in shared memory */
+    size_t outcome_slots;
     watchfire_paths paths; /* in a zone that outlasts a reload; empty in the `stream` block */
 
     /* Scratch space for the upstream that is locked. */
@@ -279,14 +289,17 @@ void ngx_watchfire_open_upstream(ngx_watchfire_upstream_t *upstream);
 
 /* ngx_watchfire_reports.c */
 
-/* Adds the shared memory for the counters and the outcomes of `peers`. `tag` is the nginx module. */
-ngx_int_t ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_str_t *name,
-                                        void *tag, ngx_uint_t peers);
+/* Allocates the shared memory for the outcomes of `peers`. */
+ngx_int_t ngx_watchfire_allocate_outcomes(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_uint_t peers);
 
-/* Counts the failed try of `connection`, and sends a report if one is due. Call it
- * before the balancing method releases the peer. */
-void ngx_watchfire_report(ngx_watchfire_upstream_t *upstream,
-                          const ngx_peer_connection_t *connection, ngx_flag_t is_connect_failure);
+/* Adds the shared memory for the counters. `tag` is the nginx module. */
+ngx_int_t ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_str_t *name,
+                                        void *tag);
+
+/* Records the try of `connection`, and sends a report if one is due. Call it before the balancing
+ * method releases the peer. */
+void ngx_watchfire_record_try(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection,
+                              const ngx_watchfire_try_t *ended);
 
 /* ngx_watchfire_worker.c */
 
@@ -311,20 +324,18 @@ ngx_watchfire_wall_ms(void)
     return (uint64_t) now.tv_sec * 1000 + (uint64_t) now.tv_usec / 1000;
 }
 
-/* Returns the outcomes of the peer of `connection`. Two peers can have the same address, and
+/* Returns the outcomes of the peer with `sockaddr`. Two peers can have the same address, and
  * `resolve` can reuse the memory of a peer, so the key covers both. */
 static ngx_inline watchfire_outcomes *
-ngx_watchfire_get_outcomes(const ngx_watchfire_reports_t *reports,
-                           const ngx_peer_connection_t *connection)
+ngx_watchfire_get_outcomes(const ngx_watchfire_t *module, const struct sockaddr *sockaddr)
 {
     uint64_t address;
 
-    ngx_memcpy(&address, connection->sockaddr, sizeof(address));
-    return watchfire_find_outcomes(reports->outcomes, reports->outcome_slots,
-                                   address ^ (uintptr_t) connection->sockaddr);
+    ngx_memcpy(&address, sockaddr, sizeof(address));
+    return watchfire_find_outcomes(module->outcomes, module->outcome_slots, address ^ (uintptr_t) sockaddr);
 }
 
-/* Marks the peers of `upstream` again if their entries or the peers themselves have changed. */
+/* Marks the peers of `upstream` again if their entries, their tries or the peers themselves have changed. */
 static ngx_inline void
 ngx_watchfire_update(ngx_watchfire_upstream_t *upstream)
 {
@@ -334,7 +345,8 @@ ngx_watchfire_update(ngx_watchfire_upstream_t *upstream)
         ngx_watchfire_poll(module, watchfire_now_ns());
     }
     if (module->table_version != upstream->marked_table_version
-        || *upstream->peers_version != upstream->marked_peers_version)
+        || *upstream->peers_version != upstream->marked_peers_version
+        || (upstream->has_new_tries && ngx_current_msec - upstream->marked_ms >= NGX_WATCHFIRE_POLL_MS))
     {
         ngx_watchfire_mark(upstream);
     }

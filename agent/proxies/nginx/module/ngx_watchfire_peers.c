@@ -72,14 +72,16 @@ get_configured_bits(const ngx_watchfire_peer_t *peer)
 /* Describes a peer for the ranking. A server that nginx's configuration marks `down` or `drain` takes
  * no new clients, so its healthy origin must not prevent panic mode. */
 static watchfire_member
-to_member(const ngx_watchfire_peer_t *peer)
+to_member(const ngx_watchfire_upstream_t *upstream, const ngx_watchfire_peer_t *peer)
 {
     if (get_configured_bits(peer) != 0) {
         return (watchfire_member) {.state = WATCHFIRE_OUT_OF_SERVICE};
     }
+    ngx_flag_t is_skipped = peer->has_failed || (peer->is_full && upstream->is_exhausted);
+
     return (watchfire_member) {
         .weight = peer->weight,
-        .state = peer->has_failed ? WATCHFIRE_FAILING : WATCHFIRE_IN_SERVICE,
+        .state = is_skipped ? WATCHFIRE_FAILING : WATCHFIRE_IN_SERVICE,
         .is_backup = peer->backup,
     };
 }
@@ -208,6 +210,15 @@ ngx_watchfire_create_tracker(ngx_watchfire_t *module, ngx_cycle_t *cycle)
     return result;
 }
 
+static const watchfire_outcomes *
+find_outcomes(void *context, size_t index)
+{
+    const ngx_watchfire_t *module = context;
+    const ngx_watchfire_peer_t *peers = module->peers.elts;
+
+    return ngx_watchfire_get_outcomes(module, peers[index].sockaddr);
+}
+
 /* Marks module->peers. Primary and backup servers form one pool. */
 static ngx_int_t
 mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
@@ -228,21 +239,24 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
     }
     for (ngx_uint_t i = 0; i < count; i++) {
         servers[i] = peers[i].server;
-        members[i] = to_member(&peers[i]);
+        members[i] = to_member(upstream, &peers[i]);
     }
     const watchfire_ranking ranking = {
         .rule = upstream->rule,
         .paths = &module->paths,
+        .removals = &upstream->removals,
+        .find_outcomes = find_outcomes,
+        .context = module,
+        .returning_downs = WATCHFIRE_RETURN_DEFAULT_CHECKS,
         .avoids = 1,
         .has_failed_try = upstream->marks->is_open != 0,
     };
-    watchfire_evaluation result = watchfire_rank(&ranking, module->table, servers, members, count, now_ns);
 
-    upstream->panic = result.is_in_panic;
-    upstream->has_avoided = result.is_temporary;
-    upstream->needs_statuses = result.needs_statuses;
-    upstream->awaits_failure = result.awaits_failure;
-    if (!result.awaits_failure) {
+    upstream->evaluation = watchfire_rank(&ranking, module->table, servers, members, count, now_ns);
+    /* The full peers count only for the request that has found no other. */
+    upstream->has_new_tries = upstream->is_exhausted;
+    upstream->marked_ms = ngx_current_msec;
+    if (!upstream->evaluation.awaits_failure) {
         upstream->marks->is_open = 0;
     }
 
@@ -301,7 +315,8 @@ ngx_watchfire_mark_locked(ngx_watchfire_upstream_t *upstream)
     uint64_t now_ns = watchfire_now_ns();
 
     ngx_watchfire_poll(module, now_ns);
-    upstream->is_scanned = 0;
+    upstream->is_scanned &= upstream->marked_table_version == module->table_version
+                            && upstream->marked_peers_version == *upstream->peers_version;
     if (mark_peers(upstream, now_ns) == NGX_OK) {
         upstream->marked_table_version = module->table_version;
         upstream->marked_peers_version = *upstream->peers_version;

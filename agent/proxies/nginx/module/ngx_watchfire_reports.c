@@ -1,4 +1,4 @@
-/* Counts the failed tries of all workers, and sends the reports that are due to the agent. */
+/* Records the tries of all workers, and sends the reports that are due to the agent. */
 
 #include "ngx_watchfire.h"
 
@@ -34,8 +34,7 @@ init_zone(ngx_shm_zone_t *zone, void *previous)
 }
 
 ngx_int_t
-ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_str_t *name, void *tag,
-                              ngx_uint_t peers)
+ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_str_t *name, void *tag)
 {
     size_t size = ngx_align(sizeof(shared_t), ngx_pagesize) + NGX_WATCHFIRE_ZONE_PAGES * ngx_pagesize;
     ngx_shm_zone_t *zone = ngx_shared_memory_add(cf, name, size, tag);
@@ -45,13 +44,15 @@ ngx_watchfire_add_report_zone(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_str_t
     }
     zone->init = init_zone;
     zone->data = module;
+    return NGX_OK;
+}
 
-    ngx_watchfire_reports_t *reports = &module->reports;
-
-    reports->outcome_slots = 2 * (peers + SPARE_PEERS);
-    reports->outcomes =
-        ngx_watchfire_allocate_shared(cf, reports->outcome_slots * sizeof(watchfire_outcomes));
-    return reports->outcomes != NULL ? NGX_OK : NGX_ERROR;
+ngx_int_t
+ngx_watchfire_allocate_outcomes(ngx_conf_t *cf, ngx_watchfire_t *module, ngx_uint_t peers)
+{
+    module->outcome_slots = 2 * (peers + SPARE_PEERS);
+    module->outcomes = ngx_watchfire_allocate_shared(cf, module->outcome_slots * sizeof(watchfire_outcomes));
+    return module->outcomes != NULL ? NGX_OK : NGX_ERROR;
 }
 
 /* Writes the name of the origin that the peer of `connection` matches, and returns its length.
@@ -104,20 +105,22 @@ log_send_error(const ngx_watchfire_t *module, ngx_err_t error, uint64_t now_ms)
                   get_remedy(error));
 }
 
-void
-ngx_watchfire_report(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection,
-                     ngx_flag_t is_connect_failure)
+static void
+report_failure(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection,
+               watchfire_outcomes *outcomes, ngx_flag_t is_connect_failure)
 {
     ngx_watchfire_t *module = upstream->module;
     ngx_watchfire_reports_t *reports = &module->reports;
     ngx_watchfire_counters_t *counters = reports->counters;
-    watchfire_outcomes *outcomes = ngx_watchfire_get_outcomes(reports, connection);
 
     /* The workers compare their times, so nginx's cached time is not precise enough. */
     uint64_t now_ns = watchfire_now_ns();
     int finding = watchfire_record_tries(outcomes, 0, !is_connect_failure,
                                          is_connect_failure != 0, now_ns);
 
+    if (!reports->enabled || upstream->reports_off) {
+        return;
+    }
     if (finding == 0) {
         ngx_atomic_fetch_add(&counters->rate_limited, 1);
         return;
@@ -141,5 +144,25 @@ ngx_watchfire_report(ngx_watchfire_upstream_t *upstream, const ngx_peer_connecti
     ngx_atomic_fetch_add(error == 0 ? &counters->sent : &counters->send_errors, 1);
     if (error != 0) {
         log_send_error(module, error, now_ns / 1000000);
+    }
+}
+
+void
+ngx_watchfire_record_try(ngx_watchfire_upstream_t *upstream, const ngx_peer_connection_t *connection,
+                         const ngx_watchfire_try_t *ended)
+{
+    watchfire_outcomes *outcomes = ngx_watchfire_get_outcomes(upstream->module, connection->sockaddr);
+
+    if (ended->has_failed == 0) {
+        watchfire_record_success(outcomes);
+    } else if (ended->has_failed == 1) {
+        report_failure(upstream, connection, outcomes, ended->is_connect_failure);
+    }
+    uint8_t state = watchfire_record_duration(outcomes, (uint32_t) ended->duration, (uint32_t) ended->timeout,
+                                              ended->has_failed, (uint64_t) ngx_current_msec * 1000000);
+
+    /* A single failure can reach `max_fails`. */
+    if (upstream->evaluation.watches_tries && (state != WATCHFIRE_TRIES_NORMAL || ended->has_failed == 1)) {
+        upstream->has_new_tries = 1;
     }
 }

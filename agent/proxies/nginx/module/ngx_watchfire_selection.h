@@ -30,12 +30,6 @@ was_tried(const ngx_peer_connection_t *connection, const peer_t *peer)
     return count_tries(connection, peer) > 0;
 }
 
-static ngx_flag_t
-is_full(const peer_t *peer)
-{
-    return peer->max_conns != 0 && peer->conns >= peer->max_conns;
-}
-
 /* Returns whether nginx could select `peer` for this try, if it had no mark. */
 static ngx_flag_t
 is_available(const ngx_peer_connection_t *connection, const peer_t *peer)
@@ -124,7 +118,7 @@ get_peer_or_last(hooks_t *hooks, ngx_peer_connection_t *connection, void *data)
         result = hooks->original_get_peer(connection, data);
         restore_marks(upstream, version);
     }
-    if (upstream->awaits_failure && !upstream->marks->is_open) {
+    if (upstream->evaluation.awaits_failure && !upstream->marks->is_open) {
         upstream->marks->is_open = 1;
         ngx_watchfire_mark_locked(upstream);
     }
@@ -143,36 +137,53 @@ is_last_resort(const ngx_peer_connection_t *connection, const peer_t *peer)
            && !was_tried(connection, peer);
 }
 
-/* Returns whether the request has a last resort, and needs it. */
-static ngx_flag_t
-needs_last_resort(const ngx_peer_connection_t *connection)
+/* The peers as one request sees them. */
+typedef struct {
+    size_t failed;
+    size_t remaining;
+    ngx_flag_t has_last_resort;
+} prospects_t;
+
+static prospects_t
+find_prospects(const ngx_peer_connection_t *connection)
 {
-    size_t failed = 0, remaining = 0;
-    ngx_flag_t has_last_resort = 0;
+    prospects_t found = {0};
 
     for (peers_t *peers = get_session(connection)->upstream->peer.data; peers; peers = peers->next) {
         PROTOCOL(upstream_rr_peers_rlock)(peers);
         for (const peer_t *peer = peers->peer; peer != NULL; peer = peer->next) {
             if (peer->down != 0 && peer->down != NGX_WATCHFIRE_TRIED_LAST) {
-                has_last_resort |= is_last_resort(connection, peer);
+                found.has_last_resort |= is_last_resort(connection, peer);
             } else if (has_failed(peer) || was_tried(connection, peer)) {
-                failed++;
+                found.failed++;
             } else {
-                remaining++;
+                found.remaining++;
             }
         }
         PROTOCOL(upstream_rr_peers_unlock)(peers);
     }
-    return has_last_resort && watchfire_needs_last_resort(failed, remaining);
+    return found;
 }
 
-/* Returns whether the try that ends with `state` is the request's last, and a last resort must follow. */
+static ngx_flag_t
+needs_last_resort(prospects_t found)
+{
+    return found.has_last_resort && watchfire_needs_last_resort(found.failed, found.remaining);
+}
+
+/* Returns whether the try that ends with `state` is the request's last, and another must follow. That goes to a
+ * last resort, or to a peer that has returned since the request counted its tries. */
 static ngx_flag_t
 needs_further_try(const ngx_peer_connection_t *connection, ngx_uint_t state)
 {
-    return (state & NGX_PEER_FAILED) && connection->tries <= 1
-           && allows_further_try(get_session(connection), count_tries(connection, NULL))
-           && needs_last_resort(connection);
+    if (!(state & NGX_PEER_FAILED) || connection->tries > 1
+        || !allows_further_try(get_session(connection), count_tries(connection, NULL)))
+    {
+        return 0;
+    }
+    prospects_t found = find_prospects(connection);
+
+    return needs_last_resort(found) || (found.remaining > 0 && connection->free != free_refusing_peer);
 }
 
 /* The balancing method has ended, so these functions replace its own for the rest of the request. */
@@ -246,7 +257,9 @@ get_refusing_peer(ngx_peer_connection_t *connection, void *data)
 
     (void) data;
     connection->name = &conf->host;
-    if (session == NULL || session->upstream != get_session(connection) || !needs_last_resort(connection)) {
+    if (session == NULL || session->upstream != get_session(connection)
+        || !needs_last_resort(find_prospects(connection)))
+    {
         return NGX_BUSY;
     }
     for (peers_t *peers = conf->peer.data; peers != NULL && result != NGX_OK; peers = peers->next) {
@@ -266,14 +279,10 @@ get_refusing_peer(ngx_peer_connection_t *connection, void *data)
     return result;
 }
 
-/* Selects a peer for one try. A retry can follow a long timeout, so it reads the table again. */
 static ngx_int_t
-get_peer(ngx_peer_connection_t *connection, void *data)
+get_marked_peer(hooks_t *hooks, ngx_peer_connection_t *connection, void *data)
 {
-    hooks_t *hooks = get_hooks(get_session(connection)->upstream);
     const ngx_watchfire_marks_t *marks = hooks->upstream.marks;
-
-    ngx_watchfire_update(&hooks->upstream);
     ngx_flag_t needs_lock = marks->has_tried_last;
     ngx_int_t result = needs_lock ? NGX_BUSY : hooks->original_get_peer(connection, data);
 
@@ -282,6 +291,26 @@ get_peer(ngx_peer_connection_t *connection, void *data)
         ngx_watchfire_lock_marks(&hooks->upstream);
         result = get_peer_or_last(hooks, connection, data);
         ngx_watchfire_unlock_marks(&hooks->upstream);
+    }
+    return result;
+}
+
+/* Selects a peer for one try. A retry can follow a long timeout, so it reads the table again. */
+static ngx_int_t
+get_peer(ngx_peer_connection_t *connection, void *data)
+{
+    hooks_t *hooks = get_hooks(get_session(connection)->upstream);
+    ngx_watchfire_upstream_t *upstream = &hooks->upstream;
+
+    ngx_watchfire_update(upstream);
+    ngx_int_t result = get_marked_peer(hooks, connection, data);
+
+    /* Every peer in use is full or has failed, so the removed ones may return at once. */
+    if (result == NGX_BUSY && upstream->evaluation.watches_tries && upstream->evaluation.returned == 0) {
+        upstream->is_exhausted = 1;
+        ngx_watchfire_mark(upstream);
+        upstream->is_exhausted = 0;
+        result = upstream->evaluation.returned > 0 ? get_marked_peer(hooks, connection, data) : result;
     }
     return result == NGX_BUSY ? get_refusing_peer(connection, data) : result;
 }

@@ -179,7 +179,8 @@ append_upstream(json_t *json, json_t *unmatched, ngx_watchfire_upstream_t *upstr
     const ngx_watchfire_peer_t *peers = module->peers.elts;
 
     append_string(json, "{\"name\":", (watchfire_name) {upstream->name.data, upstream->name.len});
-    append_flag(json, ",\"panic\":", upstream->panic);
+    append_flag(json, ",\"panic\":", upstream->evaluation.is_in_panic);
+    append_flag(json, ",\"has_returned\":", upstream->evaluation.returned > 0);
     append(json, ",\"servers\":[");
     for (ngx_uint_t i = 0; i < module->peers.nelts; i++) {
         append(json, i > 0 ? "," : "");

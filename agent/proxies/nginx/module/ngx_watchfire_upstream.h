@@ -13,7 +13,7 @@
  *   POOL_OF(session) its memory pool
  *   worker          a pointer that receives the module's state in a worker
  *
- * After the inclusion, each module defines the four functions that this file only declares.
+ * After the inclusion, each module defines the functions that this file only declares.
  */
 
 typedef PROTOCOL(upstream_srv_conf_t) upstream_conf_t;
@@ -30,11 +30,17 @@ typedef struct {
 } hooks_t;
 
 /* A try has no outcome if the client aborts it, for example. */
-typedef enum { TRY_WITHOUT_OUTCOME, TRY_SUCCEEDED, TRY_FAILED } outcome_t;
+typedef enum { TRY_WITHOUT_OUTCOME = -1, TRY_SUCCEEDED, TRY_FAILED } outcome_t;
 
 /* Returns the outcome of the try that nginx ends with `state`. */
 static ngx_inline outcome_t find_outcome(const hooks_t *hooks, const session_upstream_t *session,
                                          ngx_uint_t state);
+
+/* Returns the time in which the server has responded, or -1 if it has not. */
+static ngx_msec_t get_response_time(const session_upstream_t *session);
+
+/* Returns the limit on that time, or 0 if it is unknown. */
+static ngx_msec_t get_timeout(const session_upstream_t *session);
 
 /* Returns the status with which the server has responded to the try, or 0. */
 static ngx_uint_t get_status(const session_upstream_t *session);
@@ -96,6 +102,12 @@ has_failed(const peer_t *peer)
            && ngx_time() - peer->checked <= peer->fail_timeout;
 }
 
+static ngx_flag_t
+is_full(const peer_t *peer)
+{
+    return peer->max_conns != 0 && peer->conns >= peer->max_conns;
+}
+
 static ngx_int_t
 add_peers(ngx_watchfire_upstream_t *upstream)
 {
@@ -109,6 +121,7 @@ add_peers(ngx_watchfire_upstream_t *upstream)
             if (added == NULL) {
                 return NGX_ERROR;
             }
+            added->sockaddr = peer->sockaddr;
             added->down = &peer->down;
 #if NGX_WATCHFIRE_HAVE_TRIES
             added->tries = &peers->tries;
@@ -123,6 +136,7 @@ add_peers(ngx_watchfire_upstream_t *upstream)
 #endif
             added->weight = (uint32_t) peer->weight;
             added->has_failed = has_failed(peer);
+            added->is_full = is_full(peer);
             added->backup = peers != primary;
 #if HAS_RESOLVE
             added->resolves = peer->host != NULL;
@@ -178,31 +192,13 @@ get_session(const ngx_peer_connection_t *connection)
 #include "ngx_watchfire_layout.h"
 #include "ngx_watchfire_selection.h"
 
-static ngx_flag_t
-sends_reports(const ngx_watchfire_upstream_t *upstream)
-{
-    return upstream->module->reports.enabled && !upstream->reports_off;
-}
-
 /* Ends the Down verdicts of a stale table if the try has failed. */
 static void
 open_after_failure(hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
 {
-    if (hooks->upstream.awaits_failure
+    if (hooks->upstream.evaluation.awaits_failure
         && watchfire_ends_stale_verdicts((state & NGX_PEER_FAILED) != 0, (uint16_t) get_status(session))) {
         ngx_watchfire_open_upstream(&hooks->upstream);
-    }
-}
-
-static ngx_inline void
-record_outcome(hooks_t *hooks, const session_upstream_t *session, outcome_t outcome)
-{
-    if (outcome == TRY_SUCCEEDED) {
-        watchfire_record_success(
-            ngx_watchfire_get_outcomes(&hooks->upstream.module->reports, &session->peer));
-    } else if (outcome == TRY_FAILED) {
-        ngx_watchfire_report(&hooks->upstream, &session->peer,
-                             session->state->connect_time == (ngx_msec_t) -1);
     }
 }
 
@@ -212,12 +208,27 @@ record_status(hooks_t *hooks, const session_upstream_t *session)
     ngx_watchfire_upstream_t *upstream = &hooks->upstream;
     watchfire_server server;
 
-    if (upstream->needs_statuses && get_status(session) != 0
+    if (upstream->evaluation.needs_statuses && get_status(session) != 0
         && describe_peer(upstream, &session->peer, &server) == NGX_OK
         && watchfire_record_status(&upstream->module->paths, &server, (uint16_t) get_status(session)))
     {
         upstream->marked_table_version = 0;
     }
+}
+
+static ngx_inline void
+record_try(hooks_t *hooks, const session_upstream_t *session, ngx_uint_t state)
+{
+    ngx_msec_t response_time = get_response_time(session);
+    const ngx_watchfire_try_t ended = {
+        .has_failed = find_outcome(hooks, session, state),
+        .is_connect_failure = session->state->connect_time == (ngx_msec_t) -1,
+        .duration = response_time != (ngx_msec_t) -1 ? response_time : ngx_current_msec - session->start_time,
+        .timeout = get_timeout(session),
+    };
+
+    ngx_watchfire_record_try(&hooks->upstream, &session->peer, &ended);
+    record_status(hooks, session);
 }
 
 /* Ends one try. nginx calls this before it starts a retry. */
@@ -227,10 +238,7 @@ free_peer(ngx_peer_connection_t *connection, void *data, ngx_uint_t state)
     const session_upstream_t *session = get_session(connection);
     hooks_t *hooks = get_hooks(session->upstream);
 
-    if (sends_reports(&hooks->upstream)) {
-        record_outcome(hooks, session, find_outcome(hooks, session, state));
-    }
-    record_status(hooks, session);
+    record_try(hooks, session, state);
 
     /* The balancing method can free the peer, so this must be decided first. */
     ngx_flag_t adds_try = needs_further_try(connection, state);
@@ -355,13 +363,15 @@ install_hooks(ngx_conf_t *cf)
         hooks->original_init_peer = conf->peer.init;
         conf->peer.init = init_peer;
     }
-    if (ngx_watchfire_allocate_marks(cf, module) != NGX_OK) {
+    if (ngx_watchfire_allocate_marks(cf, module) != NGX_OK
+        || (module->upstreams.nelts > 0 && ngx_watchfire_allocate_outcomes(cf, module, peer_count) != NGX_OK))
+    {
         return NGX_ERROR;
     }
     if (module->reports.enabled) {
         ngx_str_t zone = ngx_string("watchfire_reports_" PROTOCOL_NAME);
 
-        return ngx_watchfire_add_report_zone(cf, module, &zone, &PROTOCOL(watchfire_module), peer_count);
+        return ngx_watchfire_add_report_zone(cf, module, &zone, &PROTOCOL(watchfire_module));
     }
     return NGX_OK;
 }

@@ -74,11 +74,11 @@ log_panic(ngx_watchfire_t *module)
         ngx_watchfire_upstream_t *upstream = upstreams[i];
         u_char name[ESCAPED_NAME_BYTES];
 
-        if (upstream->panic == upstream->logged_panic) {
+        if (upstream->evaluation.is_in_panic == upstream->logged_panic) {
             continue;
         }
         escape(name, (watchfire_name) {upstream->name.data, upstream->name.len});
-        if (upstream->panic) {
+        if (upstream->evaluation.is_in_panic) {
             log_message(NGX_LOG_ERR, module,
                         "upstream \"%s\" is in panic mode: too few origins are usable, so it also "
                         "uses those that are Down",
@@ -86,7 +86,7 @@ log_panic(ngx_watchfire_t *module)
         } else {
             log_message(NGX_LOG_NOTICE, module, "upstream \"%s\" has left panic mode", name);
         }
-        upstream->logged_panic = upstream->panic;
+        upstream->logged_panic = upstream->evaluation.is_in_panic;
         lines++;
     }
 }
@@ -184,6 +184,12 @@ send_heartbeat(const ngx_watchfire_t *module)
     size_t servers = 0, matched = 0;
 
     for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
+        const watchfire_evaluation *last = &upstreams[i]->evaluation;
+
+        if (last->returned > 0) {
+            watchfire_lazy_note_return(module->lazy, upstreams[i]->name.data, upstreams[i]->name.len,
+                                       last->returned, last->return_reason, watchfire_now_ns());
+        }
         servers += upstreams[i]->scanned_servers;
         matched += upstreams[i]->matched_servers;
     }
@@ -219,9 +225,11 @@ on_timer(ngx_event_t *timer)
     /* If only this worker saw the table go stale, only this worker can revert a zone's marks
      * afterwards, and it may receive no further request for that upstream. */
     for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
-        if (upstreams[i]->has_avoided || upstreams[i]->needs_statuses) {
-            upstreams[i]->marked_table_version = 0;
-        }
+        const watchfire_evaluation *last = &upstreams[i]->evaluation;
+
+        /* The heartbeat must also list a return that only the tries of other workers have caused. */
+        upstreams[i]->has_new_tries |=
+            last->is_temporary || last->needs_statuses || (last->watches_tries && is_logging_worker());
         ngx_watchfire_update(upstreams[i]);
     }
 

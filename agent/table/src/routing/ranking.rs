@@ -122,8 +122,8 @@ pub struct Member {
     pub is_last_resort: bool,
     /// The result of its recent tries, if the pool [watches them](Evaluation::watches_tries).
     pub try_state: TryState,
-    /// Whether the pool has removed it because of those tries.
-    is_ejected: bool,
+    /// Whether those tries have removed it, except for a retest or a return.
+    pub is_ejected: bool,
     standing: Standing,
     is_matched: bool,
     is_avoided: bool,

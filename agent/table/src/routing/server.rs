@@ -293,12 +293,24 @@ fn match_server(table: &impl Table, server: &Server<'_>, now_ns: u64) -> Option<
             let is_guessed = (is_degraded || is_down)
                 && table.read(|view| view.has_guessed_check(found.origin.as_bytes())) == Some(true);
             found.lacks_health_path = is_guessed && is_degraded;
-            found.fails_default_check = is_guessed && is_down;
+            found.fails_default_check =
+                is_guessed && is_down && !probes_other_port(table, &found, server);
             return Some(found);
         }
         of_other_host = Some(found);
     }
     of_other_host
+}
+
+/// Returns whether the origin `found` is checked at a separate port, which may be closed to drain `server`.
+fn probes_other_port(table: &impl Table, found: &ServerMatch, server: &Server<'_>) -> bool {
+    let probed = table.read(|view| view.probed_address(found.origin.as_bytes())?.port());
+    let own = parse_address(server.address).map(|address| address.port());
+    probed.is_some() && probed != own
+}
+
+fn parse_address(text: &[u8]) -> Option<SocketAddr> {
+    str::from_utf8(text).ok()?.parse().ok()
 }
 
 fn unreachable_families(table: &impl Table) -> [bool; 2] {
@@ -335,8 +347,7 @@ fn compare_address(
     let Some(probed) = table.read(|view| view.probed_address(name)) else {
         return found;
     };
-    let parse = |text| str::from_utf8(text).ok()?.parse::<SocketAddr>().ok();
-    let addresses = [server.check_address, server.address].map(parse);
+    let addresses = [server.check_address, server.address].map(parse_address);
     let addresses = || addresses.into_iter().flatten();
     let entry_at = |address: SocketAddr| {
         let at = SocketAddr::new(address.ip(), probed.port().unwrap_or(address.port()));

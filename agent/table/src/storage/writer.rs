@@ -272,13 +272,13 @@ impl<S: Storage> Writer<S> {
             .set_mark(name, Mark::Avoided, is_avoided && self.get(name).is_some());
     }
 
-    /// Stores whether the origin `name` [lacks its health path](crate::ServerMatch::lacks_health_path) while it
-    /// is degraded. Later writes keep the value, and so does an adoption.
-    pub fn set_lacks_health_path(&mut self, name: &[u8], lacks_path: bool) {
+    /// Stores whether a guessed check has made the origin `name` [degraded](crate::ServerMatch::lacks_health_path)
+    /// or Down. Later writes keep the value, and so does an adoption.
+    pub fn set_guessed_check(&mut self, name: &[u8], is_guessed: bool) {
         self.content.set_mark(
             name,
             Mark::GuessedCheck,
-            lacks_path && self.get(name).is_some(),
+            is_guessed && self.get(name).is_some(),
         );
     }
 

@@ -335,7 +335,7 @@ fn a_server_that_rejects_its_path_and_its_clients_leaves_a_pool_of_two() {
     writer
         .set(origin_of(0).as_bytes(), &up(Flags::DEGRADED))
         .unwrap();
-    writer.set_lacks_health_path(origin_of(0).as_bytes(), true);
+    writer.set_guessed_check(origin_of(0).as_bytes(), true);
     assert_eq!(count_first_tries(&pool, 4), [2, 2]);
     for _ in 0..5 {
         list_tries(&pool, Try::Status(404));

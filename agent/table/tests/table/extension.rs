@@ -239,7 +239,7 @@ fn a_missing_health_path_survives_a_move_and_an_adoption_and_applies_only_to_a_d
         flags: Flags::DEGRADED,
         ..down()
     };
-    writer.set_lacks_health_path(b"p/s", true);
+    writer.set_guessed_check(b"p/s", true);
     assert!(!find().lacks_health_path);
     writer.set(b"p/s", &degraded).unwrap();
     for index in 0..2_000 {

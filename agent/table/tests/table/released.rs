@@ -76,7 +76,7 @@ fn record_table(file: &Path) {
     };
     for (name, lacks_path) in [("pathless", true), ("slow", false)] {
         writer.set(name.as_bytes(), &degraded).expect("it fits");
-        writer.set_lacks_health_path(name.as_bytes(), lacks_path);
+        writer.set_guessed_check(name.as_bytes(), lacks_path);
     }
     drop(writer);
     fs::write(file, format_table(&path)).expect("the record is writable");
@@ -181,7 +181,7 @@ fn write_everything(path: &Path) {
     writer.set_current(b"origin-6", true);
     writer.set_current(b"short", false);
     writer.set_avoided(b"used", true);
-    writer.set_lacks_health_path(b"slow", true);
+    writer.set_guessed_check(b"slow", true);
     assert!(writer.remove(b"avoided"));
     writer.set_unreachable_families([false, true]);
     writer.set_pop_state(PopState {

@@ -324,6 +324,7 @@ impl Follower {
             checks: checks.collect(),
             changed: Vec::new(),
             skipped: rendered.skipped,
+            adjusted: rendered.adjusted,
             with_init_state: conversion.list_with_init_state(),
             subscriptions: rendered.subscriptions.into(),
             assumptions: conversion.assumptions.into_values().collect(),

@@ -45,6 +45,8 @@ pub(super) struct Rendered {
     pub(super) checks: Vec<(usize, ConvertedCheck)>,
     /// The servers that have their own check, but no origin.
     pub(super) skipped: Vec<Arc<str>>,
+    /// The servers of nginx whose check the operator has defined.
+    pub(super) adjusted: Vec<Arc<str>>,
     pub(super) subscriptions: Vec<Subscription>,
     /// One error for each tenant whose origins were omitted because of its quota.
     pub(super) rejections: Vec<ConfigError>,
@@ -115,7 +117,7 @@ pub(super) fn render(
     memo: &mut RenderCache,
 ) -> Rendered {
     let mut checks = Vec::new();
-    let mut skipped = Vec::new();
+    let (mut skipped, mut adjusted) = (Vec::new(), Vec::new());
     let mut subscriptions = Vec::new();
     let (mut file, mut notices) = (GeneratedFile::new(path, defaults), Notices::default());
     let last = LazyCell::new(|| parse_origins(&std::fs::read_to_string(path).unwrap_or_default()));
@@ -140,6 +142,9 @@ pub(super) fn render(
         } else if server.is_left_on(&bridges, proxy) {
             skipped.push(server.name.as_str().into());
             continue;
+        }
+        if proxy == Proxy::Nginx && (server.has_check || template.is_some_and(defines_check)) {
+            adjusted.push(server.name.as_str().into());
         }
         let seed = index.map_or(0, |index| seeds[index])
             ^ u64::from(server.has_check)
@@ -203,6 +208,7 @@ pub(super) fn render(
         notices,
         checks,
         skipped,
+        adjusted,
         subscriptions,
         rejections: Vec::new(),
     }

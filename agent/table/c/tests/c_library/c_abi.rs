@@ -249,7 +249,7 @@ fn c_ranks_pools() {
         writer.set(name.as_bytes(), &entry).expect("it fits");
     }
     writer.set_avoided(b"avoided", true);
-    writer.set_lacks_health_path(b"pathless", true);
+    writer.set_guessed_check(b"pathless", true);
     let program = compile_c_program(folder.path(), "ranking", Link::Shared, &[]);
     stdout_of_success(&Command::new(program).arg(path).output().expect("it runs"));
 }
