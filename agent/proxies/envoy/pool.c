@@ -298,7 +298,7 @@ static void match_hosts(struct pool *pool, const watchfire_table *table, uint64_
     }
     log_line(ENVOY_WARNING, pool->settings.cluster,
              "%zu of %zu hosts match no origin and are %s: %s%s", unmatched, pool->count,
-             pool->settings.keeps_removed_hosts ? "used only as a last resort" : "always healthy",
+             pool->settings.keeps_removed_hosts ? "used only as a last resort" : "not checked",
              list, unmatched > UNMATCHED_LISTED_MAX ? ", ..." : "");
 }
 

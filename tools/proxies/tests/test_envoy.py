@@ -274,7 +274,7 @@ class Matching(unittest.TestCase):
         with shop() as (pop, named):
             known = sorted(addresses(named.values()))
             with envoy.run_hosts(pop, [*known, "127.0.2.1:80"]):
-                wait_for_log(envoy.driver, "1 of 4 hosts match no origin and are always healthy: 127.0.2.1:80\n")
+                wait_for_log(envoy.driver, "1 of 4 hosts match no origin and are not checked: 127.0.2.1:80\n")
                 wait_for_checks(4 * 22)
                 self.assertEqual(envoy.driver.log().count("match no origin"), 1)
                 envoy.write_endpoints([f"127.0.2.{n}:80" for n in range(1, 101)])

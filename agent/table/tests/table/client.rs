@@ -16,6 +16,8 @@ use watchfire_wire::Reason;
 
 use crate::common::{temp_table, tmpfs_dir, writer_options};
 
+mod strain;
+
 thread_local!(static ALLOCATIONS: Cell<u64> = const { Cell::new(0) });
 
 struct CountingAllocator;
@@ -89,13 +91,17 @@ impl Site {
     }
 
     fn create_pool(&self, flags: &[&str], settings: &[&str]) -> Pool {
-        let mut options = PoolOptions::default();
-        for setting in settings {
-            options.apply(setting).unwrap();
-        }
         self.client
-            .pool_with_options("shop", list_servers(flags), &options)
+            .pool_with_options("shop", list_servers(flags), &parse_options(settings))
     }
+}
+
+fn parse_options(settings: &[&str]) -> PoolOptions {
+    let mut options = PoolOptions::default();
+    for setting in settings {
+        options.apply(setting).unwrap();
+    }
+    options
 }
 
 /// Returns the servers that one request tries if each try ends with `outcome`.
@@ -142,18 +148,23 @@ fn first_tries_follow_the_weights_of_the_best_rank() {
 
 #[test]
 fn a_request_tries_the_ranks_in_order_and_each_server_once() {
-    let mut site = Site::new();
-    site.set("rguudx");
-    let pool = site.create_pool(&["", "", "backup", "", "", ""], &[]);
-    assert_eq!(list_tries(&pool, Try::ConnectFailed), [3, 1, 2, 0]);
-    assert_eq!(list_tries(&pool, Try::Closed), [3, 1, 2, 0]);
+    // Each request needs its own site, because the failures of earlier ones would strain the pool.
+    let list = |settings, outcome| {
+        let mut site = Site::new();
+        site.set("rguudx");
+        list_tries(
+            &site.create_pool(&["", "", "backup", "", "", ""], settings),
+            outcome,
+        )
+    };
+    assert_eq!(list(&[], Try::ConnectFailed), [3, 1, 2, 0]);
+    assert_eq!(list(&[], Try::Closed), [3, 1, 2, 0]);
     // A server that has answered, or that is merely slow, does not justify the last resort.
     for outcome in [Try::Status(503), Try::NoResponse, Try::Cancelled] {
-        assert_eq!(list_tries(&pool, outcome), [3, 1, 2], "{outcome:?}");
+        assert_eq!(list(&[], outcome), [3, 1, 2], "{outcome:?}");
     }
-    let without_panic = site.create_pool(&["", "", "backup", ""], &["at_least=0"]);
-    assert_eq!(list_tries(&without_panic, Try::ConnectFailed), [3, 1, 2]);
-    let large = site.client.pool("large", (0..40).map(address_of));
+    assert_eq!(list(&["at_least=0"], Try::ConnectFailed), [3, 1, 2]);
+    let large = Site::new().client.pool("large", (0..40).map(address_of));
     assert_eq!(list_tries(&large, Try::NoResponse).len(), TRIES_PER_REQUEST);
 }
 
@@ -294,12 +305,13 @@ fn each_stale_policy_applies_to_an_old_down() {
     };
     let mut writer = Writer::open(&path, &options, 1).unwrap();
     writer.set(origin_of(0).as_bytes(), &DOWN).unwrap();
-    let client = open_client(&path);
     for (policy, before, tries, after) in [
         ("static", [0, 4], &[1][..], [0, 4]),
         ("open", [2, 2], &[0, 1], [2, 2]),
-        ("last_resort", [0, 4], &[0, 1], [2, 2]),
+        ("last_resort", [0, 4], &[0, 1], [0, 4]),
     ] {
+        let client = open_client(&path);
+        assert_eq!(client.problem().as_deref(), Some("the table is stale"));
         let mut options = PoolOptions::default();
         options.apply(&format!("when_stale={policy}")).unwrap();
         let pool = client.pool_with_options("shop", [0, 1].map(address_of), &options);
@@ -312,7 +324,6 @@ fn each_stale_policy_applies_to_an_old_down() {
             "{policy}"
         );
     }
-    assert_eq!(client.problem().as_deref(), Some("the table is stale"));
 }
 
 #[test]
@@ -422,6 +433,8 @@ fn an_invalid_setting_is_named_with_the_valid_values() {
         ("statuses=200", "400 to 599"),
         ("statuses=504-502", "400 to 599"),
         ("avoid", "avoid"),
+        ("return_down=1", "true or false"),
+        ("try_timeout_ms=2s", "milliseconds"),
     ] {
         let error = PoolOptions::default()
             .apply(setting)

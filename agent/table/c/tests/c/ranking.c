@@ -1,4 +1,4 @@
-/* Ranks pools in the table of rule.txt, argv[1], which also has "refusing", "avoided" and "pathless". */
+/* Ranks pools in the table of rule.txt, argv[1], which also has "refusing", "avoided", "pathless" and "guessed". */
 #include "watchfire.h"
 
 #include <assert.h>
@@ -97,6 +97,38 @@ static void a_failed_try_ends_only_the_verdicts_of_a_stale_table(void) {
     expect((watchfire_ranking){.rule.when_stale = WATCHFIRE_STATIC, .has_failed_try = 1}, STALE_NS, "Pu");
 }
 
+static watchfire_outcomes failing;
+
+static const watchfire_outcomes *find_outcomes(void *context, size_t index) {
+    return index == *(const size_t *)context ? &failing : NULL;
+}
+
+static void removed_servers_return_while_the_others_cannot_serve(void) {
+    size_t failing_index = 0;
+    watchfire_removals removals = {{0}};
+    watchfire_ranking ranking = {.rule = RULE, .removals = &removals, .find_outcomes = find_outcomes,
+                                 .context = &failing_index, .returning_downs = WATCHFIRE_RETURN_DEFAULT_CHECKS};
+    set_pool("up guessed down");
+    assert(expect(ranking, FRESH_NS, "Puu").watches_tries);
+    /* A backup is the better substitute, and a request reaches a last resort by itself. */
+    set_pool("!up guessed +up");
+    expect(ranking, FRESH_NS, "PuB");
+    set_pool("!up guessed !guessed down refusing");
+    watchfire_evaluation result = expect(ranking, FRESH_NS, "PPuur");
+    assert(result.returned == 1 && result.return_reason == WATCHFIRE_RETURN_UNAVAILABLE && result.is_temporary);
+
+    watchfire_record_tries(&failing, 0, 10, 0, FRESH_NS);
+    assert(watchfire_record_duration(&failing, 1, 0, 1, FRESH_NS) == WATCHFIRE_TRIES_FAILING);
+    set_pool("up guessed down");
+    result = expect(ranking, FRESH_NS, "PPu");
+    assert(result.returned == 1 && result.return_reason == WATCHFIRE_RETURN_STRAINED);
+    assert(members[0].try_state == WATCHFIRE_TRIES_FAILING && !members[0].is_ejected);
+    ranking.ejects = 1;
+    set_pool("absent up");
+    expect(ranking, FRESH_NS, "pP");
+    assert(members[0].is_ejected);
+}
+
 static void each_rule_has_its_own_call(void) {
     const uint32_t weights[] = {1, 1, 0};
     watchfire_avoidance avoidance = {{0}};
@@ -118,6 +150,7 @@ int main(int argc, char **argv) {
     the_state_in_the_proxy_decides_what_a_server_counts_for();
     a_proxy_selects_its_rules();
     a_failed_try_ends_only_the_verdicts_of_a_stale_table();
+    removed_servers_return_while_the_others_cannot_serve();
     each_rule_has_its_own_call();
     watchfire_close(table);
     return 0;

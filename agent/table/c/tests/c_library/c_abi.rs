@@ -237,17 +237,22 @@ fn c_ranks_pools() {
     let mut writer = crate::common::write_rule_table(&path);
     for (name, verdict, flags) in [
         ("refusing", TableVerdict::Down, Flags::NONE),
+        ("guessed", TableVerdict::Down, Flags::NONE),
         ("avoided", TableVerdict::Up, Flags::NONE),
         ("pathless", TableVerdict::Up, Flags::DEGRADED),
     ] {
         let entry = Entry {
             verdict,
             flags,
-            reason: Reason::ConnectRefused.cause(),
+            reason: match name {
+                "guessed" => Reason::BadStatus.cause(),
+                _ => Reason::ConnectRefused.cause(),
+            },
             ..Entry::default()
         };
         writer.set(name.as_bytes(), &entry).expect("it fits");
     }
+    writer.set_guessed_check(b"guessed", true);
     writer.set_avoided(b"avoided", true);
     writer.set_guessed_check(b"pathless", true);
     let program = compile_c_program(folder.path(), "ranking", Link::Shared, &[]);

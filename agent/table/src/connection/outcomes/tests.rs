@@ -165,3 +165,72 @@ fn the_logarithm_is_precise_enough() {
         assert!((log2(value) - value.log2()).abs() < 0.01, "{value}");
     }
 }
+
+/// Plays `seconds` of successful tries at `rate`, and returns the share after which the server was strained.
+fn play_durations(
+    outcomes: &Outcomes,
+    now_ms: &mut u64,
+    rate: u64,
+    seconds: u64,
+    mut duration_ms: impl FnMut() -> f64,
+) -> f64 {
+    let began_ms = *now_ms;
+    let states = (1..=rate * seconds).map(|number| {
+        *now_ms = began_ms + number * 1_000 / rate;
+        let ended = TimedTry {
+            duration_ms: duration_ms() as u32,
+            timeout_ms: 0,
+            has_failed: Some(false),
+        };
+        outcomes.record_duration(ended, *now_ms * 1_000_000)
+    });
+    states.filter(|state| *state == TryState::Strained).count() as f64 / (rate * seconds) as f64
+}
+
+#[test]
+fn a_growing_queue_is_a_strain_but_a_usual_long_tail_is_not() {
+    for (seed, rate) in [(1, 4), (2, 100), (3, 2_000)] {
+        let (outcomes, mut rng) = (Outcomes::default(), SeededRng::new(seed));
+        // The clock of the detector wraps during the play.
+        let now_ms = &mut (u64::from(u32::MAX) - 100_000);
+        let mut usual = || if rng.unit() < 0.05 { 3_000.0 } else { 50.0 };
+        play_durations(&outcomes, now_ms, rate, 30, &mut usual);
+        assert!(
+            play_durations(&outcomes, now_ms, rate, 120, &mut usual) < 0.001,
+            "{rate}"
+        );
+        assert!(
+            play_durations(&outcomes, now_ms, rate, 5, || 1_000.0) > 0.5,
+            "{rate}"
+        );
+        let state_after = |ms| outcomes.try_state((*now_ms + ms) * 1_000_000);
+        assert_eq!(
+            [1_999, 2_000].map(state_after),
+            [TryState::Strained, TryState::Normal]
+        );
+        // A lasting change becomes the usual duration.
+        play_durations(&outcomes, now_ms, rate, 900, || 1_000.0);
+        assert!(
+            play_durations(&outcomes, now_ms, rate, 10, || 1_000.0) < 0.001,
+            "{rate}"
+        );
+    }
+}
+
+#[test]
+fn only_a_try_that_began_after_the_last_failure_ends_the_failing_state() {
+    let outcomes = Outcomes::default();
+    let _ = outcomes.record(Tries::new(0, 0, 10), 1_000_000_000);
+    let succeed = |duration_ms| {
+        let ended = TimedTry {
+            duration_ms,
+            timeout_ms: 0,
+            has_failed: Some(false),
+        };
+        outcomes.record_duration(ended, 1_100_000_000)
+    };
+    assert_eq!(
+        [101, 100].map(succeed),
+        [TryState::Failing, TryState::Normal]
+    );
+}
