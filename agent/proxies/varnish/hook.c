@@ -98,7 +98,9 @@ static VCL_BOOL hook_healthy(VRT_CTX, VCL_BACKEND director, VCL_TIME *changed) {
     }
     if (!ctx->bo && wf_listed_director) {
         wf_backend_join(backend, wf_listed_director);
-        backend->is_balanced |= balances(wf_listed_director);
+        if (!backend->balancer && balances(wf_listed_director)) {
+            backend->balancer = wf_listed_director->vcl_name;
+        }
         return false;
     }
     bool is_connecting = ctx->bo && ctx->method == 0 && ctx->bo->director_state == DIR_S_HDRS;
@@ -109,15 +111,33 @@ static VCL_BOOL hook_healthy(VRT_CTX, VCL_BACKEND director, VCL_TIME *changed) {
     return is_connecting && VTIM_real() < atomic_load(&backend->changed) + SELECTION_GRACE_S;
 }
 
+/* Returns the first_byte_timeout of a fetch. An unset value is 0 or NaN, depending on the version. */
+static uint32_t find_timeout_ms(const struct busyobj *fetch, const struct wf_backend *backend) {
+    vtim_dur seconds = fetch->first_byte_timeout > 0              ? fetch->first_byte_timeout
+                       : backend->details->first_byte_timeout > 0 ? backend->details->first_byte_timeout
+                                                                  : cache_param->first_byte_timeout;
+    return seconds < UINT32_MAX / 1000 ? (uint32_t)(seconds * 1000) : 0;
+}
+
 static int hook_gethdrs(VRT_CTX, VCL_BACKEND director) {
     struct wf_backend *backend = backend_of(director);
     uint64_t sent_bytes = ctx->bo->acct.bereq_hdrbytes;
+    uint64_t began_ns = watchfire_now_ns();
     int result = backend->own_methods->gethdrs(ctx, director);
-    if (result == 0 && !wf_is_reported_status(ctx->bo->beresp->status)) {
+    bool has_failed = result != 0 || wf_is_reported_status(ctx->bo->beresp->status);
+    if (!has_failed) {
         watchfire_record_success(&backend->outcomes);
     } else if (VRT_Healthy(ctx, director, NULL)) {
-        /* Varnish does not contact a sick backend, so such a try has no outcome. */
         wf_report(&backend->vcl->reports, backend, ctx->bo->acct.bereq_hdrbytes == sent_bytes);
+    } else {
+        /* Varnish does not contact a sick backend, so such a try has no outcome. */
+        return result;
+    }
+    /* A pool observes its own members. */
+    if (backend->wrappers == 0) {
+        uint64_t now_ns = watchfire_now_ns();
+        watchfire_record_duration(&backend->outcomes, (uint32_t)((now_ns - began_ns) / NS_PER_MS),
+                                  find_timeout_ms(ctx->bo, backend), has_failed, now_ns);
     }
     return result;
 }

@@ -36,9 +36,18 @@ static size_t count_servers(const struct wf_backend *backend) {
 static int observe_backend(void *context) {
     struct wf_backend *backend = context;
     const struct vrt_endpoint *endpoint = backend->details->endpoint;
+    int try_state = watchfire_try_state(&backend->outcomes, watchfire_now_ns());
     return wf_probe_result(backend) | (wf_hook_is_healthy(backend) ? WATCHFIRE_SERVER_UP : 0) |
            (backend->director->vdir->admin_health == VDI_AH_SICK ? WATCHFIRE_SERVER_DISABLED : 0) |
-           (endpoint->ipv4 && endpoint->ipv6 ? WATCHFIRE_SECOND_ADDRESS : 0);
+           (endpoint->ipv4 && endpoint->ipv6 ? WATCHFIRE_SECOND_ADDRESS : 0) |
+           try_state << WATCHFIRE_SERVER_TRY_STATE_SHIFT;
+}
+
+static void note_return(void *context, size_t servers) {
+    const struct wf_backend *backend = context;
+    const char *pool = backend->balancer ? backend->balancer : backend->director->vcl_name;
+    watchfire_lazy_note_return(backend->table->handle, pool, strlen(pool), servers,
+                               WATCHFIRE_RETURN_STRAINED, watchfire_now_ns());
 }
 
 static void apply_control(void *context, int control) {
@@ -112,6 +121,7 @@ static bool poll_tables(struct wf_vcl *vcl) {
         is_pending |= watchfire_controller_poll(
             table->controller, table->link, watchfire_lazy_table(table->handle, now_ns),
             vcl->monitor->is_replaced, now_ns, observe_backend, apply_control);
+        watchfire_controller_visit_returns(table->controller, note_return);
     }
     AZ(pthread_mutex_unlock(&vcl->lock));
     return is_pending;
@@ -177,7 +187,7 @@ static void add_backends(struct wf_vcl *vcl) {
         AZ(VSB_finish(probe));
         watchfire_server server = wf_backend_describe(backend);
         /* The directors do not reveal their weights. A pool avoids its own members. */
-        uint32_t weight = backend->is_balanced && backend->wrappers == 0;
+        uint32_t weight = backend->balancer && backend->wrappers == 0;
         watchfire_controller_add_weighted(backend->table->controller, backend,
                                           backend->group ? backend->group : (uintptr_t)backend, &server,
                                           (watchfire_name){VSB_data(probe), VSB_len(probe)}, weight);

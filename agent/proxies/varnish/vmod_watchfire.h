@@ -107,8 +107,8 @@ struct wf_backend {
     size_t wrappers;
     /* A hash of the pools and directors that contain the backend, or 0. */
     uint64_t group;
-    /* Whether one of those directors spreads requests over its healthy members. */
-    bool is_balanced;
+    /* The name of one of those directors that spreads requests over its healthy members, or NULL. */
+    const char *balancer;
 
     /* Requests access these four fields without a lock. */
     watchfire_outcomes outcomes;

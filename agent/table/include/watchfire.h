@@ -797,6 +797,10 @@ enum {
     WATCHFIRE_SECOND_ADDRESS = 16  /* The proxy falls back to another address. */
 };
 
+/* The flags also hold the result of watchfire_try_state, shifted left by this many bits.
+ * While a server is strained, the avoided servers of its pool return. */
+#define WATCHFIRE_SERVER_TRY_STATE_SHIFT 5
+
 watchfire_controller *watchfire_controller_new(void);
 
 /* Leaves every server to the proxy, and reports to the agent how its probes
@@ -828,6 +832,11 @@ int watchfire_controller_poll(watchfire_controller *controller, watchfire_link *
                               const watchfire_table *table, int is_replaced, uint64_t now_ns,
                               int (*observe)(void *context),
                               void (*apply)(void *context, int control));
+
+/* Calls `visit` for each pool whose avoided servers have returned, with the context
+ * of one of its servers and the number of those that have returned. */
+void watchfire_controller_visit_returns(const watchfire_controller *controller,
+                                        void (*visit)(void *context, size_t servers));
 
 /* Frees a controller, which may be NULL. */
 void watchfire_controller_free(watchfire_controller *controller);

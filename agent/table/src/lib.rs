@@ -102,8 +102,8 @@ pub use self::{
 #[doc(hidden)]
 pub use self::{
     connection::heartbeat::{PoolReturn, ReaderHeartbeat},
-    connection::{link, outcome_table, outcomes::TimedTry},
-    control::{arbiter, controller, trial},
+    connection::{link, outcome_table, outcomes::Strain, outcomes::TimedTry},
+    control::{arbiter, controller, reserve::Reserve, trial},
     routing::strain::{Removals, ReturnReason, ReturningDowns, TryState},
     routing::{answer, avoidance, host_index::HostIndex, last_resort, missing_path, ranking},
     storage::backend::{HeapReader, HeapStorage, Storage},

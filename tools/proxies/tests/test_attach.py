@@ -107,6 +107,29 @@ class Attached(Case):
             self.origins[0].hangs = False
             self.wait_until_used(0, 1)
 
+    def test_an_avoided_backend_returns_while_the_other_is_late(self):
+        def is_avoided():
+            return "is avoided" in self.varnish.admin("backend.list", "-p")
+
+        def returned():
+            return [pool for entry in self.edge.status()["integrations"] for pool in entry["returned"]]
+
+        self.edge.configure('[[origins.follow.pool]]\nmatch = "*"\navoid = true')
+        self.site.watchfire_reload()
+        self.use(self.vcl.replace("3; .threshold = 2;", "60; .threshold = 1;"))
+        self.wait_for_controls("watchfire", "watchfire")
+        # Only the probes hang, so that this origin can still serve.
+        self.origins[0].probe_delay_s = 30
+        wait_until("the avoidance", is_avoided, 0.1)
+        with traffic.clients(8000, 100) as clients:
+            self.assertEqual(clients.sample(20), {self.origins[1].address})
+            self.origins[1].client_delay_s = 0.7
+            wait_until("a request", lambda: clients.served[self.origins[0].address], 0.1)
+            wait_until("the status", lambda: returned() == [{"pool": "shop", "servers": 1, "reason": "strained"}], 0.2)
+            self.origins[1].client_delay_s = 0
+            wait_until("the avoidance", is_avoided, 0.1)
+        self.assertEqual(clients.failures, [])
+
     def test_a_verdict_applies_only_to_a_vcl_that_has_its_probe(self):
         self.site.retire("b")
         wrapped = re.sub(r"\((web\d)\)", r"(health.wrap(\1))", self.vcl)

@@ -5,7 +5,7 @@ use std::ptr::with_exposed_provenance_mut;
 
 use watchfire_table::controller::{Controller, Observation};
 use watchfire_table::link::Link;
-use watchfire_table::{Reader, monotonic_ns};
+use watchfire_table::{Reader, TryState, monotonic_ns};
 
 use super::{Name, ServerNames, bytes_from_raw};
 
@@ -14,6 +14,7 @@ const PROBE_FAILED: c_int = 2;
 const SERVER_UP: c_int = 4;
 const SERVER_DISABLED: c_int = 8;
 const SECOND_ADDRESS: c_int = 16;
+const TRY_STATE_SHIFT: c_int = 5;
 
 /// Creates a controller without servers.
 #[unsafe(no_mangle)]
@@ -85,6 +86,10 @@ pub extern "C" fn watchfire_controller_poll(
             is_up: has(SERVER_UP),
             is_disabled: has(SERVER_DISABLED),
             has_second_address: has(SECOND_ADDRESS),
+            try_state: TryState::ALL
+                .get((flags >> TRY_STATE_SHIFT) as usize)
+                .copied()
+                .unwrap_or_default(),
         }
     };
     controller.is_replaced = is_replaced != 0;
@@ -93,6 +98,17 @@ pub extern "C" fn watchfire_controller_poll(
             apply(with_exposed_provenance_mut(id), control as c_int)
         })
         .into()
+}
+
+/// Calls `visit` with the context of a server of each pool whose avoided servers have returned, and their number.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_controller_visit_returns(
+    controller: &Controller,
+    visit: extern "C" fn(*mut c_void, usize),
+) {
+    for (id, servers) in controller.returns() {
+        visit(with_exposed_provenance_mut(id), servers);
+    }
 }
 
 /// Frees a controller.

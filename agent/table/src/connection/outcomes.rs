@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use watchfire_wire::{Finding, Severity};
 
-use self::strain::Strain;
-pub use self::strain::TimedTry;
+pub use self::strain::{Strain, TimedTry};
 use crate::TryState;
 
 mod strain;

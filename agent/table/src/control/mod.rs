@@ -5,4 +5,5 @@
 
 pub mod arbiter;
 pub mod controller;
+pub(crate) mod reserve;
 pub mod trial;

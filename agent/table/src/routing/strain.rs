@@ -30,7 +30,8 @@ pub enum TryState {
 }
 
 impl TryState {
-    pub(crate) const ALL: [Self; 5] = [
+    /// All states, in the order of their values.
+    pub const ALL: [Self; 5] = [
         Self::Normal,
         Self::MildlyStrained,
         Self::Strained,

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use watchfire_table::controller::{Control, Controller, Observation};
 use watchfire_table::link::{ConvertedCheck, Link, socket_path};
 use watchfire_table::{
-    Entry, Flags, ProbedAddress, Reader, Server, TableVerdict, Writer, monotonic_ns,
+    Entry, Flags, ProbedAddress, Reader, Server, TableVerdict, TryState, Writer, monotonic_ns,
 };
 
 use crate::common::{open_fresh_writer, temp_table};
@@ -159,4 +159,25 @@ fn an_avoided_server_returns_with_the_next_poll_after_its_peer_is_disabled() {
     assert_eq!(proxy.poll(), [Control::Avoided, Control::Up]);
     proxy.observations[1].is_disabled = true;
     assert_eq!(proxy.poll_after(1), [Control::Up; 2]);
+}
+
+#[test]
+fn an_avoided_server_returns_while_its_peer_is_strained() {
+    let mut proxy = Proxy::new(Some(1));
+    proxy.writer.set_avoided(NAMES[0], true);
+    // The avoided server's own tries do not count.
+    proxy.observations[0].try_state = TryState::Failing;
+    assert_eq!(proxy.poll(), [Control::Avoided, Control::Up]);
+    for (state, control, returns) in [
+        (TryState::MildlyStrained, Control::Up, &[(0, 1)][..]),
+        (TryState::Normal, Control::Avoided, &[]),
+        (TryState::Strained, Control::Up, &[(0, 1)]),
+    ] {
+        proxy.observations[1].try_state = state;
+        assert_eq!(proxy.poll_after(1), [control, Control::Up], "{state:?}");
+        assert_eq!(Vec::from_iter(proxy.controller.returns()), returns);
+    }
+    proxy.write(0, TableVerdict::Down, Flags::NONE);
+    assert_eq!(proxy.poll(), [Control::Down, Control::Up]);
+    assert_eq!(proxy.controller.returns().count(), 0);
 }

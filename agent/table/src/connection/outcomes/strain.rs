@@ -40,7 +40,7 @@ pub struct TimedTry {
 /// The usual duration of a server's tries, and the cumulative sum of the evidence against it.
 #[derive(Debug, Default)]
 #[repr(C)]
-pub(super) struct Strain {
+pub struct Strain {
     tries: AtomicU32,
     last_try_ms: AtomicU32,
     last_bad_try_ms: AtomicU32,
@@ -50,9 +50,10 @@ pub(super) struct Strain {
 }
 
 impl Strain {
+    /// Records a try that has `ended`. The clock may wrap.
     // A race only loses one try, so this uses no atomic update, which would cost more than all the rest.
     #[inline]
-    pub(super) fn record(&self, ended: TimedTry, now_ms: u32) {
+    pub fn record(&self, ended: TimedTry, now_ms: u32) {
         let (tries, mean_ms) = (self.tries.load(Relaxed), self.mean_ms.load());
         let excess_ms = ended.duration_ms as f32 - mean_ms;
         let margin_ms = match ended.timeout_ms {
@@ -94,8 +95,10 @@ impl Strain {
         }
     }
 
+    /// Returns the result of the recent tries.
     #[inline]
-    pub(super) fn state(&self, now_ms: u32) -> TryState {
+    #[must_use]
+    pub fn state(&self, now_ms: u32) -> TryState {
         let evidence = self.evidence.load();
         if evidence < STRAINED_BITS / 2.0
             || elapsed_ms(self.last_bad_try_ms.load(Relaxed), now_ms) >= STRAIN_MS

@@ -1,7 +1,7 @@
 //! Applies early avoidance to the controls of one pool.
 
 use super::Control;
-use crate::{PoolRule, Usage, avoidance};
+use crate::{PoolRule, Reserve, TryState, Usage, avoidance};
 
 /// A server as the rule for avoidance sees it.
 pub(super) struct Member {
@@ -10,11 +10,17 @@ pub(super) struct Member {
     pub(super) is_usable: bool,
     /// Whether the table flags the server's origin, and its converter has found the pool safe.
     pub(super) is_avoided: bool,
+    pub(super) try_state: TryState,
 }
 
-/// Changes the `controls` of the avoided `members` that the pool can spare. Returns `true` if the call
-/// must be repeated about once a second.
-pub(super) fn avoid(members: &[Member], controls: &mut [Control]) -> bool {
+/// Changes the `controls` of the avoided `members` that the pool can spare, and updates its `reserve`. Returns
+/// `true` if the call must be repeated about once a second.
+pub(super) fn avoid(
+    members: &[Member],
+    controls: &mut [Control],
+    reserve: &mut Option<Reserve>,
+    now_ns: u64,
+) -> bool {
     let usage = |(member, control): (&Member, &Control)| match member.is_usable {
         true if !matches!(control, Control::Down | Control::Verify) => Usage::Use,
         _ => Usage::DoNotUse,
@@ -26,6 +32,12 @@ pub(super) fn avoid(members: &[Member], controls: &mut [Control]) -> bool {
         &mut usages,
         |index| members[index].weight,
         |index| members[index].is_avoided && controls[index] == Control::Up,
+    );
+    *reserve = Reserve::apply(
+        reserve.take(),
+        &mut usages,
+        |index| members[index].try_state,
+        now_ns,
     );
     for (control, usage) in controls.iter_mut().zip(usages) {
         if usage == Usage::TryLast {

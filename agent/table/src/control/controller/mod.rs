@@ -2,7 +2,7 @@
 //! a proxy. It combines the [tracker](Tracker), the [link](Link) and the [arbiter](Arbiter).
 //!
 //! While nothing changes, a poll evaluates at most one pool, and those that wait for a probe.
-//! It also counts the usable servers of each pool that avoids one.
+//! It also observes the servers of each pool that avoids one.
 
 mod avoidance;
 mod server;
@@ -14,7 +14,7 @@ use self::server::ControlledServer;
 use crate::connection::link::Link;
 use crate::control::arbiter::{Arbiter, Candidate, Found};
 use crate::control::trial::Trial;
-use crate::{Changes, Reader, Server, ServerMatch, TableVerdict, Tracker};
+use crate::{Changes, Reader, Reserve, Server, ServerMatch, TableVerdict, Tracker, TryState};
 
 /// The minimum interval at which a pool is evaluated while it waits for the results of its probes.
 const RESULT_POLL_MS: u64 = 100;
@@ -67,6 +67,8 @@ pub struct Observation {
     pub is_disabled: bool,
     /// Whether the proxy falls back to another address, so that a Down verdict is not conclusive.
     pub has_second_address: bool,
+    /// The result of the server's recent tries.
+    pub try_state: TryState,
 }
 
 impl Observation {
@@ -94,9 +96,9 @@ pub struct Controller {
     arbiter: Arbiter,
     /// The `due_ms` and the index of each pool that has one.
     deadlines: BTreeSet<(u64, usize)>,
-    /// The number of usable servers in each pool that avoids one. Each poll counts them again, because
-    /// the avoided server must return at once if an operator disables another.
-    avoiding_pools: BTreeMap<usize, usize>,
+    /// The reserve and the number of usable servers of each pool that has a reserve. Each poll observes them,
+    /// because an avoided server must return at once if another is strained or an operator disables it.
+    avoiding_pools: BTreeMap<usize, (Reserve, usize)>,
     rescanned_pool: usize,
     next_rescan_ms: u64,
     next_report_ms: u64,
@@ -171,9 +173,12 @@ impl Controller {
         self.arbiter.restore(link);
         let Some(table) = table else { return false };
         let mut due = self.find_due_pools(table, has_update, now_ns);
-        for (&index, &usable) in &self.avoiding_pools {
+        for (&index, (reserve, usable)) in &self.avoiding_pools {
             let servers = self.pools[index].servers.iter();
-            if servers.filter(|it| observe(it.id).is_usable()).count() != usable {
+            let observations = Vec::from_iter(servers.map(|server| observe(server.id)));
+            if count_usable(&observations) != *usable
+                || reserve.is_outdated(|at| observations[at].try_state, now_ns)
+            {
                 due.insert(index);
             }
         }
@@ -208,6 +213,15 @@ impl Controller {
             }
         }
         link.awaits_checks()
+    }
+
+    /// Returns the ID of the first server of each pool whose avoided servers have returned, and their number.
+    pub fn returns(&self) -> impl Iterator<Item = (usize, usize)> {
+        self.avoiding_pools
+            .iter()
+            .filter_map(|(&index, (reserve, _))| {
+                Some((self.pools[index].servers[0].id, reserve.returned()?))
+            })
     }
 
     fn find_due_pools(
@@ -300,15 +314,19 @@ impl Controller {
                 weight: server.weight.unwrap_or(0),
                 is_usable: !observed.is_disabled && (observed.is_up || controls[at] == Control::Up),
                 is_avoided: is_avoided && candidate.converted_check().is_some(),
+                try_state: observed.try_state,
             });
         }
-        if avoidance::avoid(&members, &mut controls) {
+        let mut reserve = self
+            .avoiding_pools
+            .remove(&index)
+            .map(|(reserve, _)| reserve);
+        if avoidance::avoid(&members, &mut controls, &mut reserve, now_ns) {
             due_ms = due_ms.into_iter().chain([now_ms + AVOIDANCE_POLL_MS]).min();
         }
-        self.avoiding_pools.remove(&index);
-        if controls.contains(&Control::Avoided) {
-            let usable = observations.iter().filter(|it| it.is_usable()).count();
-            self.avoiding_pools.insert(index, usable);
+        if let Some(reserve) = reserve {
+            self.avoiding_pools
+                .insert(index, (reserve, count_usable(&observations)));
         }
         let mut probes = [0; 2];
         for (at, server) in self.pools[index].servers.iter_mut().enumerate() {
@@ -356,6 +374,13 @@ impl Controller {
         }
         self.deadlines.extend(due_ms.map(|due_ms| (due_ms, index)));
     }
+}
+
+fn count_usable(observations: &[Observation]) -> usize {
+    observations
+        .iter()
+        .filter(|observed| observed.is_usable())
+        .count()
 }
 
 /// Compares both sides of the server `id`. Returns whether it is up in the proxy, if they disagree.
