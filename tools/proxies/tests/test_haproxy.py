@@ -432,6 +432,31 @@ class Reports(Case):
         self.assertEqual(reports["refused"], {True})
 
 
+class Strain(Case):
+    def test_an_avoided_server_returns_while_the_other_is_late(self):
+        origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{n}"))) for n in (1, 2)]
+        named = {f"shop/s{n}": origin.address for n, origin in enumerate(origins)}
+        defaults = '[defaults]\npath = "/health"\ninterval = "200ms"\nrise = 1\nfall = 100\nfast_interval = "1s"\n'
+        self.pop = self.enterContext(Pop.run(defaults + origins_file(named, "avoid = true")))
+        self.start_haproxy(backend(origins, RARE_CHECK))
+        with sync(self.pop), clients(PORT, rate=50) as load:
+            self.expect("up disabled", "up disabled")
+            origins[0].status = 503
+            self.expect("stopping disabled", "up disabled")
+            # The sync process learns the usual duration from these requests.
+            self.assertEqual(load.sample(60), {origins[1].address})
+            origins[1].client_delay_s = 1
+            self.expect("up disabled", "up disabled")
+
+            def returned():
+                return [entry["returned"] for entry in json.loads(self.pop.command("status", "--json").stdout)["integrations"]]
+
+            wait_until("the status", lambda: returned() == [[{"pool": "shop", "servers": 1, "reason": "strained"}]], 0.2)
+            origins[1].client_delay_s = 0
+            self.expect("stopping disabled", "up disabled")
+        self.assertEqual(load.failures, [])
+
+
 class Removal(Case):
     def test_the_package_scripts_restore_only_the_changes_of_watchfire(self):
         self.start_shop(3)

@@ -9,7 +9,7 @@ use watchfire_table::arbiter::{Arbiter, Found};
 use watchfire_table::link::Link;
 use watchfire_table::{
     AddressMatch, Changes, ExtensionState, LazyReader, PoolRule, ReportError, Reporter,
-    StalePolicy, Tracker, monotonic_ns,
+    ReturnReason, StalePolicy, Tracker, monotonic_ns,
 };
 
 use super::error::{Error, SocketError, excerpt};
@@ -22,8 +22,8 @@ use super::limits::{
 use super::log::{self, Names, Problem};
 use super::options::Options;
 use super::plan::{Action, Command, Outcome, Planner};
-use super::reports::Counters;
-use super::servers::{self, Health};
+use super::reports::{Counters, Failure};
+use super::servers::{self, Health, Server};
 use super::socket::{Process, Session};
 use super::target::Exception;
 use super::{load, state_file, statistics, watchdog};
@@ -92,7 +92,8 @@ struct Timers {
     report: Timer,
     heartbeat: Timer,
     poll_counters: Timer,
-    send_reports: Timer,
+    read_totals: Timer,
+    watch: Timer,
     read_queued: Timer,
 }
 
@@ -277,6 +278,8 @@ impl<'a> Driver<'a> {
         let has_agent_update = self.take_agent_update()?;
         let mut affected = self.read_due_backends()?;
         let now_ns = monotonic_ns();
+        let try_state = |server: &Server| self.counters.try_state(&server.id, now_ns);
+        affected.extend(self.planner.find_changed_strains(try_state));
         let poll = |table| {
             self.tracker
                 .poll(table, now_ns, |it| _ = affected.insert(it))
@@ -307,40 +310,55 @@ impl<'a> Driver<'a> {
             self.log_server_lists();
             self.report_to_agent();
         }
-        self.send_reports()
+        let failures = self.read_counters()?;
+        self.send_reports(&failures);
+        Ok(())
     }
 
-    /// Reports the servers whose counters show new failures to the agent.
-    fn send_reports(&mut self) -> Result<(), SocketError> {
-        let (Some(path), Some(table)) = (&self.options.reports, self.table.opened()) else {
-            return Ok(());
-        };
-        let polls = (self.timers.send_reports).restart_if_due(self.counters.poll_interval());
+    /// Reads the counters that are due, and returns the servers that show new failures.
+    fn read_counters(&mut self) -> Result<Vec<Failure>, SocketError> {
+        if self.table.opened().is_none() {
+            return Ok(Vec::new());
+        }
+        if self.timers.watch.restart_if_due(COUNTER_POLL_INTERVAL) {
+            self.counters.watch(self.planner.watched_ids());
+        }
+        let interval = self.counters.poll_interval(self.options.reports.is_some());
+        let polls = self.timers.read_totals.restart_if_due(interval);
         let is_due = |pause| self.timers.read_queued.restart_if_due(pause);
         if !polls && !self.counters.queue_pause().is_some_and(is_due) {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        let opened = match path.try_exists() {
-            Ok(false) => Err(ReportError::NoSocket),
-            _ => self
-                .reporter
-                .take()
-                .map_or_else(|| Reporter::open(path), Ok),
-        };
-        let reporter = match opened {
-            Ok(reporter) => self.reporter.insert(reporter),
-            Err(error) => {
-                self.counters = Counters::default();
-                self.reports_problem
-                    .report(format_args!("{}: {error}", path.display()));
-                return Ok(());
-            }
-        };
+        self.open_reporter();
         let mut session = Session::open(&self.options.socket, self.feed_watchdog)?;
         let mut execute = |commands: &[String]| session.execute(commands);
-        let failures = match polls {
-            true => self.counters.poll(monotonic_ns(), &mut execute)?,
-            false => self.counters.read_queued(monotonic_ns(), &mut execute)?,
+        match polls {
+            true => self.counters.poll(monotonic_ns(), &mut execute),
+            false => self.counters.read_queued(monotonic_ns(), &mut execute),
+        }
+    }
+
+    fn open_reporter(&mut self) {
+        let Some(path) = &self.options.reports else {
+            return;
+        };
+        let opened = match (path.try_exists(), self.reporter.take()) {
+            (Ok(false), _) => Err(ReportError::NoSocket),
+            (_, reporter) => reporter.map_or_else(|| Reporter::open(path), Ok),
+        };
+        match opened {
+            Ok(reporter) => self.reporter = Some(reporter),
+            Err(error) => self
+                .reports_problem
+                .report(format_args!("{}: {error}", path.display())),
+        }
+    }
+
+    fn send_reports(&mut self, failures: &[Failure]) {
+        let (Some(path), Some(reporter), Some(table)) =
+            (&self.options.reports, &self.reporter, self.table.opened())
+        else {
+            return;
         };
         let failures: HashMap<_, _> = (failures.iter().map(|it| (&it.id, it))).collect();
         let servers = self
@@ -358,7 +376,6 @@ impl<'a> Driver<'a> {
                     .report(format_args!("{}: {error}", path.display()));
             }
         }
-        Ok(())
     }
 
     /// Applies the table to the backends whose index `includes` accepts.
@@ -376,14 +393,18 @@ impl<'a> Driver<'a> {
             }
             rule
         };
-        let commands = self.planner.plan_backends(includes, rule_of, |server| {
+        let find = |server: &Server| {
             let found = options.find_origin(table?, server, now_ns)?;
             let is_redirected = options.origins.contains_key(&server.id);
             let mut entry = Found::new(&found, (!is_redirected).then_some(&self.link));
             let origin = found.origin.as_bytes();
             entry.accepts_connection = self.link.accepts_connection(origin, self.loads);
             Some(entry)
-        });
+        };
+        let try_state = |server: &Server| self.counters.try_state(&server.id, now_ns);
+        let commands = self
+            .planner
+            .plan_backends(includes, rule_of, find, try_state);
         self.request_connection_tests();
         self.send_commands(&commands)
     }
@@ -441,7 +462,7 @@ impl<'a> Driver<'a> {
             }
             self.process = Some(session.process);
             self.loads += 1;
-            self.counters = Counters::default();
+            self.counters.restart();
             info!("synchronizing {count} servers of HAProxy process {pid}");
         }
         self.planner.load(servers, is_new_process);
@@ -588,6 +609,10 @@ impl<'a> Driver<'a> {
         };
         heartbeat.send(&self.options.table);
         if !has_stopped && self.is_current {
+            for (backend, servers) in self.planner.returns() {
+                self.table
+                    .note_return(backend, servers, ReturnReason::Strained, monotonic_ns());
+            }
             let (servers, matched) = self.planner.count_matches();
             let name = load::integration_name(self.options);
             (self.table).send_heartbeat(&name, servers, matched, monotonic_ns());

@@ -48,18 +48,25 @@ pub(crate) const HEARTBEAT_BYTES: usize = 1_024;
 /// Interval at which `watchfire sync haproxy` reads the failure counters of HAProxy's backends.
 pub const COUNTER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Interval per HAProxy backend at which `--reports` reads those counters, if that is longer.
+/// Interval per HAProxy backend at which those counters are read, if that is longer. Without `--reports`, each
+/// server counts too.
 pub(crate) const COUNTER_POLL_INTERVAL_PER_BACKEND: Duration = Duration::from_millis(5);
 
-/// Maximum number of backends whose servers `--reports` reads immediately after a poll. Failed
+/// Maximum number of backends whose servers are read immediately after a poll. Failed
 /// connections come first, and all other backends that have had requests are queued.
 pub(crate) const BACKENDS_READ_PER_POLL: usize = 32;
 
-/// Number of rows of `show stat` at which `--reports` adds no more queued backends to a request.
+/// Number of rows of `show stat` at which no more queued backends are added to a request.
 pub(crate) const QUEUED_ROWS_PER_REQUEST: u32 = 256;
 
 /// Pause per row after such a request, which limits the CPU usage.
 pub(crate) const QUEUED_ROW_PAUSE: Duration = Duration::from_micros(400);
+
+/// Minimum time between two samples of a server's open tries, in nanoseconds. A shorter one has too few ended tries.
+pub(super) const SAMPLE_GAP_NS: u64 = 400_000_000;
+
+/// Maximum number of tries that one sample counts as, because they all have the same estimated duration.
+pub(super) const TRIES_PER_SAMPLE: u64 = 16;
 
 /// Number of reconciliations for which a server is left to HAProxy after HAProxy has rejected a
 /// command for it. A reload ends this period early.

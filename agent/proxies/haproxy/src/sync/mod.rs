@@ -4,6 +4,7 @@
 //! health`. The administrative state and the weight of a server belong to the operator.
 
 mod driver;
+mod durations;
 mod error;
 pub mod heartbeat;
 mod init_state;

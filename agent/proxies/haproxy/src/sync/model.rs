@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use watchfire_table::PoolRule;
 use watchfire_table::arbiter::Found;
+use watchfire_table::{PoolRule, TryState};
 
 use super::plan::{Action, Planner};
 use super::servers::{Check, Health, LastProbe, Server};
@@ -115,7 +115,12 @@ impl ModelledSync {
         }
         let rule = PoolRule::default();
         let includes = |backend| scope == Scope::All || due.contains(&backend);
-        let commands = planner.plan_backends(includes, |_| rule, |server| find(&server.describe()));
+        let commands = planner.plan_backends(
+            includes,
+            |_| rule,
+            |server| find(&server.describe()),
+            |_| TryState::Normal,
+        );
         let changes = commands.into_iter().map(|command| {
             planner.record_response(command, "");
             match command.action {

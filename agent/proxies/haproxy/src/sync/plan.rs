@@ -1,9 +1,9 @@
 //! Decides which commands bring HAProxy's servers into line with the table. This module does no IO.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use watchfire_table::PoolRule;
 use watchfire_table::arbiter::{Found, Ruling};
+use watchfire_table::{PoolRule, Reserve, TryState};
 
 use self::authority::Authority;
 use self::effect::Effect;
@@ -83,6 +83,8 @@ pub(super) struct Planner {
     /// [`Planner::load`] clears the list.
     inherited: Vec<String>,
     claims_changed: bool,
+    /// The index and the reserve of each backend that has one, by the index of its first server.
+    reserves: BTreeMap<usize, (usize, Reserve)>,
     pub(super) authority: Authority,
 }
 
@@ -123,6 +125,7 @@ impl Planner {
         if !same_ids {
             self.states = self.carry_over_states(&servers);
             self.claims_changed = true;
+            self.reserves.clear();
         }
         self.inherited.clear();
         self.servers = servers;
@@ -213,7 +216,7 @@ impl Planner {
         rule_of: impl Fn(&str) -> PoolRule,
         find: impl FnMut(&Server) -> Option<Found>,
     ) -> Vec<Command> {
-        self.plan_backends(|_| true, rule_of, find)
+        self.plan_backends(|_| true, rule_of, find, |_| TryState::Normal)
     }
 
     /// Returns the servers of each backend.
@@ -222,12 +225,13 @@ impl Planner {
     }
 
     /// Plans like [`Planner::plan`], for the [backends](Self::backends) whose index `includes`
-    /// accepts.
+    /// accepts. `try_state` returns the result of a server's recent tries.
     pub(super) fn plan_backends(
         &mut self,
         includes: impl Fn(usize) -> bool,
         rule_of: impl Fn(&str) -> PoolRule,
         mut find: impl FnMut(&Server) -> Option<Found>,
+        try_state: impl Fn(&Server) -> TryState,
     ) -> Vec<Command> {
         let mut steps = Vec::new();
         let mut scratch = Default::default();
@@ -254,8 +258,20 @@ impl Planner {
             let (mut members, mut due_ms) =
                 self.authority.arbitrate(servers, states, &entries, rule);
             let is_in_panic = evaluate_backend(&mut members, rule, &mut scratch);
+            let previous = self.reserves.remove(&index).map(|(_, reserve)| reserve);
             if !is_in_panic {
-                avoid_members(&mut members, rule, &mut scratch.1);
+                let try_state = |at: usize| try_state(&servers[at]);
+                let now_ns = self.authority.now_ms * 1_000_000;
+                let reserve = avoid_members(
+                    &mut members,
+                    rule,
+                    previous,
+                    try_state,
+                    now_ns,
+                    &mut scratch.1,
+                );
+                self.reserves
+                    .extend(reserve.map(|reserve| (index, (backend, reserve))));
             }
             for ((server, state), member) in servers.iter().zip(states).zip(&members) {
                 let (was_claimed, target) = (state.is_claimed, member.target(server));
@@ -300,6 +316,35 @@ impl Planner {
             actions.map(move |action| Command { index, action })
         });
         commands.collect()
+    }
+
+    /// Returns the ID of one server of each backend that has a reserve of avoided or degraded servers.
+    pub(super) fn watched_ids(&self) -> impl Iterator<Item = &str> {
+        self.reserves
+            .keys()
+            .map(|&first| self.servers[first].id.as_str())
+    }
+
+    /// Returns the name of each backend whose reserve is in use, and the number of those servers.
+    pub(super) fn returns(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.reserves.iter().filter_map(|(&first, (_, reserve))| {
+            Some((self.servers[first].backend(), reserve.returned()?))
+        })
+    }
+
+    /// Returns the index of each backend that must be planned because a strain has begun or ended.
+    pub(super) fn find_changed_strains(
+        &self,
+        try_state: impl Fn(&Server) -> TryState,
+    ) -> impl Iterator<Item = usize> {
+        let now_ns = self.authority.now_ms * 1_000_000;
+        self.reserves
+            .iter()
+            .filter_map(move |(&first, (backend, reserve))| {
+                let is_outdated =
+                    reserve.is_outdated(|at| try_state(&self.servers[first + at]), now_ns);
+                is_outdated.then_some(*backend)
+            })
     }
 
     /// Formats `command` for HAProxy's runtime API, without a trailing newline.

@@ -1,16 +1,18 @@
-//! Derives failure reports from HAProxy's own counters, so that HAProxy needs no log configuration.
+//! Derives failures and strains from HAProxy's own counters, so that HAProxy needs no log configuration.
 //!
 //! Only a server's counters show its failures reliably. A backend's totals also count requests that
 //! found no server, and they count the status that the client received, which a rule can change.
 //! The totals therefore only determine when the servers are read: immediately after a failure, and
-//! in a rate-limited queue after any other request.
+//! in a rate-limited queue after any other request. A backend that may need its reserve is *watched*, and
+//! has priority in that queue.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use watchfire_table::{Finding, Outcomes, Tries};
+use watchfire_table::{Finding, Outcomes, Tries, TryState};
 
+use super::durations::{Durations, Sample};
 use super::error::SocketError;
 use super::limits::{
     BACKENDS_READ_PER_POLL, COUNTER_POLL_INTERVAL, COUNTER_POLL_INTERVAL_PER_BACKEND,
@@ -59,10 +61,13 @@ pub(super) struct Failure {
 
 #[derive(Debug, Default)]
 struct Server {
+    /// The numeric ID of the backend.
+    backend: u32,
     counts: Counts,
     /// The number of successes at the last 4xx response.
     successes_at_rejection: u64,
     outcomes: Outcomes,
+    durations: Durations,
 }
 
 impl Server {
@@ -96,6 +101,8 @@ struct Backend {
     failure: Option<Kind>,
     servers: u32,
     is_queued: bool,
+    /// The time of the last poll that has found nothing to read.
+    quiet_at_ns: u64,
 }
 
 /// The counters of one HAProxy process, as they were last read.
@@ -103,9 +110,13 @@ struct Backend {
 pub(super) struct Counters {
     /// The backends by numeric ID.
     backends: HashMap<u32, Backend>,
-    servers: Option<HashMap<String, Server>>,
+    servers: HashMap<String, Server>,
+    /// Whether `servers` has the counters of this process.
+    has_baseline: bool,
     /// The backends that have had requests since their servers were read.
     queue: VecDeque<u32>,
+    /// The watched backends that have not been read in the current round.
+    watched: VecDeque<u32>,
     /// The number of rows that were last requested from the queue.
     queued_rows: u32,
 }
@@ -114,15 +125,45 @@ pub(super) struct Counters {
 type Execute<'a> = &'a mut dyn FnMut(&[String]) -> Result<Vec<String>, SocketError>;
 
 impl Counters {
-    pub(super) fn poll_interval(&self) -> Duration {
-        let backends = u32::try_from(self.backends.len()).unwrap_or(u32::MAX);
-        COUNTER_POLL_INTERVAL.max(COUNTER_POLL_INTERVAL_PER_BACKEND * backends)
+    /// Forgets the counters after a reload. The servers keep their usual durations.
+    pub(super) fn restart(&mut self) {
+        *self = Self {
+            servers: std::mem::take(&mut self.servers),
+            ..Self::default()
+        };
+    }
+
+    /// Returns the interval of [`Counters::poll`]. Unless it `sends_reports`, the process needs only the usual
+    /// durations, for which rare samples are enough.
+    pub(super) fn poll_interval(&self, sends_reports: bool) -> Duration {
+        let servers = if sends_reports || !self.has_baseline {
+            0
+        } else {
+            self.servers.len()
+        };
+        let rows = u32::try_from(self.backends.len() + servers).unwrap_or(u32::MAX);
+        COUNTER_POLL_INTERVAL.max(COUNTER_POLL_INTERVAL_PER_BACKEND * rows)
+    }
+
+    /// Queues the backends of the servers `ids` with priority, unless the last round is unfinished.
+    pub(super) fn watch<'a>(&mut self, ids: impl Iterator<Item = &'a str>) {
+        if self.has_baseline && self.watched.is_empty() {
+            self.watched
+                .extend(ids.filter_map(|id| Some(self.servers.get(id)?.backend)));
+        }
+    }
+
+    /// Returns the result of the recent tries of the server `id`.
+    pub(super) fn try_state(&self, id: &str, now_ns: u64) -> TryState {
+        self.servers
+            .get(id)
+            .map_or_default(|server| server.durations.try_state(now_ns))
     }
 
     /// Returns the minimum time between the last call of [`Counters::read_queued`] and the next, or
     /// `None` if the queue is empty.
     pub(super) fn queue_pause(&self) -> Option<Duration> {
-        (!self.queue.is_empty()).then(|| QUEUED_ROW_PAUSE * self.queued_rows)
+        (self.queue.len() + self.watched.len() > 0).then(|| QUEUED_ROW_PAUSE * self.queued_rows)
     }
 
     /// Reads the totals, and returns the failed servers of the most urgent backends. Queues the
@@ -154,17 +195,29 @@ impl Counters {
                     Reverse(new.failures_per_mille()),
                     row.backend,
                 ));
+            } else if !backend.is_queued {
+                backend.quiet_at_ns = now_ns;
             }
         }
-        if self.servers.is_none() {
+        if !self.has_baseline {
             let rows = parse(&execute(&[OF_SERVERS.to_owned()])?.concat())?;
-            let servers = self.servers.insert(HashMap::new());
+            let mut earlier = std::mem::take(&mut self.servers);
             for row in rows {
                 self.backends.entry(row.backend).or_default().servers += 1;
-                let server = servers.entry(row.id).or_default();
-                server.counts = row.counts;
-                server.successes_at_rejection = row.counts.successes;
+                let mut durations = earlier
+                    .remove(&row.id)
+                    .map_or_default(|server| server.durations);
+                durations.resume(row.open, now_ns);
+                let server = Server {
+                    backend: row.backend,
+                    counts: row.counts,
+                    successes_at_rejection: row.counts.successes,
+                    outcomes: Outcomes::default(),
+                    durations,
+                };
+                self.servers.insert(row.id, server);
             }
+            self.has_baseline = true;
             return Ok(Vec::new());
         }
         changed.sort_unstable();
@@ -188,6 +241,13 @@ impl Counters {
     ) -> Result<Vec<Failure>, SocketError> {
         let mut ids = Vec::new();
         self.queued_rows = 0;
+        // Many watched backends must not starve the others.
+        while self.queued_rows < QUEUED_ROWS_PER_REQUEST / 2
+            && let Some(id) = self.watched.pop_front()
+        {
+            self.queued_rows += 1 + self.backends.entry(id).or_default().servers;
+            ids.push(id);
+        }
         while self.queued_rows < QUEUED_ROWS_PER_REQUEST
             && let Some(id) = self.queue.pop_front()
         {
@@ -206,20 +266,37 @@ impl Counters {
         execute: Execute<'_>,
     ) -> Result<Vec<Failure>, SocketError> {
         let mut failures = Vec::new();
-        let Some(servers) = self.servers.as_mut().filter(|_| !backends.is_empty()) else {
+        if backends.is_empty() {
             return Ok(failures);
-        };
+        }
         // HAProxy looks the argument up as a name first, and no name contains a plus sign.
-        let commands = Vec::from_iter(backends.iter().map(|it| format!("show stat +{it} 4 -1")));
+        let commands = Vec::from_iter(backends.iter().map(|it| format!("show stat +{it} 6 -1")));
         for (backend, response) in backends.iter().zip(execute(&commands)?) {
-            let rows = parse(&response)?;
-            self.backends.entry(*backend).or_default().servers =
-                u32::try_from(rows.len()).unwrap_or_default();
-            for Row { id, counts, .. } in rows {
-                let server = servers.entry(id.clone()).or_default();
-                let tries = server.update(counts);
+            let mut rows = parse(&response)?;
+            // With `maxconn`, the backend's queue holds the requests that would otherwise wait in the origins.
+            let waiting = rows
+                .pop_if(|row| row.is_backend)
+                .map_or(0.0, |row| row.waiting);
+            let open: f64 = rows.iter().map(|row| row.open).sum();
+            let backend = self.backends.entry(*backend).or_default();
+            backend.servers = u32::try_from(rows.len()).unwrap_or_default();
+            for row in rows {
+                let server = self.servers.entry(row.id.clone()).or_default();
+                server.backend = row.backend;
+                let ended = row.counts.since(server.counts).ended_tries;
+                let tries = server.update(row.counts);
+                let sample = Sample {
+                    open: row.open + row.waiting + waiting * row.open / open.max(1.0),
+                    ended,
+                    failed: u64::from(tries.errors) + u64::from(tries.connect_failures),
+                    quiet_at_ns: backend.quiet_at_ns,
+                };
+                server.durations.record(sample, now_ns);
                 let finding = server.outcomes.record(tries, now_ns);
-                failures.extend(finding.map(|finding| Failure { id, finding }));
+                failures.extend(finding.map(|finding| Failure {
+                    id: row.id,
+                    finding,
+                }));
             }
         }
         Ok(failures)
@@ -280,38 +357,57 @@ struct Row {
     /// The numeric ID of the backend.
     backend: u32,
     id: String,
+    is_backend: bool,
     is_down: bool,
+    /// The tries that are running, and the requests in this row's own queue.
+    open: f64,
+    waiting: f64,
     counts: Counts,
 }
 
 fn parse(response: &str) -> Result<Vec<Row>, SocketError> {
     let columns = [
-        "pxname", "svname", "iid", "status", "mode", "scur", "stot", "econ", "wretr", "wredis",
-        "hrsp_4xx", "eresp", "hrsp_5xx", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
+        "pxname", "svname", "iid", "type", "status", "mode", "scur", "qcur", "stot", "econ",
+        "wretr", "wredis", "hrsp_4xx", "eresp", "hrsp_5xx", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
     ];
     let rows = statistics::parse("show stat", response, columns)?;
-    let rows = rows.filter_map(|[backend, name, id, status, mode, running, counts @ ..]| {
-        let counts = counts.map(|it| it.parse::<u64>().unwrap_or(0));
-        let sum = |counts: &[u64]| counts.iter().copied().fold(0, u64::wrapping_add);
-        let [tries, connect, retries, redispatches, rejections, ..] = counts;
-        // HAProxy counts a try when it begins.
-        let ended_tries = tries.saturating_sub(running.parse().unwrap_or(0));
-        Some(Row {
-            backend: id.parse().ok()?,
-            id: format!("{backend}/{name}"),
-            is_down: status.starts_with("DOWN"),
-            counts: Counts {
-                tries,
-                connect,
-                retries,
-                redispatches,
-                errors: sum(&counts[5..7]),
-                rejections,
-                successes: sum(&counts[7..]),
-                ended_tries,
-                ended_tcp_tries: if mode == "tcp" { ended_tries } else { 0 },
-            },
-        })
-    });
+    let rows = rows.filter_map(
+        |[
+            backend,
+            name,
+            id,
+            kind,
+            status,
+            mode,
+            running,
+            waiting,
+            counts @ ..,
+        ]| {
+            let counts = counts.map(|it| it.parse::<u64>().unwrap_or(0));
+            let sum = |counts: &[u64]| counts.iter().copied().fold(0, u64::wrapping_add);
+            let [tries, connect, retries, redispatches, rejections, ..] = counts;
+            // HAProxy counts a try when it begins.
+            let ended_tries = tries.saturating_sub(running.parse().unwrap_or(0));
+            Some(Row {
+                backend: id.parse().ok()?,
+                id: format!("{backend}/{name}"),
+                is_backend: kind == "1",
+                open: running.parse::<u32>().map_or(0.0, f64::from),
+                waiting: waiting.parse::<u32>().map_or(0.0, f64::from),
+                is_down: status.starts_with("DOWN"),
+                counts: Counts {
+                    tries,
+                    connect,
+                    retries,
+                    redispatches,
+                    errors: sum(&counts[5..7]),
+                    rejections,
+                    successes: sum(&counts[7..]),
+                    ended_tries,
+                    ended_tcp_tries: if mode == "tcp" { ended_tries } else { 0 },
+                },
+            })
+        },
+    );
     Ok(rows.collect())
 }

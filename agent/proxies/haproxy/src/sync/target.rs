@@ -2,8 +2,8 @@
 
 use watchfire_table::arbiter::Found;
 use watchfire_table::{
-    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, StalePolicy, TableVerdict, Usage,
-    avoidance, rule,
+    AddressMatch, Entry, Flags, Freshness, Lookup, PoolRule, Reserve, StalePolicy, TableVerdict,
+    TryState, Usage, avoidance, rule,
 };
 
 use super::servers::{Check, Health, Server};
@@ -230,17 +230,22 @@ pub(super) fn evaluate_backend(
     is_in_panic && members.iter().any(|it| it.is_in_pool && it.entry.is_some())
 }
 
-/// Applies early avoidance to the evaluated `members` of one backend. `usages` is a reusable buffer.
-pub(super) fn avoid_members(members: &mut [Member], rule: PoolRule, usages: &mut Vec<Usage>) {
+/// Applies early avoidance to the evaluated `members` of one backend, and returns its new `reserve`. The avoided and
+/// the degraded members stay in use while the `try_state` of another shows a strain.
+pub(super) fn avoid_members(
+    members: &mut [Member],
+    rule: PoolRule,
+    reserve: Option<Reserve>,
+    try_state: impl Fn(usize) -> TryState,
+    now_ns: u64,
+    usages: &mut Vec<Usage>,
+) -> Option<Reserve> {
     usages.clear();
-    usages.extend(
-        members
-            .iter()
-            .map(|member| match member.is_primary() && member.is_usable() {
-                true => Usage::Use,
-                false => Usage::DoNotUse,
-            }),
-    );
+    usages.extend(members.iter().map(|member| match member.is_primary() {
+        true if member.is_usable() => Usage::Use,
+        true if member.usage == Usage::TryLast => Usage::TryLast,
+        _ => Usage::DoNotUse,
+    }));
     let weight = |index: usize| {
         if members[index].is_primary() {
             members[index].weight.into()
@@ -249,9 +254,11 @@ pub(super) fn avoid_members(members: &mut [Member], rule: PoolRule, usages: &mut
         }
     };
     avoidance::apply(&rule, 0, usages, weight, |index| members[index].is_avoided);
+    let reserve = Reserve::apply(reserve, usages, try_state, now_ns);
     for (member, usage) in members.iter_mut().zip(usages) {
-        if *usage == Usage::TryLast {
-            member.usage = Usage::TryLast;
+        if *usage != Usage::DoNotUse {
+            member.usage = *usage;
         }
     }
+    reserve
 }

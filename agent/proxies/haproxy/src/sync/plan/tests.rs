@@ -94,6 +94,7 @@ fn make_lookup(description: &str) -> Option<Found> {
     let mut found = Found::from_lookup(Lookup::Found { entry, freshness });
     found.address = address;
     found.is_unverified = description.contains("unverified");
+    found.is_avoided = description.contains("avoided");
     Some(found)
 }
 
@@ -470,4 +471,72 @@ fn an_empty_slot_is_not_listed_as_unmatched() {
     let mut planner = make_planner(&["b/slot maint no-address", "b/unix no-address"]);
     assert_eq!(apply_panic_rule(&mut planner, &[]), NOTHING);
     assert_eq!(planner.server_ids_with(Exception::Unmatched), ["b/unix"]);
+}
+
+/// Plans with one of `entries` per server, while the server `id` has `state`. Returns the health of each server.
+fn plan_with_strain(planner: &mut Planner, entries: &[&str], id: &str, state: TryState) -> String {
+    let mut entries = entries.iter();
+    let find = |_: &Server| make_lookup(entries.next().unwrap());
+    let try_state = |server: &Server| {
+        if server.id == id {
+            state
+        } else {
+            TryState::Normal
+        }
+    };
+    for command in planner.plan_backends(|_| true, |_| WITHOUT_OPTIONS, find, try_state) {
+        planner.record_response(command, "");
+    }
+    assert_eq!(planner.find_changed_strains(try_state).count(), 0);
+    Vec::from_iter(
+        planner
+            .servers()
+            .iter()
+            .map(|server| server.health.as_str()),
+    )
+    .join(" ")
+}
+
+#[test]
+fn only_avoided_and_degraded_servers_return_while_a_remaining_one_is_strained() {
+    for (entry, strained, expected) in [
+        ("up avoided", "b/2", "up"),
+        ("up degraded", "b/2", "up"),
+        ("up avoided", "b/1", "stopping"),
+        ("up avoided", "b/3", "stopping"),
+        ("up avoided", "a/1", "stopping"),
+        ("down", "b/2", "down"),
+        ("down forced", "b/2", "down"),
+        ("draining forced", "b/2", "stopping"),
+    ] {
+        let mut planner = make_planner(&["a/1", "b/1", "b/2", "b/3 backup"]);
+        let entries = ["up", entry, "up", "up"];
+        let healths = plan_with_strain(&mut planner, &entries, strained, TryState::Strained);
+        assert_eq!(
+            healths,
+            format!("up {expected} up up"),
+            "{entry}, {strained}"
+        );
+        let returns = Vec::from_iter((expected == "up").then_some(("b", 1)));
+        assert_eq!(Vec::from_iter(planner.returns()), returns);
+    }
+}
+
+#[test]
+fn a_mild_strain_returns_a_server_only_soon_after_its_removal() {
+    let mut planner = make_planner(&["a/1", "b/1", "b/2"]);
+    let entries = ["up", "up avoided", "up"];
+    let plan = |planner: &mut Planner, state| plan_with_strain(planner, &entries, "b/2", state);
+    assert_eq!(plan(&mut planner, TryState::Normal), "up stopping up");
+    assert_eq!(Vec::from_iter(planner.watched_ids()), ["b/1"]);
+    let mild = |_: &Server| TryState::MildlyStrained;
+    assert_eq!(Vec::from_iter(planner.find_changed_strains(mild)), [1]);
+    assert_eq!(plan(&mut planner, TryState::MildlyStrained), "up up up");
+    planner.authority.now_ms += 20_000;
+    assert_eq!(Vec::from_iter(planner.find_changed_strains(mild)), [1]);
+    assert_eq!(
+        plan(&mut planner, TryState::MildlyStrained),
+        "up stopping up"
+    );
+    assert_eq!(plan(&mut planner, TryState::Strained), "up up up");
 }

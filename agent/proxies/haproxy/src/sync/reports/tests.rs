@@ -183,3 +183,53 @@ fn running_requests_do_not_change_the_kind_of_a_retried_failure() {
         }
     }
 }
+
+/// Polls a backend whose only server ends five tries between the `polls`, and returns the time of the last one.
+/// Each has the server's running tries, and the requests in the backend's queue.
+fn poll_queues(counters: &mut Counters, began_ns: u64, polls: &[(u64, u64)]) -> u64 {
+    let mut now_ns = began_ns;
+    for (ended, (running, waiting)) in (0..).step_by(5).zip(polls) {
+        let respond = |command: &String| {
+            let tries = ended + running;
+            let server = format!("shop,s,1,2,{running},0,{tries}\n");
+            let backend = format!("shop,BACKEND,1,1,{running},{waiting},{tries}\n");
+            let rows = match command.as_str() {
+                OF_BACKENDS => backend,
+                OF_SERVERS => server,
+                _ => server + &backend,
+            };
+            format!("# pxname,svname,iid,type,scur,qcur,stot\n{rows}")
+        };
+        let mut execute = |commands: &[String]| Ok(commands.iter().map(respond).collect());
+        now_ns += 500_000_000;
+        assert_eq!(counters.poll(now_ns, &mut execute).unwrap(), []);
+        assert_eq!(counters.read_queued(now_ns, &mut execute).unwrap(), []);
+    }
+    now_ns
+}
+
+#[test]
+fn a_queue_in_the_origin_or_in_haproxy_is_a_strain_even_after_a_reload() {
+    for (poll, state) in [
+        ((3, 0), TryState::Normal),
+        ((12, 0), TryState::Strained),
+        ((3, 9), TryState::Strained),
+    ] {
+        let mut counters = Counters::default();
+        let now_ns = poll_queues(&mut counters, 0, &[(2, 0); 10]);
+        counters.restart();
+        let now_ns = poll_queues(&mut counters, now_ns, &[poll; 2]);
+        assert_eq!(counters.try_state("shop/s", now_ns), state, "{poll:?}");
+    }
+}
+
+#[test]
+fn a_watched_backend_precedes_the_queue() {
+    let mut haproxy = Haproxy::new(1_000);
+    (0..1_000).for_each(|backend| haproxy.add(backend, [1, 0, 0, 0, 0, 0, 1]));
+    haproxy.call(Counters::poll);
+    haproxy.add(999, [1, 0, 0, 0, 1, 0, 0]);
+    haproxy.counters.watch(["999/s"].into_iter());
+    assert_eq!(haproxy.call(Counters::read_queued), [(999, false)]);
+    assert_eq!(haproxy.reads, QUEUED_ROWS_PER_REQUEST as usize / 2);
+}
