@@ -38,6 +38,19 @@ bool wf_is_reported_status(int status) {
     return status == 403 || status == 500 || (status >= 502 && status <= 504);
 }
 
+/* Returns the first_byte_timeout of a fetch. An unset value is 0 or NaN, depending on the version. */
+static uint32_t find_timeout_ms(const struct busyobj *fetch, const struct wf_backend *backend) {
+    vtim_dur seconds = fetch->first_byte_timeout > 0              ? fetch->first_byte_timeout
+                       : backend->details->first_byte_timeout > 0 ? backend->details->first_byte_timeout
+                                                                  : cache_param->first_byte_timeout;
+    return seconds < UINT32_MAX / 1000 ? (uint32_t)(seconds * 1000) : 0;
+}
+
+void wf_record_duration(VRT_CTX, struct wf_backend *backend, VCL_DURATION seconds, bool has_failed) {
+    watchfire_record_duration(&backend->outcomes, seconds > 0 ? (uint32_t)(seconds * 1000) : 0,
+                              find_timeout_ms(ctx->bo, backend), has_failed, watchfire_now_ns());
+}
+
 static void record_outcome(VRT_CTX, struct attempt *attempt, bool has_failed, bool is_reported) {
     atomic_store(&attempt->member->failed_ns, has_failed ? watchfire_now_ns() : 0);
     if (is_reported) {
@@ -48,11 +61,7 @@ static void record_outcome(VRT_CTX, struct attempt *attempt, bool has_failed, bo
     }
     /* A try without a response keeps the time of an earlier one. */
     VCL_TIME ended = ctx->bo->t_resp >= attempt->began ? ctx->bo->t_resp : VTIM_real();
-    VCL_DURATION duration = ended > attempt->began ? ended - attempt->began : 0;
-    VCL_DURATION timeout = attempt->member->target->details->first_byte_timeout;
-    watchfire_record_duration(&attempt->member->target->outcomes, (uint32_t)(duration * 1e3),
-                              timeout > 0 && timeout < 60 ? (uint32_t)(timeout * 1e3) : 0, is_reported,
-                              watchfire_now_ns());
+    wf_record_duration(ctx, attempt->member->target, ended - attempt->began, is_reported);
     attempt->member = NULL;
 }
 

@@ -111,14 +111,6 @@ static VCL_BOOL hook_healthy(VRT_CTX, VCL_BACKEND director, VCL_TIME *changed) {
     return is_connecting && VTIM_real() < atomic_load(&backend->changed) + SELECTION_GRACE_S;
 }
 
-/* Returns the first_byte_timeout of a fetch. An unset value is 0 or NaN, depending on the version. */
-static uint32_t find_timeout_ms(const struct busyobj *fetch, const struct wf_backend *backend) {
-    vtim_dur seconds = fetch->first_byte_timeout > 0              ? fetch->first_byte_timeout
-                       : backend->details->first_byte_timeout > 0 ? backend->details->first_byte_timeout
-                                                                  : cache_param->first_byte_timeout;
-    return seconds < UINT32_MAX / 1000 ? (uint32_t)(seconds * 1000) : 0;
-}
-
 static int hook_gethdrs(VRT_CTX, VCL_BACKEND director) {
     struct wf_backend *backend = backend_of(director);
     uint64_t sent_bytes = ctx->bo->acct.bereq_hdrbytes;
@@ -135,9 +127,7 @@ static int hook_gethdrs(VRT_CTX, VCL_BACKEND director) {
     }
     /* A pool observes its own members. */
     if (backend->wrappers == 0) {
-        uint64_t now_ns = watchfire_now_ns();
-        watchfire_record_duration(&backend->outcomes, (uint32_t)((now_ns - began_ns) / NS_PER_MS),
-                                  find_timeout_ms(ctx->bo, backend), has_failed, now_ns);
+        wf_record_duration(ctx, backend, (double)(watchfire_now_ns() - began_ns) / NS_PER_S, has_failed);
     }
     return result;
 }

@@ -220,6 +220,8 @@ void wf_directors_attach(VRT_CTX, struct wf_vcl *vcl);
 /* Counts a failed try of backend, and sends a report if one is due. */
 void wf_report(struct wf_reports *reports, struct wf_backend *backend, bool is_connect_failure);
 bool wf_is_reported_status(int status);
+/* Records the time until the response header of the try of ctx, after its outcome. */
+void wf_record_duration(VRT_CTX, struct wf_backend *backend, VCL_DURATION seconds, bool has_failed);
 /* Sets the member's `failed_ns` and reports a failure when the fetch of ctx ends, if its pool
  * needs that. */
 void wf_observe_fetch(VRT_CTX, struct wf_member *member);
