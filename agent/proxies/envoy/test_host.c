@@ -39,7 +39,7 @@ watchfire_evaluation __wrap_watchfire_rank(const watchfire_ranking *ranking,
                                            const watchfire_server *servers,
                                            watchfire_member *members, size_t count, uint64_t now_ns) {
     /* Each evaluation has one ranking with avoidance. */
-    evaluations += count > 0 && ranking->avoidance;
+    evaluations += count > 0 && ranking->avoids;
     return __real_watchfire_rank(ranking, table, servers, members, count, now_ns);
 }
 
@@ -212,12 +212,13 @@ static void survives_churn(const char *json) {
         } else if (rand() % 4 == 0) {
             remove_host(hosts[slot]);
             hosts[slot] = NULL;
-        } else if (rand() % 50 == 0) {
+        } else if (slot >= SLOTS / 2 && rand() % 25 == 0) {
             envoy_dynamic_module_on_health_checker_session_on_timeout(hosts[slot]->host);
             envoy_dynamic_module_on_access_logger_log(&slot, NULL, 0);
         } else {
             check(hosts[slot]);
-            assert(slot == DOWN_HOST || hosts[slot]->result != ENVOY_UNHEALTHY);
+            /* The failed tries of the upper half can make those hosts unhealthy. */
+            assert(slot == DOWN_HOST || slot >= SLOTS / 2 || hosts[slot]->result != ENVOY_UNHEALTHY);
         }
     }
 }

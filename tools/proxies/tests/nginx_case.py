@@ -36,13 +36,13 @@ FRONTEND = f"""server {{
 class PopTest(unittest.TestCase):
     """A test with one agent, whose origins are named after their addresses by default."""
 
-    def start_pop(self, count=3, names=None, keys=""):
+    def start_pop(self, count=3, names=None, keys="", config=""):
         self.origins = [
             self.enterContext(contextlib.closing(Origin(f"127.0.1.{n + 1}"))) for n in range(count)
         ]
         self.names = names or [origin.address for origin in self.origins]
         named = {name: it.address for name, it in zip(self.names, self.origins, strict=False)}
-        self.pop = self.enterContext(Pop.run(origins_file(named, keys), agents=1))
+        self.pop = self.enterContext(Pop.run(origins_file(named, keys), agents=1, config=config))
         for name in self.names:
             self.pop.table.wait_for(name, UP)
         return self.origins

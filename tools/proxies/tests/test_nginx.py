@@ -221,7 +221,8 @@ class Balancing(PopTest):
         wait_until("a degraded origin", lambda: '"degraded": true' in json.dumps(self.server.status()))
         self.settle()
         self.assertEqual(reached("backed"), {degraded.address})
-        for _ in range(3):
+        # After two failures of the preferred server, the degraded one also gets first tries.
+        for _ in range(2):
             self.assertEqual(get(PORT, "/retried/")[::2], (200, f"127.0.0.1:1, {degraded.address}"))
 
     def test_a_degraded_server_is_tried_after_the_healthy_ones_and_before_a_backup(self):

@@ -14,7 +14,7 @@ GUESSED = 'expect = "200-399"\ndegraded_status = "400-499"'
 class Strain(PopTest):
     def start(self, keys, parameters=""):
         """Starts an upstream whose first server serves requests, but is Down."""
-        origins = self.start_pop(2, keys=keys)
+        origins = self.start_pop(2, keys=keys, config='[metrics]\nlisten = "127.0.0.1:9946"\n')
         servers = "".join(f"server {origin.address} max_fails=0 {parameters};" for origin in origins)
         self.start_nginx(f"upstream shop {{ watchfire; zone shop 64k; {servers} }}", main="worker_processes 2;")
         self.set_health(False, 0)
@@ -39,6 +39,7 @@ class Strain(PopTest):
         self.assertEqual(list_returned(), [{"pool": "shop", "servers": 1, "reason": "strained"}])
         self.assertIn("has taken 1 server back into the pool shop, because a remaining server is unusually late", self.pop.command("status").stdout)
         self.assertGreater(down.requests, 0)
+        wait_until("the metric", lambda: 'watchfire_pools_with_returned_servers{reason="strained"} 1' in get(9946, "/metrics")[1])
 
         remaining.client_delay_s = 0
 
