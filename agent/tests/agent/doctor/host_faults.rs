@@ -207,6 +207,83 @@ fn an_interface_on_a_bridge_has_lost_its_link_too() {
     in_sandbox(|| lose_the_uplink_below("top", "ip link add link br0 name top type macvlan"));
 }
 
+/// Routes 12 origins that never respond through two uplinks, of which one has no carrier. `network` is
+/// the start of their addresses. Only the origins that cannot have used the lost link may become Down.
+fn lose_one_path(network: &str, setup: &str, source: Option<&str>, is_predictable: bool) {
+    shell(&format!(
+        "ip addr add 198.51.100.1/32 dev lo; ip addr add 198.51.100.2/32 dev lo
+         for n in 1 2; do
+             ip link add up$n type veth peer name port$n; ip link set up$n up; ip link set port$n up
+             ip addr add 10.1.$n.2/24 dev up$n; ip addr add fd00:$n::2/64 dev up$n nodad
+             for hop in 10.1.$n.1 fd00:$n::1; do
+                 ip neighbour add $hop lladdr 02:00:00:00:00:02 dev up$n
+             done
+         done
+         ip route add 192.0.2.0/24 src 198.51.100.1 nexthop via 10.1.1.1 nexthop via 10.1.2.1
+         ip route add 2001:db8::/64 nexthop via fd00:1::1 nexthop via fd00:2::1
+         {setup}
+         ip link set port2 down"
+    ));
+    let hosts = Vec::from_iter((1..=12).map(|number| format!("{network}{number}")));
+    let names = Vec::from_iter((1..=12).map(|number| format!("o{number}")));
+    let addresses = hosts
+        .iter()
+        .map(|host| SocketAddr::new(host.parse().unwrap(), 80));
+    let addresses = Vec::from_iter(addresses.map(|address| address.to_string()));
+    let origins = names
+        .iter()
+        .zip(&addresses)
+        .map(|(name, address)| (&**name, &**address));
+    let mut pop = Pop::new(1);
+    let agent = &mut pop.agents[0];
+    if let Some(source) = source {
+        agent.edit(
+            "[probe]",
+            &format!("[probe]\nsource_addresses = ['{source}']"),
+        );
+    }
+    start(agent, &Vec::from_iter(origins));
+    agent.wait_for_status(TIMEOUT);
+    for (name, host) in names.iter().zip(&hosts) {
+        let uses_working_link = || {
+            let words = [
+                "route",
+                "get",
+                host,
+                "from",
+                source.unwrap_or("198.51.100.1"),
+            ];
+            let route = Command::new("ip").args(words).output().unwrap().stdout;
+            String::from_utf8(route).unwrap().contains("dev up1")
+        };
+        match is_predictable && uses_working_link() {
+            true => _ = agent.wait("Down", TIMEOUT, || is_down(agent, name)),
+            false => wait_until_unmeasured(agent, name, "net_down"),
+        }
+    }
+}
+
+#[test]
+fn a_lost_link_of_a_multipath_route_excuses_only_the_origins_behind_it() {
+    in_sandbox(|| lose_one_path("192.0.2.", "", None, true));
+}
+
+#[test]
+fn a_configured_source_address_selects_the_path_of_a_multipath_route() {
+    in_sandbox(|| lose_one_path("192.0.2.", "", Some("198.51.100.2"), true));
+}
+
+#[test]
+fn a_lost_link_excuses_every_origin_of_a_route_that_hashes_ports() {
+    let setup = "echo 1 > /proc/sys/net/ipv4/fib_multipath_hash_policy";
+    in_sandbox(|| lose_one_path("192.0.2.", setup, None, false));
+}
+
+#[test]
+fn a_lost_link_excuses_every_origin_of_an_ipv6_multipath_route() {
+    in_sandbox(|| lose_one_path("2001:db8::", "", None, false));
+}
+
 #[test]
 fn the_only_container_on_a_bridge_is_down_if_its_port_has_no_carrier() {
     in_sandbox(|| {
