@@ -20,9 +20,12 @@ const REPORT_FRESHNESS: Duration = Duration::from_secs(2);
 /// The gaps between the retries, whose number is limited.
 const RETRY_GAP: Backoff = Backoff::new(Duration::from_millis(250), Duration::MAX);
 
-/// The time for which a wrong answer keeps an origin avoided after its reports have stopped. Only
-/// requests can show that requests still fail, so the origin must then receive some.
-const ANSWER_HOLD: Duration = Duration::from_secs(2);
+/// The time for which wrong answers keep an origin avoided without further reports. Only requests can
+/// show that requests still fail, so the origin must then receive some.
+const ANSWER_HOLD: Duration = Duration::from_secs(10);
+
+/// The minimum durations of reported avoidances that follow each other.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), AVOIDANCE_BACKOFF_MAX);
 
 /// The time after a reported avoidance in which the next one has a longer backoff.
 const BACKOFF_MEMORY: Duration = Duration::from_secs(10);
@@ -475,10 +478,8 @@ impl Suspect {
         let lasted = now.saturating_duration_since(avoidance.episode.began_at);
         self.history = match self.history {
             _ if self.is_reported_from(avoidance.since) => {
-                let backoff =
-                    Backoff::new(2 * ANSWER_HOLD, AVOIDANCE_BACKOFF_MAX).after(avoidance.backoff);
                 self.forgotten_at = self.forgotten_at.max(now + BACKOFF_MEMORY);
-                History::Reported(backoff, now + BACKOFF_MEMORY)
+                History::Reported(BACKOFF.after(avoidance.backoff), now + BACKOFF_MEMORY)
             }
             History::None | History::Reported(..) => History::Harmless(lasted),
             History::Harmless(before) | History::Flaky(before) => {

@@ -115,11 +115,27 @@ fn a_wrong_answer_needs_a_report_unless_the_agent_receives_none() {
 }
 
 #[test]
+fn wrong_answers_hold_an_avoidance_until_a_pass_or_for_ten_seconds() {
+    for (result, wait_ms, is_avoided) in [
+        (WRONG, 9_950, true),
+        (WRONG, 10_000, false),
+        (Event::Pass(Extra), 250, false),
+    ] {
+        let mut owner = Owner::new();
+        owner.send(Event::Bad(Regular, WrongAnswer));
+        owner.report();
+        owner.wait(wait_ms, result);
+        assert_eq!(owner.is_avoided(), is_avoided, "{result:?}, {wait_ms} ms");
+    }
+}
+
+#[test]
 fn only_reports_lengthen_the_backoff() {
     let mut owner = Owner::new();
-    owner.send(Event::Bad(Regular, WrongAnswer));
-    for seconds in [2, 4, 8, 16, 16] {
+    for seconds in [0, 4, 8, 16, 16] {
+        owner.send(Event::Bad(Regular, WrongAnswer));
         owner.report();
+        owner.send(Event::Pass(Regular));
         assert_eq!(owner.measure(), Some(seconds));
     }
     owner.send(Event::Bad(Regular, Overdue));
