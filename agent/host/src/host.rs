@@ -46,6 +46,7 @@ use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
 use crate::view::admission::{Purpose, Request};
+use crate::view::entry::build_local_verdict;
 use crate::view::local_check::{
     Decision, LocalCheck, ProbeSettings, Step, capacity_for, is_missing_route,
 };
@@ -200,9 +201,15 @@ impl<H: Storage> Host<H> {
         // A check that is no longer refused is removed and added again, to reset its state.
         let leaving = leaving.chain(&change.accepted);
         let remove: Vec<_> = leaving.filter(|id| is_in_core(id)).copied().collect();
-        let moved = change.retargeted.iter().map(|(id, _)| id);
-        for check in remove.iter().chain(moved) {
-            self.cancel_local_check(now, *check);
+        // An adopted verdict may predate the first address of its host name.
+        let view = &self.publisher.view;
+        let moved = change.retargeted.iter().map(|(id, _)| *id);
+        let moved = moved.filter(|id| {
+            view.local_check(*id)
+                .is_some_and(|local| !local.is_adopted())
+        });
+        for check in Vec::from_iter(remove.iter().copied().chain(moved)) {
+            self.cancel_local_check(now, check);
         }
         self.publisher.apply_origin_change(change, wall_ms);
         self.publisher.view.forget_verification(&remove);
@@ -232,6 +239,11 @@ impl<H: Storage> Host<H> {
                     .then_some((*id, meta))
             })
             .collect();
+        for (check, meta) in &add {
+            if meta.able && meta.carried.is_some() {
+                self.adopt_local_verdict(now, *check);
+            }
+        }
         let (add, remove, more) = (&add, &remove, change.more);
         self.handle(now, Input::Checks { add, remove, more });
         for (check, _) in &change.refused {
@@ -692,10 +704,13 @@ impl<H: Storage> Host<H> {
     fn route_report(&mut self, now: Time, report: Report) -> bool {
         self.observe_measurement(now, &report);
         match report.kind {
-            ReportKind::Opinion { tag, outcome, .. }
-                if matches!(tag.purpose, ProbePurpose::Local { .. }) =>
-            {
-                if self.finish_extra_probe(now, tag.id, outcome) {
+            ReportKind::Opinion {
+                tag,
+                outcome,
+                phases,
+                ..
+            } if matches!(tag.purpose, ProbePurpose::Local { .. }) => {
+                if self.finish_extra_probe(now, tag.id, outcome, phases.degraded) {
                     self.run_local_checks(now);
                 }
                 return false;
@@ -818,8 +833,12 @@ impl<H: Storage> Host<H> {
     /// missing route is the reason, the table has `host_unreachable` in place of the probe's cause.
     pub fn local_downs(&self) -> impl Iterator<Item = (CheckId, Published)> + '_ {
         let checks = self.publisher.view.list_findings();
-        checks
-            .filter_map(|(check, findings)| Some((check, self.explain_down(check, findings.down?))))
+        checks.filter_map(|(check, findings)| {
+            let down = findings
+                .verdict
+                .filter(|local| local.verdict == Verdict::Down)?;
+            Some((check, self.explain_down(check, down)))
+        })
     }
 
     /// Returns the local `down` of `check`, with the precise cause if that is a missing route.
@@ -894,20 +913,39 @@ impl<H: Storage> Host<H> {
         self.store_local_check(now, check, Some(local));
     }
 
+    /// Resumes the local verdict on `check` that the table has from the agent's previous run, if there is one.
+    fn adopt_local_verdict(&mut self, now: Time, check: CheckId) {
+        if let Some(entry) = self.publisher.carried_local_verdict(check)
+            && let Some(reason) = entry.reason.reason()
+            && self.publisher.view.local_check(check).is_none()
+            && let Some(mut local) = self.create_local_check(now, check, LOCAL_CHECKS)
+            && self.publisher.view.admit_failure(&local)
+        {
+            local.adopt(reason);
+            self.store_local_check(now, check, Some(local));
+        }
+    }
+
     /// Stops or resumes the local check of `check`, whose verdict has changed to `shared`.
     fn observe_shared_verdict(&mut self, now: Time, check: CheckId, shared: Option<Published>) {
         if let Some(local) = self.publisher.view.local_check(check) {
             let continues = match shared.map(|shared| shared.verdict) {
                 Some(Verdict::Up) => true,
                 // No other member may have a route either.
-                Some(Verdict::Unknown) => local.route_of_down().is_some(),
+                Some(Verdict::Unknown) => local.is_down_without_route(),
                 _ => false,
             };
-            self.store_local_check(now, check, local.on_shared_verdict(now, continues));
+            let is_degraded =
+                shared.is_some_and(|shared| shared.reason == Reason::Degraded.cause());
+            let is_redundant = |local: &LocalCheck| {
+                is_degraded && local.verdict_reason() == Some(Reason::Degraded)
+            };
+            let after = local.on_shared_verdict(now, continues);
+            self.store_local_check(now, check, after.filter(|local| !is_redundant(local)));
         }
     }
 
-    /// Stops the local check of `check`, and ends its local Down.
+    /// Stops the local check of `check`, and ends its local verdict.
     fn cancel_local_check(&mut self, now: Time, check: CheckId) {
         if self.publisher.view.local_check(check).is_some() {
             self.store_local_check(now, check, None);
@@ -927,7 +965,12 @@ impl<H: Storage> Host<H> {
     fn run_local_checks(&mut self, now: Time) {
         for timer in self.publisher.view.list_expired(now) {
             if let Timer::Probe(request_id) = timer {
-                self.finish_extra_probe(now, request_id, Outcome::NotMeasured(Unmeasured::Late));
+                self.finish_extra_probe(
+                    now,
+                    request_id,
+                    Outcome::NotMeasured(Unmeasured::Late),
+                    false,
+                );
             }
         }
         for timer in self.publisher.view.list_expired(now) {
@@ -999,17 +1042,31 @@ impl<H: Storage> Host<H> {
     }
 
     /// Passes the `outcome` of its probe to the local check of `check`.
-    fn finish_local_probe(&mut self, now: Time, check: CheckId, outcome: Outcome) {
+    fn finish_local_probe(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        outcome: Outcome,
+        is_degraded: bool,
+    ) {
         let Some(mut local) = self.publisher.view.local_check(check) else {
             return;
         };
+        let (before, shared) = (local, self.node.published_verdict(check));
+        if is_degraded
+            && shared.is_some_and(|shared| shared.reason != Reason::Degraded.cause())
+            && local.degrade(now, || self.publisher.view.admit_failure(&before))
+        {
+            self.node.explain_reports(now, check);
+            return self.store_local_check(now, check, Some(local));
+        }
         let is_own_delay = match outcome {
             // No delay of this agent can cause a wrong answer.
             Outcome::Fail(reason) => {
                 !reason.proves_reachability() && self.is_overloaded(now) && local.is_deciding()
             }
             Outcome::NotMeasured(cause) => {
-                cause == Unmeasured::Late && local.down_reason().is_none()
+                cause == Unmeasured::Late && local.verdict_reason().is_none()
             }
             Outcome::Pass => false,
         };
@@ -1026,7 +1083,7 @@ impl<H: Storage> Host<H> {
             false => clear_failure(&mut self.node, now, check, decision),
         };
         let mut after = local.on_result(now, outcome, has_room, clearance);
-        if let (Some(local), Some(shared)) = (&mut after, self.node.published_verdict(check)) {
+        if let (Some(local), Some(shared)) = (&mut after, shared) {
             let up_for_ms = self.wall_ms(now).saturating_sub(shared.since_ms);
             local.decide_after_recovery(now, Duration::from_millis(up_for_ms));
         }
@@ -1045,18 +1102,22 @@ impl<H: Storage> Host<H> {
         check: CheckId,
         capacity: usize,
     ) -> Option<LocalCheck> {
-        let is_measuring = self.is_measuring(check);
-        let view = &mut self.publisher.view;
-        if view.is_disabled
-            || is_measuring
-            || self.node.published_verdict(check)?.verdict != Verdict::Up
-        {
+        if self.is_measuring(check) || self.node.published_verdict(check)?.verdict != Verdict::Up {
             return None;
         }
-        if let Some(local) = view.local_check(check) {
-            return Some(local);
-        }
-        if !view.admit_local_check(capacity) {
+        let existing = self.publisher.view.local_check(check);
+        existing.or_else(|| self.create_local_check(now, check, capacity))
+    }
+
+    /// Returns an idle local check for `check`, if they are enabled and there are fewer than `capacity`.
+    fn create_local_check(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        capacity: usize,
+    ) -> Option<LocalCheck> {
+        let view = &mut self.publisher.view;
+        if view.is_disabled || !view.admit_local_check(capacity) {
             return None;
         }
         let pace = ProbeSettings::of(&*self.catalogue().unpack_spec(check)?);
@@ -1066,9 +1127,11 @@ impl<H: Storage> Host<H> {
     /// Stores or removes the local check of `check`, and updates the table from its state.
     fn store_local_check(&mut self, now: Time, check: CheckId, local: Option<LocalCheck>) {
         let before = self.publisher.view.replace_local_check(check, local);
-        let reason = local.and_then(|local| local.down_reason());
-        if reason != before.and_then(|before| before.down_reason()) {
-            self.set_local_down(now, check, reason);
+        let [reason_before, reason] = [before, local].map(|local| local?.verdict_reason());
+        let [was_adopted, is_adopted] =
+            [before, local].map(|local| local.is_some_and(|local| local.is_adopted()));
+        if (reason, is_adopted) != (reason_before, was_adopted) {
+            self.set_local_verdict(now, check, reason, is_adopted);
         }
         let [unmeasured_before, unmeasured] =
             [before, local].map(|local| local?.unmeasured_cause());
@@ -1079,27 +1142,40 @@ impl<H: Storage> Host<H> {
             });
         let change = match (unmeasured_before, unmeasured) {
             (None, Some(cause)) => LocalChange::Unmeasured(check, cause.cause()),
-            (Some(_), None) if reason.is_none() => LocalChange::UnmeasuredEnded(check),
+            (Some(_), None) if reason.is_none_or(|reason| reason == Reason::Degraded) => {
+                LocalChange::UnmeasuredEnded(check)
+            }
             _ => return,
         };
         self.out.push_back(Output::Local(change));
     }
 
-    fn set_local_down(&mut self, now: Time, check: CheckId, reason: Option<Reason>) {
-        let wall_ms = self.wall_ms(now);
-        let down = reason.map(|reason| Published {
-            verdict: Verdict::Down,
-            reason: reason.cause(),
-            since_ms: wall_ms,
-            latency_us: 0,
-            owner: self.node.actor().node,
-            frozen: false,
+    /// Sets or clears this server's own verdict on `check`. One that `is_adopted` is announced only when a
+    /// probe confirms it.
+    fn set_local_verdict(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        reason: Option<Reason>,
+        is_adopted: bool,
+    ) {
+        let (wall_ms, me) = (self.wall_ms(now), self.node.actor().node);
+        let before = self.publisher.view.findings(check);
+        let verdict = reason.map(|reason| build_local_verdict(reason, wall_ms, me));
+        self.publisher.update_findings(check, wall_ms, |findings| {
+            findings.verdict = verdict;
+            findings.is_adopted = is_adopted && verdict.is_some();
         });
-        self.publisher
-            .update_findings(check, wall_ms, |findings| findings.down = down);
-        let change = match down {
-            Some(down) => LocalChange::Down(check, self.explain_down(check, down).reason),
-            None => LocalChange::Ended(check),
+        let change = match (verdict, before.verdict) {
+            _ if is_adopted => return,
+            (Some(down), _) if down.verdict == Verdict::Down => {
+                LocalChange::Down(check, self.explain_down(check, down).reason)
+            }
+            (Some(_), _) => LocalChange::Degraded(check, true),
+            (None, None) => return,
+            (None, _) if before.is_adopted => return,
+            (None, Some(ended)) if ended.verdict == Verdict::Down => LocalChange::Ended(check),
+            (None, Some(_)) => LocalChange::Degraded(check, false),
         };
         self.out.push_back(Output::Local(change));
     }
@@ -1514,7 +1590,13 @@ impl<H: Storage> Host<H> {
     }
 
     /// Handles the `outcome` of the probe `request_id`. Returns `false` if that probe is not outstanding.
-    fn finish_extra_probe(&mut self, now: Time, request_id: u64, mut outcome: Outcome) -> bool {
+    fn finish_extra_probe(
+        &mut self,
+        now: Time,
+        request_id: u64,
+        mut outcome: Outcome,
+        is_degraded: bool,
+    ) -> bool {
         let Some(PendingProbe { check, purpose, .. }) = self.publisher.view.take_probe(request_id)
         else {
             return false;
@@ -1542,7 +1624,7 @@ impl<H: Storage> Host<H> {
                     suspect::Event::of_outcome(Source::Regular, outcome),
                 );
             }
-            self.finish_local_probe(now, check, outcome);
+            self.finish_local_probe(now, check, outcome, is_degraded);
         } else {
             self.advance_suspect(
                 now,
@@ -1606,11 +1688,20 @@ impl<H: Storage> Host<H> {
     }
 
     fn set_unroutable(&mut self, now: Time, check: CheckId, is_unroutable: bool) {
+        let local = self.publisher.view.local_check(check);
+        if local.is_some_and(|local| local.is_adopted()) {
+            self.cancel_local_check(now, check);
+        }
         self.publisher
             .update_findings(check, self.wall_ms(now), |findings| {
                 findings.is_unroutable = is_unroutable;
             });
-        self.set_local_down(now, check, is_unroutable.then_some(Reason::HostUnreachable));
+        self.set_local_verdict(
+            now,
+            check,
+            is_unroutable.then_some(Reason::HostUnreachable),
+            false,
+        );
     }
 
     /// Estimates the probes per hour with which other members check the addresses that only their

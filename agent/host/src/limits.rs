@@ -80,7 +80,7 @@ pub const CHECKS_PER_REPORT: usize = 64;
 /// fill half of them, and other error responses three quarters. At the limit, reports about other checks cause no local probe.
 pub const LOCAL_CHECKS: usize = 16_384;
 
-/// Maximum number of local checks that are failing or Down. At the limit, further failures are
+/// Maximum number of local checks that are failing, degraded or Down. At the limit, further failures are
 /// ignored.
 pub const LOCAL_CHECKS_FAILING: usize = 1_024;
 

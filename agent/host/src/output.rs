@@ -125,6 +125,8 @@ pub enum LocalChange {
     Down(CheckId, Cause),
     /// The check is no longer Down on this server alone.
     Ended(CheckId),
+    /// The check has become degraded on this server alone, or has ceased to be.
+    Degraded(CheckId, bool),
     /// Whether this server reaches no origin has changed, for IPv4 or for IPv6.
     Unreachable([bool; 2]),
     /// This server's table has begun to flag a check as avoided.

@@ -70,6 +70,16 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
             );
             driver.sources.of_downs.remove(&check);
         }
+        LocalChange::Degraded(check, true) => tracing::warn!(
+            origin = origin_of(check),
+            address = unmeasured::format_target(driver, check),
+            "origin is degraded on this server only, because requests have failed and only this \
+             server's probes are degraded; check the origin's allow-list and rate limits"
+        ),
+        LocalChange::Degraded(check, false) => tracing::info!(
+            origin = origin_of(check),
+            "origin is no longer degraded on this server only"
+        ),
         LocalChange::Unmeasured(check, cause) => unmeasured::log_change(driver, check, Some(cause)),
         LocalChange::UnmeasuredEnded(check) => unmeasured::log_change(driver, check, None),
         LocalChange::Avoided(record) => {

@@ -110,7 +110,9 @@ impl SpanTracker {
                 // The other checks of an origin can keep it Up.
                 let is_down = |name: &&Arc<str>| match catalogue.checks_of(name) {
                     Some(OriginChecks::One(_)) => true,
-                    _ => publisher.local_entries().any(|entry| entry.0 == *name),
+                    _ => publisher.local_entries().any(|(origin, local, _)| {
+                        origin == *name && local.verdict == watchfire_table::TableVerdict::Down
+                    }),
                 };
                 let origins = catalogue
                     .origins_using_check(check)

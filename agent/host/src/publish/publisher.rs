@@ -29,7 +29,7 @@ use crate::origins::check_record::CheckRecord;
 use crate::origins::combine::{CombinedVerdict, OriginChecks};
 use crate::origins::group;
 use crate::output::OriginTransition;
-use crate::view::entry::{Shown, derive_entry, published_to_entry};
+use crate::view::entry::{Shown, derive_entry, is_local_verdict, published_to_entry};
 use crate::view::{Findings, LocalView};
 
 /// Keeps the shared-memory verdict table in sync with the configured origins, the verdicts of their
@@ -530,21 +530,36 @@ impl<H: Storage> Publisher<H> {
     /// Returns the oldest verdict from before a reload or restart that an origin of the check `id`
     /// still has in the table.
     pub(crate) fn oldest_carried_verdict(&self, id: CheckId) -> Option<Carried> {
+        let entries = self.list_entries_with_verdict(id);
+        let oldest = entries.min_by_key(|entry| entry.since_ms)?;
+        Some(Carried {
+            verdict: measured_verdict(oldest.verdict),
+            since_ms: oldest.since_ms,
+        })
+    }
+
+    /// Returns the local verdict that the agent's previous run has left for the check `id`. An origin with
+    /// several checks does not show which has failed, so an origin with only this check can refute it.
+    pub(crate) fn carried_local_verdict(&self, id: CheckId) -> Option<Entry> {
+        let is_local = |entry: &Entry| {
+            entry.flags.contains(Flags::CARRIED) && is_local_verdict(entry, self.me)
+        };
+        let local = self.list_entries_with_verdict(id).find(is_local)?;
+        let names = self.catalogue.single_check_origins_of(id).iter();
+        let mut entries = names.filter_map(|name| self.writer.entry_with_verdict(name));
+        entries.all(|entry| is_local(&entry)).then_some(local)
+    }
+
+    /// Returns the Up and Down entries of the origins that use the check `id`.
+    fn list_entries_with_verdict(&self, id: CheckId) -> impl Iterator<Item = Entry> {
         // The combined verdict of all addresses does not apply to a single address.
         let is_own = |name: &&Arc<str>| {
             let group = self.catalogue.group_checks(name);
             self.catalogue.templates_of(name).is_none()
-                && group.is_none_or(|it| it.checks.len() == 1)
+                && group.is_none_or(|group| group.checks.len() == 1)
         };
         let names = self.catalogue.origins_using_check(id).filter(is_own);
-        let carried = names.filter_map(|name| {
-            let shown = self.writer.entry_with_verdict(name)?;
-            Some(Carried {
-                verdict: measured_verdict(shown.verdict),
-                since_ms: shown.since_ms,
-            })
-        });
-        carried.min_by_key(|it| it.since_ms)
+        names.filter_map(|name| self.writer.entry_with_verdict(name))
     }
 
     /// Rewrites the table entry of the origin `name`, after a change of its override or of the
@@ -596,6 +611,21 @@ impl<H: Storage> Publisher<H> {
     /// Writes the origin `name`, for which the POP has the entry `shared`.
     fn write_entry(&mut self, name: &Arc<str>, shared: Entry) {
         let shown = self.derive_entry(name, shared);
+        if shown
+            .local
+            .is_some_and(|local| local.flags.contains(Flags::DEGRADED))
+        {
+            let lacks_path = match self.catalogue.checks_of(name) {
+                Some(OriginChecks::One(id)) => self
+                    .catalogue
+                    .check_record(*id)
+                    .is_some_and(has_guessed_path),
+                _ => false,
+            };
+            self.writer
+                .table
+                .set_lacks_health_path(name.as_bytes(), lacks_path);
+        }
         self.writer.write_shown(name, shared, &shown);
     }
 
@@ -614,9 +644,11 @@ impl<H: Storage> Publisher<H> {
             return false;
         }
         self.view.set_findings(id, after);
+        let changes_entry =
+            (after.verdict, after.is_adopted) != (before.verdict, before.is_adopted);
         for name in self.list_single_check_origins(id) {
             match self.writer.measured_entry(&name) {
-                Some(shared) if after.down != before.down => self.write_entry(&name, shared),
+                Some(shared) if changes_entry => self.write_entry(&name, shared),
                 _ => self.write_marks(&name),
             }
         }
@@ -642,8 +674,8 @@ impl<H: Storage> Publisher<H> {
         self.derive_entry(name, Entry::default()).is_avoided
     }
 
-    /// Returns the name, the local entry and the POP's entry of each origin that is Down on this
-    /// server alone.
+    /// Returns the name, the local entry and the POP's entry of each origin that is Down or degraded
+    /// on this server alone.
     pub fn local_entries(&self) -> impl Iterator<Item = (&Arc<str>, Entry, Entry)> {
         let entries = self.writer.local.iter();
         entries.map(|(name, (local, shared))| (name, *local, *shared))

@@ -28,7 +28,7 @@ pub(crate) struct TableWriter<H: Storage> {
     has_avoided: bool,
     /// The probed addresses of the origins that are not in the table yet.
     pending_addresses: BTreeMap<Box<[u8]>, ProbedAddress>,
-    /// For each origin that is Down on this server alone, that entry and the POP's.
+    /// For each origin that is Down or degraded on this server alone, that entry and the POP's.
     pub(super) local: BTreeMap<Arc<str>, (Entry, Entry)>,
     /// Whether this server reaches no origin, for IPv4 and for IPv6.
     pub(crate) unreachable: [bool; 2],
@@ -63,8 +63,8 @@ impl<H: Storage> TableWriter<H> {
 
     /// Writes the entry and the marks of the origin `name`, for which the POP has the entry `shared`.
     pub(crate) fn write_shown(&mut self, name: &Arc<str>, shared: Entry, shown: &Shown) {
-        match shown.local_down {
-            Some(down) => self.local.insert(Arc::clone(name), (down, shared)),
+        match shown.local {
+            Some(local) => self.local.insert(Arc::clone(name), (local, shared)),
             None => self.local.remove(name),
         };
         self.write_measured_entry(name, shown.entry);
@@ -154,7 +154,7 @@ impl<H: Storage> TableWriter<H> {
         })
     }
 
-    /// Returns the entry that the origin `name` would have without local Downs, overrides or a
+    /// Returns the entry that the origin `name` would have without local verdicts, overrides or a
     /// freeze, if known.
     pub(crate) fn measured_entry(&self, name: &str) -> Option<Entry> {
         if let Some((_, shared)) = self.local.get(name) {

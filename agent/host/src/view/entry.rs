@@ -13,8 +13,9 @@ use crate::origins::group;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shown {
     pub(crate) entry: Entry,
-    /// The Down that this server's own probes have found, even while the shared verdict hides it.
-    pub(crate) local_down: Option<Entry>,
+    /// The Down or degraded entry that this server's own probes have found, even while the shared verdict
+    /// hides it.
+    pub(crate) local: Option<Entry>,
     /// Whether a proxy may rely on the entry in place of its own check. `None` keeps the table's value.
     pub(crate) is_current: Option<bool>,
     pub(crate) is_avoided: bool,
@@ -38,21 +39,28 @@ pub(crate) fn derive_entry(
         record.is_some_and(|record| record.verdict() == Verdict::Down)
     };
 
-    // Down: the POP's verdict is, or this server's own Downs combine to one.
-    let find_down = |id: CheckId| view.findings(id).down;
-    let local_down = match checks {
-        Some(OriginChecks::One(id)) => find_down(*id),
-        Some(OriginChecks::Several(several)) if ids.iter().any(|&id| find_down(id).is_some()) => {
-            match catalogue.combined_verdict(name, several, Viewpoint::Local(me, &find_down)) {
-                CombinedVerdict::Decided(_, down) if down.verdict == Verdict::Down => Some(down),
+    // Down or degraded: the POP's verdict is, or this server's own verdicts combine to that.
+    let find_local = |id: CheckId| view.findings(id).verdict;
+    let local = match checks {
+        Some(OriginChecks::One(id)) => find_local(*id),
+        Some(OriginChecks::Several(several)) if ids.iter().any(|&id| find_local(id).is_some()) => {
+            match catalogue.combined_verdict(name, several, Viewpoint::Local(me, &find_local)) {
+                CombinedVerdict::Decided(_, combined)
+                    if combined.verdict == Verdict::Down
+                        || combined.reason == Reason::Degraded.cause()
+                            && !shared.flags.contains(Flags::DEGRADED) =>
+                {
+                    Some(combined)
+                }
                 _ => None,
             }
         }
         _ => None,
     };
-    let local_down = local_down.map(|down| published_to_entry(down, false));
-    let entry = match (shared.verdict, local_down) {
-        (TableVerdict::Up, Some(down)) => down,
+    let is_adopted = || ids.iter().any(|&id| view.findings(id).is_adopted);
+    let local = local.map(|local| published_to_entry(local, is_adopted()));
+    let entry = match (shared.verdict, local) {
+        (TableVerdict::Up, Some(local)) => local,
         // No other member may have an address to which this server has no route.
         (TableVerdict::Unknown, Some(down)) if down.reason == Reason::HostUnreachable.cause() => {
             down
@@ -64,13 +72,13 @@ pub(crate) fn derive_entry(
     // check that decides the verdict is unverified.
     let is_unmeasured = |id: CheckId| view.findings(id).unmeasured.is_some();
     let is_verified = |id: CheckId| !view.findings(id).is_unverified;
-    let is_carried = shared.flags.contains(Flags::CARRIED);
+    let is_carried = (shared.flags | entry.flags).contains(Flags::CARRIED);
     let is_current = match shared.verdict {
         _ if is_unconfirmed(name, view) => false,
         _ if ids.iter().any(|&id| view.findings(id).is_throttled) => false,
         _ if ids.iter().any(|&id| is_unmeasured(id)) => false,
         TableVerdict::Down if !is_carried => ids.iter().any(|&id| is_down(id) && is_verified(id)),
-        TableVerdict::Up if local_down.is_some() => true,
+        TableVerdict::Up if entry.verdict == TableVerdict::Down => true,
         _ => ids.iter().all(|&id| is_verified(id)),
     };
 
@@ -88,7 +96,7 @@ pub(crate) fn derive_entry(
 
     Shown {
         entry,
-        local_down,
+        local,
         // A carried verdict can cease to be current, but only a probe renews it.
         is_current: if is_current && is_carried {
             None
@@ -97,6 +105,28 @@ pub(crate) fn derive_entry(
         },
         is_avoided,
     }
+}
+
+/// Returns the verdict that the member `me` has reached by itself for `reason`.
+pub(crate) fn build_local_verdict(reason: Reason, since_ms: u64, me: NodeId) -> Published {
+    Published {
+        verdict: match reason {
+            Reason::Degraded => Verdict::Up,
+            _ => Verdict::Down,
+        },
+        reason: reason.cause(),
+        since_ms,
+        latency_us: 0,
+        owner: me,
+        frozen: false,
+    }
+}
+
+/// Returns whether `entry` shows a [local verdict](build_local_verdict) of the member `me`. A shared verdict
+/// has the latency of its probe.
+pub(crate) fn is_local_verdict(entry: &Entry, me: NodeId) -> bool {
+    let is_bad = entry.verdict == TableVerdict::Down || entry.flags.contains(Flags::DEGRADED);
+    is_bad && entry.owner == Some(me) && entry.latency_us == 0
 }
 
 /// Returns whether the proxy may have loaded another check for `name`, or for the origin of that address entry.

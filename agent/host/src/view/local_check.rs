@@ -3,7 +3,7 @@
 //!
 //! A check's failures follow each other at the check's own pace. The last of the `fall` probes decides.
 //! It ends after a real failure would have produced the shared Down, and after other origins have
-//! proved that this server's path works.
+//! proved that this server's path works. A degraded pass needs no such wait, because the origin has answered.
 
 use std::time::Duration;
 
@@ -107,7 +107,10 @@ enum State {
         passes: u8,
         reason: Reason,
     },
-    /// The check was Down here before the shared verdict was, and waits for that to become Up.
+    /// The probes are degraded, although the owner's are not. This number of plain passes has followed.
+    Degraded(u8),
+    /// The local verdict with this reason predates a shared Down or this run of the agent, and waits for
+    /// the shared verdict to become Up.
     Suspended(Reason),
 }
 
@@ -137,6 +140,8 @@ pub(crate) struct LocalCheck {
     streak: Option<Streak>,
     /// The cause of the probe that has decided the last Down, if it had no route.
     deciding_route: Option<Unmeasured>,
+    /// Whether the local verdict is from the agent's previous run, and no probe has confirmed it yet.
+    is_adopted: bool,
     mutations: Mutations,
 }
 
@@ -188,8 +193,19 @@ impl LocalCheck {
             is_throttled: false,
             streak: None,
             deciding_route: None,
+            is_adopted: false,
             mutations,
         }
+    }
+
+    /// Resumes the local verdict with `reason` from the agent's previous run. One pass ends it.
+    pub(crate) fn adopt(&mut self, reason: Reason) {
+        (self.state, self.due) = (State::Suspended(reason), self.expires_at());
+        self.is_adopted = true;
+    }
+
+    pub(crate) const fn is_adopted(&self) -> bool {
+        self.is_adopted
     }
 
     /// Returns the probes that got no response, while the check is on its way to a Down.
@@ -205,6 +221,14 @@ impl LocalCheck {
         match self.state {
             State::Down { reason, .. } => Some(reason),
             _ => None,
+        }
+    }
+
+    /// Returns the reason of this server's own verdict, if it has one. That is Down, or Up and degraded.
+    pub(crate) const fn verdict_reason(&self) -> Option<Reason> {
+        match self.state {
+            State::Degraded(_) => Some(Reason::Degraded),
+            _ => self.down_reason(),
         }
     }
 
@@ -268,6 +292,7 @@ impl LocalCheck {
     pub(crate) fn on_shared_verdict(mut self, now: Time, is_up: bool) -> Option<Self> {
         let passes = self.pace.rise.saturating_sub(1);
         (self.state, self.due) = match (self.state, is_up) {
+            (State::Suspended(Reason::Degraded), true) => (State::Degraded(passes), now),
             (State::Suspended(reason), true) => (State::Down { passes, reason }, now),
             (State::Down { reason, .. }, false) => (State::Suspended(reason), self.expires_at()),
             (State::Suspended(_), false) | (_, true) => (self.state, self.due),
@@ -358,7 +383,25 @@ impl LocalCheck {
         }
     }
 
-    /// Returns the check after the result of its probe, or `None` if that ends a local Down. A first
+    /// Applies a degraded pass beside a plain shared one, and returns whether it has. Otherwise, the result
+    /// counts as a plain pass. The origin may reject only the probes, so all recent requests must have had errors.
+    pub(crate) fn degrade(&mut self, now: Time, has_room: impl FnOnce() -> bool) -> bool {
+        let applies = match self.state {
+            State::Passing(finding) => {
+                !finding.is_connect_failure && finding.severity >= Severity::Sustained
+            }
+            state => matches!(state, State::Degraded(_)),
+        };
+        let Some(started_at) = self.started_at.take_if(|_| applies && has_room()) else {
+            return false;
+        };
+        (self.state, self.due) = (State::Degraded(0), started_at + self.pace.down);
+        (self.measured_at, self.streak) = (now, None);
+        (self.is_throttled, self.is_adopted) = (false, false);
+        true
+    }
+
+    /// Returns the check after the result of its probe, or `None` if that ends a local verdict. A first
     /// failure counts only if it `has_room`, and a deciding one only with a `clearance`.
     pub(crate) fn on_result(
         mut self,
@@ -374,9 +417,10 @@ impl LocalCheck {
         let failure = classify_failure(outcome);
         if failure.is_some() || outcome == Outcome::Pass {
             self.measured_at = now;
+            self.is_adopted = false;
         }
         match (self.state, failure) {
-            (State::Down { passes, .. }, _)
+            (State::Down { passes, .. } | State::Degraded(passes), _)
                 if outcome == Outcome::Pass && passes + 1 >= self.pace.rise =>
             {
                 return None;
@@ -384,9 +428,17 @@ impl LocalCheck {
             (State::Down { passes, reason }, _) => {
                 let (passes, gap) = match outcome {
                     Outcome::Pass => (passes + 1, self.pace.fast),
+                    _ if self.is_adopted => (passes, self.pace.down),
                     _ => (0, self.pace.down),
                 };
                 (self.state, self.due) = (State::Down { passes, reason }, started_at + gap);
+                if reason == Reason::HostUnreachable {
+                    self.deciding_route = self.deciding_route.or(self.missing_route());
+                }
+            }
+            (State::Degraded(passes), None) => {
+                let passes = passes + u8::from(outcome == Outcome::Pass);
+                (self.state, self.due) = (State::Degraded(passes), started_at + self.pace.fast);
             }
             (State::Deciding(mut decision), Some((reason, symptom))) => {
                 decision.failures =
@@ -538,6 +590,16 @@ impl LocalCheck {
     /// Returns the cause of the deciding probe, if the check is Down because that had no route.
     pub(crate) fn route_of_down(&self) -> Option<Unmeasured> {
         self.down_reason().and(self.deciding_route)
+    }
+
+    /// Returns whether a missing route has caused the local Down. The table has no precise cause for an adopted one.
+    pub(crate) fn is_down_without_route(&self) -> bool {
+        match self.state {
+            State::Suspended(reason) | State::Down { reason, .. } if self.is_adopted => {
+                reason == Reason::HostUnreachable
+            }
+            _ => self.route_of_down().is_some(),
+        }
     }
 
     /// Omits the rest of `fall` if the first probe had no route, and the shared Up has lasted only `up_for`. The

@@ -3,7 +3,7 @@
 //!
 //! | module | job |
 //! | --- | --- |
-//! | [`local_check`] | decides whether an origin is Down for this server alone |
+//! | [`local_check`] | decides whether an origin is Down or degraded for this server alone |
 //! | [`suspect`] | decides whether an origin that is still Up is avoided |
 //! | [`admission`] | limits the extra probes and votes that they need |
 //! | [`entry`] | turns their [`Findings`] and the shared verdict into a table entry |
@@ -49,8 +49,10 @@ pub struct LocalCounters {
 /// The facts about a check that change the table entries of its origins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
-    /// The verdict of a check that is Down on this server alone.
-    pub(crate) down: Option<Published>,
+    /// The verdict of a check that is Down or degraded on this server alone.
+    pub(crate) verdict: Option<Published>,
+    /// That verdict is from the agent's previous run, and no probe has confirmed it yet.
+    pub(crate) is_adopted: bool,
     /// The check has lost its owner, or its owner holds back a failure.
     pub(crate) is_unverified: bool,
     /// A limit or this agent's delay keeps a local check, which may be failing, from its result.
@@ -85,7 +87,7 @@ pub(crate) enum OwnedCheck {
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     local_checks: usize,
-    /// The local checks that are failing or Down.
+    /// The local checks that are failing, degraded or Down.
     failing: usize,
     suspects: usize,
     /// The checks that are unverified, throttled or unmeasured.

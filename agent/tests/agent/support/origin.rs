@@ -19,6 +19,8 @@ pub(crate) enum Reply {
     Hang,
     /// Acts like `Hang` if the request contains this text, and otherwise responds with 200.
     HangFor(&'static str),
+    /// Responds with this status code if the request contains this text, and otherwise with 200.
+    StatusFor(&'static str, u16),
 }
 
 /// The arrival time and path of each request.
@@ -130,11 +132,13 @@ fn serve(mut stream: TcpStream, requests: &RequestLog, plan: &Mutex<Plan>) -> st
     let path = text.split(' ').nth(1).unwrap_or_default();
     (requests.lock().unwrap()).push((Instant::now(), path.to_owned()));
     let reply = match (plan.lock().unwrap())(path) {
-        Reply::HangFor(marker) if !text.contains(marker) => Reply::Status(200),
+        Reply::HangFor(marker) | Reply::StatusFor(marker, _) if !text.contains(marker) => {
+            Reply::Status(200)
+        }
         reply => reply,
     };
     match reply {
-        Reply::Status(status) => write!(
+        Reply::Status(status) | Reply::StatusFor(_, status) => write!(
             stream,
             "HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         ),

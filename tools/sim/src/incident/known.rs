@@ -41,6 +41,8 @@ pub enum KnownIncident {
     LostRoute,
     /// One server has no route to a whole pool for 2 s.
     BriefRouteLoss,
+    /// Two origins drop the packets of one server, which has no route to two others. Its agent restarts, and later crashes.
+    BlockedRestart,
 }
 
 impl KnownIncident {
@@ -58,7 +60,7 @@ impl KnownIncident {
             Self::AgentsStart => (1, 2, 1),
             Self::DeadHost | Self::NewAddresses | Self::CutOff => (1, 3, 1),
             Self::PartialRecovery => (1, 9, 9),
-            Self::LostRoute | Self::BriefRouteLoss => (2, 4, 4),
+            Self::LostRoute | Self::BriefRouteLoss | Self::BlockedRestart => (2, 4, 4),
             Self::Reunion | Self::BlockedHolder => (12, 2, 2),
             Self::TenthDown | Self::Crash | Self::AgentRestart => (10, 5, 5),
             Self::FlakyNeighbours | Self::FlakyNeighboursAndBlock => (60, 2, 2),
@@ -145,6 +147,20 @@ impl KnownIncident {
             )],
             Self::LostRoute => vec![event(0, 180_000, unroute(&[0, 1, 4, 5]))],
             Self::BriefRouteLoss => vec![event(0, 2_000, unroute(&[0, 1, 2, 3]))],
+            Self::BlockedRestart => vec![
+                event(
+                    0,
+                    120_000,
+                    Fault::Blocked {
+                        servers: vec![0],
+                        origins: vec![0, 4],
+                        reach: Reach::Dropped,
+                    },
+                ),
+                event(0, 120_000, unroute(&[1, 5])),
+                event(40_000, 41_000, halt(&[0], Halt::Stop)),
+                event(70_000, 80_000, halt(&[0], Halt::Crash)),
+            ],
             Self::BriefError => vec![event(0, 3_400, fail(&[0], Reach::Error))],
             Self::AgentsStart => vec![
                 event(0, 9_000, fail(&[0], Reach::Error)),

@@ -130,7 +130,7 @@ impl Fixture {
             frozen: false,
         };
         self.publisher
-            .update_findings(id, 7, |findings| findings.down = is_down.then_some(down));
+            .update_findings(id, 7, |findings| findings.verdict = is_down.then_some(down));
     }
 
     fn read_entry(&self, name: &str) -> Option<Entry> {

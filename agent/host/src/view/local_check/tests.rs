@@ -337,3 +337,59 @@ fn only_a_missing_route_just_after_the_shared_recovery_omits_fall() {
         assert!(subject.check().down_reason().is_some());
     }
 }
+
+/// Returns a check whose first probe, for `finding`, was degraded.
+fn probe_degraded_origin(finding: Finding) -> Subject {
+    let mut subject = Subject::default();
+    subject.report(Time::ZERO, finding);
+    subject.check().start_probe(Time::ZERO);
+    if !subject.check().degrade(Time::ZERO, || true) {
+        subject.finish_probe(Time::ZERO, Outcome::Pass);
+    }
+    subject
+}
+
+#[test]
+fn a_degraded_probe_counts_only_after_sustained_error_responses() {
+    for &severity in Severity::ALL {
+        let reasons = [RESPONSE, CONNECTION].map(|kind| {
+            probe_degraded_origin(kind.with_severity(severity))
+                .check()
+                .verdict_reason()
+        });
+        let expected = (severity >= Severity::Sustained).then_some(Reason::Degraded);
+        assert_eq!(reasons, [expected, None], "{severity:?}");
+    }
+}
+
+#[test]
+fn a_local_degradation_ends_with_rise_plain_passes_or_becomes_a_down() {
+    let subject = &mut probe_degraded_origin(RESPONSE.with_severity(Severity::Outage));
+    assert_eq!(run(subject, 0..60, &[], Outcome::Pass).0, [5, 6]);
+    assert!(subject.check.is_none());
+
+    let subject = &mut probe_degraded_origin(RESPONSE.with_severity(Severity::Outage));
+    let down = vec![Some(Reason::ConnectRefused)];
+    assert_eq!(run(subject, 0..10, &[], REFUSED), (vec![5, 6, 7], down));
+}
+
+#[test]
+fn an_adopted_down_is_probed_with_the_shared_up_and_ends_with_one_pass() {
+    let reason = Reason::ConnectRefused;
+    for (outcome, passes) in [(NOT_PERMITTED, vec![6]), (REFUSED, vec![6, 7])] {
+        let subject = &mut Subject {
+            check: Some(LocalCheck::new(Time::ZERO, PACE, Mutations::NONE)),
+            ..Subject::default()
+        };
+        subject.check().adopt(reason);
+        assert_eq!(run(subject, 0..1, &[], outcome), (vec![], vec![]));
+        let resume = |check: LocalCheck| check.on_shared_verdict(Time::from_millis(1_000), true);
+        assert_eq!(subject.apply(resume), Some(Some(reason)));
+        assert_eq!(run(subject, 1..2, &[], outcome), (vec![1], vec![]));
+        // Only a measured failure confirms the Down, which then needs `rise` passes.
+        assert_eq!(
+            run(subject, 2..20, &[], Outcome::Pass),
+            (passes, vec![None])
+        );
+    }
+}
