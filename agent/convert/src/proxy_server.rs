@@ -40,6 +40,8 @@ pub struct ProxyServer {
     pub hides_addresses: bool,
     /// The period at which the proxy resolves the host name, if a failed check makes it do so earlier.
     pub resolve_period: Option<Duration>,
+    /// The time for which HAProxy waits for the connection of a request.
+    pub connect_timeout: Option<Duration>,
     /// The hash by which the integration recognizes the server's probe, or `None` if it cannot.
     pub probe_signature: Option<u64>,
     /// Whether the proxy uses the server only if the others have failed.

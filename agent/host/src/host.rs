@@ -777,6 +777,9 @@ impl<H: Storage> Host<H> {
         let Some(checks) = self.catalogue().checks_of(name) else {
             return;
         };
+        let timeouts = &self.publisher.view.connect_timeouts;
+        let pool = name.split_once('/').map(|(pool, _)| pool);
+        let connect_timeout = pool.and_then(|pool| timeouts.get(pool).copied());
         let checks = checks.ids().iter().take(CHECKS_PER_REPORT).copied();
         for check in checks.collect::<SmallVec<_, CHECKS_PER_REPORT>>() {
             let shows_fault = self.node.report_finding(now, check, finding);
@@ -784,7 +787,10 @@ impl<H: Storage> Host<H> {
             if finding.severity == Severity::Uncounted
                 || shows_fault && !self.node.is_background(now, check, finding)
             {
-                self.report_to_local_check(now, check, finding);
+                // If the POP avoids the origin, its owner is about to decide.
+                let is_local = !self.node.avoided_checks().contains(&check);
+                let connect_timeout = connect_timeout.filter(|_| is_local).unwrap_or_default();
+                self.report_to_local_check(now, check, finding, connect_timeout);
             }
             if shows_fault && (self.node.is_probing(check) || !self.publisher.view.is_disabled) {
                 self.notify_suspect(now, check, suspect::Event::Report);
@@ -808,6 +814,12 @@ impl<H: Storage> Host<H> {
     /// to them without an origin. The first call must precede the first change of the origins.
     pub fn set_unprobed_servers(&mut self, now: Time, names: BTreeSet<Arc<str>>) {
         self.publisher.set_unprobed(names, self.wall_ms(now));
+    }
+
+    /// Sets the connect `timeouts` that the local proxy has for its pools. They show when the fault behind
+    /// a failed connection began.
+    pub fn set_connect_timeouts(&mut self, timeouts: BTreeMap<String, Duration>) {
+        self.publisher.view.connect_timeouts = timeouts;
     }
 
     /// Sets each tenant's quota for probes that failure reports trigger. A tenant that is not
@@ -869,7 +881,13 @@ impl<H: Storage> Host<H> {
     }
 
     /// Starts a local check for the proxy's report about `check`, unless no probe from here could decide.
-    fn report_to_local_check(&mut self, now: Time, check: CheckId, mut finding: Finding) {
+    fn report_to_local_check(
+        &mut self,
+        now: Time,
+        check: CheckId,
+        mut finding: Finding,
+        connect_timeout: Duration,
+    ) {
         if self
             .node
             .mutations()
@@ -890,7 +908,7 @@ impl<H: Storage> Host<H> {
             && !self.is_behind_dead_path(check)
             && let Some(mut local) = self.open_local_check(now, check, capacity_for(finding))
         {
-            local.on_report(now, finding, || {
+            local.on_report(now, finding, connect_timeout, || {
                 self.admit(now, check, Purpose::ErrorResponse)
             });
             self.store_local_check(now, check, Some(local));
@@ -1218,7 +1236,7 @@ impl<H: Storage> Host<H> {
                     owned.insert(check, OwnedCheck::Unmeasured)
                     && now.saturating_duration_since(at) < REPORT_MEMORY
                 {
-                    self.report_to_local_check(now, check, finding);
+                    self.report_to_local_check(now, check, finding, Duration::ZERO);
                 }
             }
             ReportKind::Measured { .. } => {

@@ -27,7 +27,6 @@ fn report_until(reporter: &Agent, report: &str, is_done: impl Fn() -> bool) {
 fn start_pop(origin: &Origin, keys: &str) -> Pop {
     let mut pop = Pop::new(2);
     pop.agents[1].edit("[node]", "[node]\ncapacity = 0");
-    pop.agents[1].edit("[probe]", "[probe]\nuser_agent = 'reporter'");
     for agent in &mut pop.agents {
         agent.edit("[origins]", "[reports]\nsocket = \"reports\"\n\n[origins]");
         agent.start();
@@ -86,6 +85,9 @@ fn only_a_triggered_probe_decides_and_the_reporter_is_shown() {
     );
 }
 
+/// The name in the `User-Agent` of the reporter's probes.
+const REPORTER: &str = "node-1";
+
 const SUSTAINED_REPORT: &str = "<11>1 - - - - watchfire-sustained [watchfire origin=\"shop\"]";
 
 /// The keys of a check with a guessed health path.
@@ -111,7 +113,7 @@ fn describe_entry(agent: &Agent) -> &'static str {
 
 /// Lets the origin answer only the reporter with `status`, which gives it the `expected` entry.
 fn keep_local_verdict_across_restarts(status: u16, expected: &str) {
-    let (origin, reply) = start_origin(Reply::StatusFor("reporter", status));
+    let (origin, reply) = start_origin(Reply::StatusFor(REPORTER, status));
     let mut pop = start_pop(&origin, GUESSED_PATH);
     let [owner, reporter] = &mut pop.agents[..] else {
         unreachable!()
@@ -153,7 +155,7 @@ fn an_origin_that_rejects_only_this_server_is_degraded_here_until_it_passes() {
 
 #[test]
 fn a_shared_degradation_needs_no_local_probes() {
-    let (origin, reply) = start_origin(Reply::StatusFor("reporter", 403));
+    let (origin, reply) = start_origin(Reply::StatusFor(REPORTER, 403));
     let pop = start_pop(&origin, GUESSED_PATH);
     let [owner, reporter] = &pop.agents[..] else {
         unreachable!()

@@ -334,6 +334,7 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
             let period = config.resolve_periods.get(name);
             period.copied().unwrap_or(std::time::Duration::from_secs(1))
         }),
+        connect_timeout: proxy.timeout_connect,
         has_init_state: settings.has_init_state,
         is_backup: settings.is_backup,
         has_several_addresses: server.slots.is_some(),

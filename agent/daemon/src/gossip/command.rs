@@ -33,6 +33,8 @@ pub(crate) enum Command {
     Unconfirmed(BTreeSet<Arc<str>>, oneshot::Sender<()>),
     /// Sets the servers whose checks stay with their proxy.
     Unprobed(BTreeSet<Arc<str>>),
+    /// Sets the connect timeout that the proxy has for each pool.
+    ConnectTimeouts(BTreeMap<String, Duration>),
     /// Requests whether an origin accepts a connection from this server.
     TestConnection(Box<str>, oneshot::Sender<bool>),
     /// Sets the destinations whose checks exceed the POP's probe rate limit, so that the intervals

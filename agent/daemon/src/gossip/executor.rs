@@ -206,6 +206,7 @@ impl Executor {
                 driver.host.set_unconfirmed_origins(origins);
                 let _ = reply.send(());
             }
+            Command::ConnectTimeouts(timeouts) => driver.host.set_connect_timeouts(timeouts),
             Command::Unprobed(names) => driver.host.set_unprobed_servers(now, names),
             Command::TestConnection(name, reply) => {
                 if let Some(request_id) = driver.host.test_connection(now, &name) {

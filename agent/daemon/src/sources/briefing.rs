@@ -1,7 +1,7 @@
 //! Describes the converted origins to the proxies' integrations.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,6 +51,8 @@ pub(crate) struct ConvertedFile {
     pub(super) skipped: Vec<Arc<str>>,
     /// The servers that have HAProxy's `init-state`.
     pub(super) with_init_state: Vec<String>,
+    /// The connect timeout of each pool's requests in milliseconds, if it is known.
+    pub(super) connect_timeouts_ms: BTreeMap<String, u64>,
     /// The assumptions about the proxy's environment.
     pub(super) assumptions: Vec<String>,
     /// The servers that have a host name, in any followed proxy.
@@ -168,6 +170,14 @@ impl Briefing {
     pub(crate) fn list_skipped(&self) -> BTreeSet<Arc<str>> {
         let skipped = self.files.iter().flat_map(|file| &file.skipped);
         skipped.cloned().collect()
+    }
+
+    /// Returns the known connect timeouts of the followed pools.
+    pub(super) fn list_connect_timeouts(&self) -> BTreeMap<String, Duration> {
+        let pools = self.files.iter().flat_map(|file| &file.connect_timeouts_ms);
+        pools
+            .map(|(pool, ms)| (pool.clone(), Duration::from_millis(*ms)))
+            .collect()
     }
 
     /// Returns each server that is left to the proxy's own check because that check may have changed since the

@@ -230,6 +230,8 @@ impl Configuration {
         gossip
             .send(Command::Unprobed(self.briefing.list_skipped()))
             .await;
+        let timeouts = self.briefing.list_connect_timeouts();
+        gossip.send(Command::ConnectTimeouts(timeouts)).await;
         gossip
             .send_and_await_reply(|reply| Command::Unconfirmed(unconfirmed, reply))
             .await;

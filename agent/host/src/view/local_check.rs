@@ -32,6 +32,13 @@ const DISCARDED: Finding = Finding::of_connections(Severity::Uncounted);
 /// The time in which a shared Down reaches this server.
 const SPREAD: Duration = Duration::from_secs(1);
 
+/// The time that the owner's Down gains on a local one, because the deciding probe waits for half of
+/// [`SPREAD`], and because the sync process finds a failed connection only at its next poll.
+const OWNER_LEAD: Duration = Duration::from_millis(750);
+
+/// The time after which requests test a degraded origin once, because it may reject only the probes.
+const DEGRADED_HOLD: Duration = Duration::from_secs(60);
+
 /// The time after which a check that could not be probed is considered again.
 const RETRY: Duration = Duration::from_millis(250);
 
@@ -40,6 +47,7 @@ const RETRY: Duration = Duration::from_millis(250);
 pub(crate) struct ProbeSettings {
     pub(crate) fall: u8,
     rise: u8,
+    interval: Duration,
     pub(crate) fast: Duration,
     down: Duration,
     /// The further time for which the owner may wait before it counts a refused connection.
@@ -57,6 +65,7 @@ impl ProbeSettings {
         Self {
             fall,
             rise,
+            interval: spec.interval,
             fast: spec.fast_interval.unwrap_or(spec.interval),
             down: spec.down_interval.unwrap_or(spec.interval),
             refusal_delay: spec.interval * u32::from(spec.counts_refusals_on_schedule()),
@@ -129,6 +138,8 @@ pub(crate) struct LocalCheck {
     started_at: Option<Time>,
     due: Time,
     reported_at: Time,
+    /// The time by which the gaps between probes that time out may still be shortened.
+    head_start: Duration,
     /// The end of the last probe that passed or failed, or that keeps the check [unmeasured](State::Unmeasured).
     measured_at: Time,
     /// The time before which no error response causes a probe.
@@ -142,6 +153,8 @@ pub(crate) struct LocalCheck {
     deciding_route: Option<Unmeasured>,
     /// Whether the local verdict is from the agent's previous run, and no probe has confirmed it yet.
     is_adopted: bool,
+    /// The end of the last degradation's [hold](DEGRADED_HOLD).
+    degraded_until: Option<Time>,
     mutations: Mutations,
 }
 
@@ -187,6 +200,7 @@ impl LocalCheck {
             started_at: None,
             due: Time::NEVER,
             reported_at: now,
+            head_start: Duration::ZERO,
             measured_at: now,
             backoff_until: Time::ZERO,
             delays: [ReportDelay::default(); 2],
@@ -194,6 +208,7 @@ impl LocalCheck {
             streak: None,
             deciding_route: None,
             is_adopted: false,
+            degraded_until: None,
             mutations,
         }
     }
@@ -246,11 +261,12 @@ impl LocalCheck {
     }
 
     /// Schedules a probe for a proxy's report, unless the check is backing off or is being probed already.
-    /// An error response also needs `is_admitted`.
+    /// An error response also needs `is_admitted`. A failed connection may have waited for `connect_timeout`.
     pub(crate) fn on_report(
         &mut self,
         now: Time,
         finding: Finding,
+        connect_timeout: Duration,
         is_admitted: impl FnOnce() -> bool,
     ) {
         self.reported_at = now;
@@ -266,6 +282,11 @@ impl LocalCheck {
             *cause = std::cmp::max_by_key(*cause, finding, |finding| finding.severity);
         } else if finding.is_connect_failure || is_admitted() {
             *cause = finding;
+            // The fault began with that request, but the owner's first probe may have followed an interval later.
+            let waited = connect_timeout * u32::from(finding.is_connect_failure);
+            self.head_start = (waited + OWNER_LEAD)
+                .saturating_sub(self.pace.interval)
+                .min(waited);
             self.measured_at = now;
             self.due = match finding.severity {
                 Severity::Uncounted | Severity::Outage => now,
@@ -386,11 +407,12 @@ impl LocalCheck {
     /// Applies a degraded pass beside a plain shared one, and returns whether it has. Otherwise, the result
     /// counts as a plain pass. The origin may reject only the probes, so all recent requests must have had errors.
     pub(crate) fn degrade(&mut self, now: Time, has_room: impl FnOnce() -> bool) -> bool {
+        let was_degraded = matches!(self.state, State::Degraded(_));
         let applies = match self.state {
             State::Passing(finding) => {
                 !finding.is_connect_failure && finding.severity >= Severity::Sustained
             }
-            state => matches!(state, State::Degraded(_)),
+            _ => was_degraded,
         };
         let Some(started_at) = self.started_at.take_if(|_| applies && has_room()) else {
             return false;
@@ -398,6 +420,20 @@ impl LocalCheck {
         (self.state, self.due) = (State::Degraded(0), started_at + self.pace.down);
         (self.measured_at, self.streak) = (now, None);
         (self.is_throttled, self.is_adopted) = (false, false);
+        match self.degraded_until {
+            Some(until) if was_degraded && until <= now => {
+                self.back_off(now, DISCARDED, Duration::ZERO);
+                self.reported_at = now;
+            }
+            Some(_) if was_degraded => {}
+            // The requests have failed again, so only the probes end this degradation.
+            Some(until)
+                if now.saturating_duration_since(until) < self.pace.down + DEGRADED_HOLD =>
+            {
+                self.degraded_until = Some(Time::NEVER);
+            }
+            _ => self.degraded_until = Some(now + DEGRADED_HOLD),
+        }
         true
     }
 
@@ -519,6 +555,7 @@ impl LocalCheck {
     /// Makes the check idle, and ignores reports like `finding` for at least `gap`.
     fn back_off(&mut self, now: Time, finding: Finding, gap: Duration) {
         self.state = State::Passing(finding);
+        self.head_start = Duration::ZERO;
         self.rest();
         self.backoff_until = now + BACKOFF_FIRST / 2;
         let delay = &mut self.delays[usize::from(finding.is_connect_failure)];
@@ -541,14 +578,20 @@ impl LocalCheck {
             _ => (1, None),
         };
         let failures = symptom.map(|symptom| Failures::extend(earlier, now, symptom));
-        (self.state, self.due) = (State::Failing(count, failures), now + self.pace.fast);
+        let saved = match reason {
+            Reason::ConnectTimeout => self.head_start.min(self.pace.fast),
+            _ => Duration::ZERO,
+        };
+        self.head_start -= saved;
+        let gap = self.pace.fast - saved;
+        (self.state, self.due) = (State::Failing(count, failures), now + gap);
         if count + 1 >= self.pace.fall {
             // The owner probes at the same pace. With `fall = 1`, its vote takes the time of another probe.
             let took = now.saturating_duration_since(started_at);
             let (gap, refusal_delay) = match reason {
                 _ if self.pace.fall == 1 => (Duration::ZERO, Duration::ZERO),
-                Reason::ConnectRefused => (self.pace.fast, self.pace.refusal_delay),
-                _ => (self.pace.fast, Duration::ZERO),
+                Reason::ConnectRefused => (gap, self.pace.refusal_delay),
+                _ => (gap, Duration::ZERO),
             };
             let at = now + (gap + SPREAD / 2).max(SPREAD.saturating_sub(took));
             let tests_at = at + took.saturating_sub(RETRY);

@@ -122,6 +122,8 @@ pub(crate) struct LocalView {
     probes: BTreeMap<u64, PendingProbe>,
     /// The origins for which the proxy may have loaded another check.
     pub(crate) unconfirmed: BTreeSet<Arc<str>>,
+    /// The connect timeout that the proxy has for each pool, if it is known.
+    pub(crate) connect_timeouts: BTreeMap<String, Duration>,
     /// The checks that this agent probes on their schedule, and that may need a local check too.
     pub(crate) owned: BTreeMap<CheckId, OwnedCheck>,
     /// Whether the last probe of the path had no route, for IPv4 and for IPv6.

@@ -15,7 +15,7 @@ fn create_local_check(finding: Finding) -> LocalCheck {
         .build()
         .unwrap();
     let mut local = LocalCheck::new(Time::ZERO, ProbeSettings::of(&spec), Mutations::NONE);
-    local.on_report(Time::ZERO, finding, || true);
+    local.on_report(Time::ZERO, finding, Duration::ZERO, || true);
     local
 }
 

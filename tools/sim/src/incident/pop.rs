@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use watchfire_core::node::NodeConfig;
 use watchfire_host::per_address::check_for_address;
@@ -87,8 +88,11 @@ pub(super) fn perform_step(world: &mut World, site: &Site, timeline: &Timeline, 
                 ..TriggerQuota::default()
             };
             let quotas = BTreeMap::from([(Tenant::from_name(LIMITED_TENANT), quota)]);
+            let timeout = Duration::from_micros(site.timing.timeout_connect_us);
+            let timeouts = (0..site.origins.len()).map(|origin| (site.names(origin).0, timeout));
             inputs::with_agent(world, host, |agent, _| {
-                agent.host.set_trigger_quotas(quotas)
+                agent.host.set_trigger_quotas(quotas);
+                agent.host.set_connect_timeouts(timeouts.collect());
             });
         }
         Step::Action(action) => actions::execute_action(world, action),

@@ -130,7 +130,7 @@ fn a_route_that_is_missing_for_two_seconds_costs_no_request() {
 fn a_blocked_server_loses_no_further_request_when_its_agent_restarts() {
     for outcome in outcomes(KnownIncident::BlockedRestart) {
         assert_eq!(outcome.violations, []);
-        // Two pools lose a quarter of their traffic for at most 16.5 s, and another quarter for 6.5 s.
-        assert!(outcome.totals.failed_s.watchfire <= 11.5, "{outcome:?}");
+        // Two pools lose half of their traffic for at most 6.5 s, and then a third for 6 s.
+        assert!(outcome.totals.failed_s.watchfire <= 10.5, "{outcome:?}");
     }
 }

@@ -34,6 +34,9 @@ pub struct Conversion {
     /// Whether the proxy reads the files only when it starts.
     #[serde(default)]
     pub(super) is_bootstrap: bool,
+    /// The connect timeout of each pool's requests in milliseconds, if it is known.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) connect_timeouts_ms: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -179,6 +182,12 @@ impl Conversion {
             let mut server = Server::new(origin, tenant);
             server.defect = server.defect.map(|cause| format!("{position}: {cause}"));
             conversion.pools.insert(server.pool.clone());
+            if let Some(timeout) = origin.server.connect_timeout {
+                let timeout_ms = timeout.as_millis() as u64;
+                conversion
+                    .connect_timeouts_ms
+                    .insert(server.pool.clone(), timeout_ms);
+            }
             if !origin.server.is_disabled {
                 conversion.servers.push(server);
             }

@@ -325,6 +325,7 @@ impl Follower {
             changed: Vec::new(),
             skipped: rendered.skipped,
             with_init_state: conversion.list_with_init_state(),
+            connect_timeouts_ms: conversion.connect_timeouts_ms,
             subscriptions: rendered.subscriptions.into(),
             assumptions: conversion.assumptions.into_values().collect(),
         });

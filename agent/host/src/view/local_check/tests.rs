@@ -5,6 +5,7 @@ use super::*;
 const PACE: ProbeSettings = ProbeSettings {
     fall: 3,
     rise: 2,
+    interval: Duration::from_secs(2),
     fast: Duration::from_secs(1),
     down: Duration::from_secs(5),
     refusal_delay: Duration::ZERO,
@@ -18,6 +19,7 @@ const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
 struct Subject {
     check: Option<LocalCheck>,
     refusal_delay: Duration,
+    connect_timeout: Duration,
     is_avoided: bool,
 }
 
@@ -30,7 +32,7 @@ impl Subject {
         let new = LocalCheck::new(now, pace, Mutations::NONE);
         self.check
             .get_or_insert(new)
-            .on_report(now, finding, || true);
+            .on_report(now, finding, self.connect_timeout, || true);
     }
 
     fn poll(&mut self, now: Time) -> Option<Step> {
@@ -184,6 +186,36 @@ fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
 }
 
 #[test]
+fn only_a_request_that_has_waited_for_its_connection_shortens_the_gaps() {
+    let timeout = Outcome::Fail(Reason::ConnectTimeout);
+    for (finding, connect_timeout_ms, outcome, starts_ms) in [
+        (CONNECTION, 5_000, timeout, [0, 2_000, 4_500]),
+        (CONNECTION, 2_500, timeout, [0, 2_000, 5_250]),
+        (CONNECTION, 500, timeout, [0, 3_000, 6_500]),
+        (CONNECTION, 5_000, REFUSED, [0, 3_000, 6_500]),
+        (RESPONSE, 5_000, timeout, [0, 3_000, 6_500]),
+    ] {
+        let mut subject = Subject {
+            connect_timeout: Duration::from_millis(connect_timeout_ms),
+            ..Subject::default()
+        };
+        subject.report(Time::ZERO, finding);
+        let starts = [(); 3].map(|()| {
+            let start = subject.check().wakes_at();
+            subject.check().start_probe(start);
+            subject.finish_probe(start + Duration::from_secs(2), outcome);
+            start
+        });
+        assert_eq!(
+            starts,
+            starts_ms.map(Time::from_millis),
+            "{connect_timeout_ms}"
+        );
+        assert!(subject.check().down_reason().is_some());
+    }
+}
+
+#[test]
 fn an_idle_check_is_forgotten() {
     let subject = &mut Subject::default();
     run(subject, 0..1, &[RESPONSE], Outcome::Pass);
@@ -215,9 +247,9 @@ fn milder_findings_do_not_delay_the_reaction_to_a_more_severe_one() {
 fn a_local_down_waits_for_an_owner_that_counts_refusals_on_schedule() {
     for (reason, last_s) in [(Reason::ConnectRefused, 3), (Reason::ConnectTimeout, 2)] {
         let subject = &mut Subject {
-            check: None,
             refusal_delay: PACE.fast,
             is_avoided: true,
+            ..Subject::default()
         };
         subject.report(Time::ZERO, CONNECTION);
         let down = run(subject, 0..5, &[], Outcome::Fail(reason));
@@ -229,9 +261,9 @@ fn a_local_down_waits_for_an_owner_that_counts_refusals_on_schedule() {
 fn a_local_down_waits_only_while_the_pop_avoids_the_origin() {
     for (avoided_s, last_s) in [(0, 2), (4, 4)] {
         let subject = &mut Subject {
-            check: None,
             refusal_delay: 5 * PACE.fast,
             is_avoided: true,
+            ..Subject::default()
         };
         subject.report(Time::ZERO, CONNECTION);
         let (mut probes, _) = run(subject, 0..avoided_s, &[], REFUSED);
@@ -371,6 +403,24 @@ fn a_local_degradation_ends_with_rise_plain_passes_or_becomes_a_down() {
     let subject = &mut probe_degraded_origin(RESPONSE.with_severity(Severity::Outage));
     let down = vec![Some(Reason::ConnectRefused)];
     assert_eq!(run(subject, 0..10, &[], REFUSED), (vec![5, 6, 7], down));
+}
+
+#[test]
+fn a_local_degradation_outlasts_a_minute_only_if_requests_fail_again() {
+    let outage = RESPONSE.with_severity(Severity::Outage);
+    let subject = &mut probe_degraded_origin(outage);
+    // Returns the time at which degraded probes cease to keep the origin degraded.
+    let find_end = |check: &mut LocalCheck| {
+        (0..1_000).find_map(|_| {
+            let now = check.wakes_at();
+            check.start_probe(now);
+            assert!(check.degrade(now, || true));
+            check.verdict_reason().is_none().then_some(now)
+        })
+    };
+    assert_eq!(find_end(subject.check()), Some(Time::ZERO + DEGRADED_HOLD));
+    subject.report(Time::from_millis(61_000), outage);
+    assert_eq!(find_end(subject.check()), None);
 }
 
 #[test]
