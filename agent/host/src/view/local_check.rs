@@ -489,7 +489,13 @@ impl LocalCheck {
                             self.due = Time::NEVER;
                         }
                     }
-                    clearance => self.defer(now, clearance),
+                    clearance => {
+                        self.defer(now, clearance);
+                        // A probe that has timed out needs no further pause.
+                        if self.is_deciding() {
+                            self.due = now.max(started_at + RETRY);
+                        }
+                    }
                 }
             }
             (_, Some(failure)) if has_room() => {

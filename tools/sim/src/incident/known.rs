@@ -41,7 +41,7 @@ pub enum KnownIncident {
     LostRoute,
     /// One server has no route to a whole pool for 2 s.
     BriefRouteLoss,
-    /// Two origins drop the packets of one server, which has no route to two others. Its agent restarts, and later crashes.
+    /// One server is blocked by two origins and has no route to two others. Its agent restarts twice.
     BlockedRestart,
 }
 
@@ -122,41 +122,28 @@ impl KnownIncident {
             server: 0,
             origins: origins.to_vec(),
         };
+        let block = |origins, reach| Fault::Blocked {
+            servers: vec![0],
+            origins,
+            reach,
+        };
         let event = Event::new;
         match self {
             Self::Restart => vec![event(0, 1_500, fail(&[0], Reach::Refused))],
             Self::DeadHost => vec![event(0, 60_000, fail(&[0], Reach::Dropped))],
             Self::FlakyNeighbours => vec![event(20_000, 80_000, fail(&[0], Reach::Dropped))],
-            Self::FlakyNeighboursAndBlock => vec![event(
-                20_000,
-                80_000,
-                Fault::Blocked {
-                    servers: vec![0],
-                    origins: vec![0],
-                    reach: Reach::Dropped,
-                },
-            )],
+            Self::FlakyNeighboursAndBlock => {
+                vec![event(20_000, 80_000, block(vec![0], Reach::Dropped))]
+            }
             Self::BlockedHolder => vec![event(
                 0,
                 60_000,
-                Fault::Blocked {
-                    servers: vec![0],
-                    origins: (0..24).step_by(2).collect(),
-                    reach: Reach::Refused,
-                },
+                block((0..24).step_by(2).collect(), Reach::Refused),
             )],
             Self::LostRoute => vec![event(0, 180_000, unroute(&[0, 1, 4, 5]))],
             Self::BriefRouteLoss => vec![event(0, 2_000, unroute(&[0, 1, 2, 3]))],
             Self::BlockedRestart => vec![
-                event(
-                    0,
-                    120_000,
-                    Fault::Blocked {
-                        servers: vec![0],
-                        origins: vec![0, 4],
-                        reach: Reach::Dropped,
-                    },
-                ),
+                event(0, 120_000, block(vec![0, 4], Reach::Dropped)),
                 event(0, 120_000, unroute(&[1, 5])),
                 event(40_000, 41_000, halt(&[0], Halt::Stop)),
                 event(70_000, 80_000, halt(&[0], Halt::Crash)),
@@ -203,10 +190,9 @@ impl KnownIncident {
                 fail(&[0, 11, 22, 33, 44], Reach::Refused),
             )],
             Self::Crash | Self::AgentRestart => {
-                let kind = if self == Self::Crash {
-                    Halt::Crash
-                } else {
-                    Halt::Stop
+                let kind = match self {
+                    Self::Crash => Halt::Crash,
+                    _ => Halt::Stop,
                 };
                 vec![
                     event(0, 60_000, fail(&[0, 11, 22, 33, 44], Reach::Error)),
