@@ -1,7 +1,7 @@
 //! Describes the converted origins to the proxies' integrations.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,6 +53,8 @@ pub(crate) struct ConvertedFile {
     pub(super) adjusted: Vec<Arc<str>>,
     /// The servers that have HAProxy's `init-state`.
     pub(super) with_init_state: Vec<String>,
+    /// The connect timeout of each pool's requests in milliseconds, if it is known.
+    pub(super) connect_timeouts_ms: BTreeMap<String, u64>,
     /// The assumptions about the proxy's environment.
     pub(super) assumptions: Vec<String>,
     /// The servers that have a host name, in any followed proxy.
@@ -175,6 +177,14 @@ impl Briefing {
     pub(super) fn list_adjusted(&self) -> BTreeSet<Arc<str>> {
         let adjusted = self.files.iter().flat_map(|file| &file.adjusted);
         adjusted.cloned().collect()
+    }
+
+    /// Returns the known connect timeouts of the followed pools.
+    pub(super) fn list_connect_timeouts(&self) -> BTreeMap<String, Duration> {
+        let pools = self.files.iter().flat_map(|file| &file.connect_timeouts_ms);
+        pools
+            .map(|(pool, ms)| (pool.clone(), Duration::from_millis(*ms)))
+            .collect()
     }
 
     /// Returns each server that is left to the proxy's own check because that check may have changed since the

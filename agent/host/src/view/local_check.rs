@@ -3,7 +3,7 @@
 //!
 //! A check's failures follow each other at the check's own pace. The last of the `fall` probes decides.
 //! It ends after a real failure would have produced the shared Down, and after other origins have
-//! proved that this server's path works.
+//! proved that this server's path works. A degraded pass needs no such wait, because the origin has answered.
 
 use std::time::Duration;
 
@@ -32,6 +32,13 @@ const DISCARDED: Finding = Finding::of_connections(Severity::Uncounted);
 /// The time in which a shared Down reaches this server.
 const SPREAD: Duration = Duration::from_secs(1);
 
+/// The time that the owner's Down gains on a local one, because the deciding probe waits for half of
+/// [`SPREAD`], and because the sync process finds a failed connection only at its next poll.
+const OWNER_LEAD: Duration = Duration::from_millis(750);
+
+/// The time after which requests test a degraded origin once, because it may reject only the probes.
+const DEGRADED_HOLD: Duration = Duration::from_secs(60);
+
 /// The time after which a check that could not be probed is considered again.
 const RETRY: Duration = Duration::from_millis(250);
 
@@ -40,6 +47,7 @@ const RETRY: Duration = Duration::from_millis(250);
 pub(crate) struct ProbeSettings {
     pub(crate) fall: u8,
     rise: u8,
+    interval: Duration,
     pub(crate) fast: Duration,
     down: Duration,
     /// The further time for which the owner may wait before it counts a refused connection.
@@ -57,6 +65,7 @@ impl ProbeSettings {
         Self {
             fall,
             rise,
+            interval: spec.interval,
             fast: spec.fast_interval.unwrap_or(spec.interval),
             down: spec.down_interval.unwrap_or(spec.interval),
             refusal_delay: spec.interval * u32::from(spec.counts_refusals_on_schedule()),
@@ -107,7 +116,10 @@ enum State {
         passes: u8,
         reason: Reason,
     },
-    /// The check was Down here before the shared verdict was, and waits for that to become Up.
+    /// The probes are degraded, although the owner's are not. This number of plain passes has followed.
+    Degraded(u8),
+    /// The local verdict with this reason predates a shared Down or this run of the agent, and waits for
+    /// the shared verdict to become Up.
     Suspended(Reason),
 }
 
@@ -126,6 +138,8 @@ pub(crate) struct LocalCheck {
     started_at: Option<Time>,
     due: Time,
     reported_at: Time,
+    /// The time by which the gaps between probes that time out may still be shortened.
+    head_start: Duration,
     /// The end of the last probe that passed or failed, or that keeps the check [unmeasured](State::Unmeasured).
     measured_at: Time,
     /// The time before which no error response causes a probe.
@@ -137,6 +151,10 @@ pub(crate) struct LocalCheck {
     streak: Option<Streak>,
     /// The cause of the probe that has decided the last Down, if it had no route.
     deciding_route: Option<Unmeasured>,
+    /// Whether the local verdict is from the agent's previous run, and no probe has confirmed it yet.
+    is_adopted: bool,
+    /// The end of the last degradation's [hold](DEGRADED_HOLD).
+    degraded_until: Option<Time>,
     mutations: Mutations,
 }
 
@@ -182,14 +200,27 @@ impl LocalCheck {
             started_at: None,
             due: Time::NEVER,
             reported_at: now,
+            head_start: Duration::ZERO,
             measured_at: now,
             backoff_until: Time::ZERO,
             delays: [ReportDelay::default(); 2],
             is_throttled: false,
             streak: None,
             deciding_route: None,
+            is_adopted: false,
+            degraded_until: None,
             mutations,
         }
+    }
+
+    /// Resumes the local verdict with `reason` from the agent's previous run. One pass ends it.
+    pub(crate) fn adopt(&mut self, reason: Reason) {
+        (self.state, self.due) = (State::Suspended(reason), self.expires_at());
+        self.is_adopted = true;
+    }
+
+    pub(crate) const fn is_adopted(&self) -> bool {
+        self.is_adopted
     }
 
     /// Returns the probes that got no response, while the check is on its way to a Down.
@@ -208,6 +239,14 @@ impl LocalCheck {
         }
     }
 
+    /// Returns the reason of this server's own verdict, if it has one. That is Down, or Up and degraded.
+    pub(crate) const fn verdict_reason(&self) -> Option<Reason> {
+        match self.state {
+            State::Degraded(_) => Some(Reason::Degraded),
+            _ => self.down_reason(),
+        }
+    }
+
     pub(crate) const fn is_failing(&self) -> bool {
         !matches!(self.state, State::Passing(_) | State::Unmeasured)
     }
@@ -222,11 +261,12 @@ impl LocalCheck {
     }
 
     /// Schedules a probe for a proxy's report, unless the check is backing off or is being probed already.
-    /// An error response also needs `is_admitted`.
+    /// An error response also needs `is_admitted`. A failed connection may have waited for `connect_timeout`.
     pub(crate) fn on_report(
         &mut self,
         now: Time,
         finding: Finding,
+        connect_timeout: Duration,
         is_admitted: impl FnOnce() -> bool,
     ) {
         self.reported_at = now;
@@ -242,6 +282,11 @@ impl LocalCheck {
             *cause = std::cmp::max_by_key(*cause, finding, |finding| finding.severity);
         } else if finding.is_connect_failure || is_admitted() {
             *cause = finding;
+            // The fault began with that request, but the owner's first probe may have followed an interval later.
+            let waited = connect_timeout * u32::from(finding.is_connect_failure);
+            self.head_start = (waited + OWNER_LEAD)
+                .saturating_sub(self.pace.interval)
+                .min(waited);
             self.measured_at = now;
             self.due = match finding.severity {
                 Severity::Uncounted | Severity::Outage => now,
@@ -268,6 +313,7 @@ impl LocalCheck {
     pub(crate) fn on_shared_verdict(mut self, now: Time, is_up: bool) -> Option<Self> {
         let passes = self.pace.rise.saturating_sub(1);
         (self.state, self.due) = match (self.state, is_up) {
+            (State::Suspended(Reason::Degraded), true) => (State::Degraded(passes), now),
             (State::Suspended(reason), true) => (State::Down { passes, reason }, now),
             (State::Down { reason, .. }, false) => (State::Suspended(reason), self.expires_at()),
             (State::Suspended(_), false) | (_, true) => (self.state, self.due),
@@ -358,7 +404,40 @@ impl LocalCheck {
         }
     }
 
-    /// Returns the check after the result of its probe, or `None` if that ends a local Down. A first
+    /// Applies a degraded pass beside a plain shared one, and returns whether it has. Otherwise, the result
+    /// counts as a plain pass. The origin may reject only the probes, so all recent requests must have had errors.
+    pub(crate) fn degrade(&mut self, now: Time, has_room: impl FnOnce() -> bool) -> bool {
+        let was_degraded = matches!(self.state, State::Degraded(_));
+        let applies = match self.state {
+            State::Passing(finding) => {
+                !finding.is_connect_failure && finding.severity >= Severity::Sustained
+            }
+            _ => was_degraded,
+        };
+        let Some(started_at) = self.started_at.take_if(|_| applies && has_room()) else {
+            return false;
+        };
+        (self.state, self.due) = (State::Degraded(0), started_at + self.pace.down);
+        (self.measured_at, self.streak) = (now, None);
+        (self.is_throttled, self.is_adopted) = (false, false);
+        match self.degraded_until {
+            Some(until) if was_degraded && until <= now => {
+                self.back_off(now, DISCARDED, Duration::ZERO);
+                self.reported_at = now;
+            }
+            Some(_) if was_degraded => {}
+            // The requests have failed again, so only the probes end this degradation.
+            Some(until)
+                if now.saturating_duration_since(until) < self.pace.down + DEGRADED_HOLD =>
+            {
+                self.degraded_until = Some(Time::NEVER);
+            }
+            _ => self.degraded_until = Some(now + DEGRADED_HOLD),
+        }
+        true
+    }
+
+    /// Returns the check after the result of its probe, or `None` if that ends a local verdict. A first
     /// failure counts only if it `has_room`, and a deciding one only with a `clearance`.
     pub(crate) fn on_result(
         mut self,
@@ -374,9 +453,10 @@ impl LocalCheck {
         let failure = classify_failure(outcome);
         if failure.is_some() || outcome == Outcome::Pass {
             self.measured_at = now;
+            self.is_adopted = false;
         }
         match (self.state, failure) {
-            (State::Down { passes, .. }, _)
+            (State::Down { passes, .. } | State::Degraded(passes), _)
                 if outcome == Outcome::Pass && passes + 1 >= self.pace.rise =>
             {
                 return None;
@@ -384,9 +464,17 @@ impl LocalCheck {
             (State::Down { passes, reason }, _) => {
                 let (passes, gap) = match outcome {
                     Outcome::Pass => (passes + 1, self.pace.fast),
+                    _ if self.is_adopted => (passes, self.pace.down),
                     _ => (0, self.pace.down),
                 };
                 (self.state, self.due) = (State::Down { passes, reason }, started_at + gap);
+                if reason == Reason::HostUnreachable {
+                    self.deciding_route = self.deciding_route.or(self.missing_route());
+                }
+            }
+            (State::Degraded(passes), None) => {
+                let passes = passes + u8::from(outcome == Outcome::Pass);
+                (self.state, self.due) = (State::Degraded(passes), started_at + self.pace.fast);
             }
             (State::Deciding(mut decision), Some((reason, symptom))) => {
                 decision.failures =
@@ -401,7 +489,13 @@ impl LocalCheck {
                             self.due = Time::NEVER;
                         }
                     }
-                    clearance => self.defer(now, clearance),
+                    clearance => {
+                        self.defer(now, clearance);
+                        // A probe that has timed out needs no further pause.
+                        if self.is_deciding() {
+                            self.due = now.max(started_at + RETRY);
+                        }
+                    }
                 }
             }
             (_, Some(failure)) if has_room() => {
@@ -467,6 +561,7 @@ impl LocalCheck {
     /// Makes the check idle, and ignores reports like `finding` for at least `gap`.
     fn back_off(&mut self, now: Time, finding: Finding, gap: Duration) {
         self.state = State::Passing(finding);
+        self.head_start = Duration::ZERO;
         self.rest();
         self.backoff_until = now + BACKOFF_FIRST / 2;
         let delay = &mut self.delays[usize::from(finding.is_connect_failure)];
@@ -489,14 +584,20 @@ impl LocalCheck {
             _ => (1, None),
         };
         let failures = symptom.map(|symptom| Failures::extend(earlier, now, symptom));
-        (self.state, self.due) = (State::Failing(count, failures), now + self.pace.fast);
+        let saved = match reason {
+            Reason::ConnectTimeout => self.head_start.min(self.pace.fast),
+            _ => Duration::ZERO,
+        };
+        self.head_start -= saved;
+        let gap = self.pace.fast - saved;
+        (self.state, self.due) = (State::Failing(count, failures), now + gap);
         if count + 1 >= self.pace.fall {
             // The owner probes at the same pace. With `fall = 1`, its vote takes the time of another probe.
             let took = now.saturating_duration_since(started_at);
             let (gap, refusal_delay) = match reason {
                 _ if self.pace.fall == 1 => (Duration::ZERO, Duration::ZERO),
-                Reason::ConnectRefused => (self.pace.fast, self.pace.refusal_delay),
-                _ => (self.pace.fast, Duration::ZERO),
+                Reason::ConnectRefused => (gap, self.pace.refusal_delay),
+                _ => (gap, Duration::ZERO),
             };
             let at = now + (gap + SPREAD / 2).max(SPREAD.saturating_sub(took));
             let tests_at = at + took.saturating_sub(RETRY);
@@ -538,6 +639,16 @@ impl LocalCheck {
     /// Returns the cause of the deciding probe, if the check is Down because that had no route.
     pub(crate) fn route_of_down(&self) -> Option<Unmeasured> {
         self.down_reason().and(self.deciding_route)
+    }
+
+    /// Returns whether a missing route has caused the local Down. The table has no precise cause for an adopted one.
+    pub(crate) fn is_down_without_route(&self) -> bool {
+        match self.state {
+            State::Suspended(reason) | State::Down { reason, .. } if self.is_adopted => {
+                reason == Reason::HostUnreachable
+            }
+            _ => self.route_of_down().is_some(),
+        }
     }
 
     /// Omits the rest of `fall` if the first probe had no route, and the shared Up has lasted only `up_for`. The

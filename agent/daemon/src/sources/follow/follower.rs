@@ -326,6 +326,7 @@ impl Follower {
             skipped: rendered.skipped,
             adjusted: rendered.adjusted,
             with_init_state: conversion.list_with_init_state(),
+            connect_timeouts_ms: conversion.connect_timeouts_ms,
             subscriptions: rendered.subscriptions.into(),
             assumptions: conversion.assumptions.into_values().collect(),
         });

@@ -5,6 +5,7 @@ use super::*;
 const PACE: ProbeSettings = ProbeSettings {
     fall: 3,
     rise: 2,
+    interval: Duration::from_secs(2),
     fast: Duration::from_secs(1),
     down: Duration::from_secs(5),
     refusal_delay: Duration::ZERO,
@@ -18,6 +19,7 @@ const REFUSED: Outcome = Outcome::Fail(Reason::ConnectRefused);
 struct Subject {
     check: Option<LocalCheck>,
     refusal_delay: Duration,
+    connect_timeout: Duration,
     is_avoided: bool,
 }
 
@@ -30,7 +32,7 @@ impl Subject {
         let new = LocalCheck::new(now, pace, Mutations::NONE);
         self.check
             .get_or_insert(new)
-            .on_report(now, finding, || true);
+            .on_report(now, finding, self.connect_timeout, || true);
     }
 
     fn poll(&mut self, now: Time) -> Option<Step> {
@@ -184,6 +186,36 @@ fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
 }
 
 #[test]
+fn only_a_request_that_has_waited_for_its_connection_shortens_the_gaps() {
+    let timeout = Outcome::Fail(Reason::ConnectTimeout);
+    for (finding, connect_timeout_ms, outcome, starts_ms) in [
+        (CONNECTION, 5_000, timeout, [0, 2_000, 4_500]),
+        (CONNECTION, 2_500, timeout, [0, 2_000, 5_250]),
+        (CONNECTION, 500, timeout, [0, 3_000, 6_500]),
+        (CONNECTION, 5_000, REFUSED, [0, 3_000, 6_500]),
+        (RESPONSE, 5_000, timeout, [0, 3_000, 6_500]),
+    ] {
+        let mut subject = Subject {
+            connect_timeout: Duration::from_millis(connect_timeout_ms),
+            ..Subject::default()
+        };
+        subject.report(Time::ZERO, finding);
+        let starts = [(); 3].map(|()| {
+            let start = subject.check().wakes_at();
+            subject.check().start_probe(start);
+            subject.finish_probe(start + Duration::from_secs(2), outcome);
+            start
+        });
+        assert_eq!(
+            starts,
+            starts_ms.map(Time::from_millis),
+            "{connect_timeout_ms}"
+        );
+        assert!(subject.check().down_reason().is_some());
+    }
+}
+
+#[test]
 fn an_idle_check_is_forgotten() {
     let subject = &mut Subject::default();
     run(subject, 0..1, &[RESPONSE], Outcome::Pass);
@@ -215,9 +247,9 @@ fn milder_findings_do_not_delay_the_reaction_to_a_more_severe_one() {
 fn a_local_down_waits_for_an_owner_that_counts_refusals_on_schedule() {
     for (reason, last_s) in [(Reason::ConnectRefused, 3), (Reason::ConnectTimeout, 2)] {
         let subject = &mut Subject {
-            check: None,
             refusal_delay: PACE.fast,
             is_avoided: true,
+            ..Subject::default()
         };
         subject.report(Time::ZERO, CONNECTION);
         let down = run(subject, 0..5, &[], Outcome::Fail(reason));
@@ -229,9 +261,9 @@ fn a_local_down_waits_for_an_owner_that_counts_refusals_on_schedule() {
 fn a_local_down_waits_only_while_the_pop_avoids_the_origin() {
     for (avoided_s, last_s) in [(0, 2), (4, 4)] {
         let subject = &mut Subject {
-            check: None,
             refusal_delay: 5 * PACE.fast,
             is_avoided: true,
+            ..Subject::default()
         };
         subject.report(Time::ZERO, CONNECTION);
         let (mut probes, _) = run(subject, 0..avoided_s, &[], REFUSED);
@@ -335,5 +367,79 @@ fn only_a_missing_route_just_after_the_shared_recovery_omits_fall() {
             .decide_after_recovery(Time::ZERO, Duration::from_secs(up_for_s));
         assert_eq!(run(subject, 0..4, &[], outcome).0, probes);
         assert!(subject.check().down_reason().is_some());
+    }
+}
+
+/// Returns a check whose first probe, for `finding`, was degraded.
+fn probe_degraded_origin(finding: Finding) -> Subject {
+    let mut subject = Subject::default();
+    subject.report(Time::ZERO, finding);
+    subject.check().start_probe(Time::ZERO);
+    if !subject.check().degrade(Time::ZERO, || true) {
+        subject.finish_probe(Time::ZERO, Outcome::Pass);
+    }
+    subject
+}
+
+#[test]
+fn a_degraded_probe_counts_only_after_sustained_error_responses() {
+    for &severity in Severity::ALL {
+        let reasons = [RESPONSE, CONNECTION].map(|kind| {
+            probe_degraded_origin(kind.with_severity(severity))
+                .check()
+                .verdict_reason()
+        });
+        let expected = (severity >= Severity::Sustained).then_some(Reason::Degraded);
+        assert_eq!(reasons, [expected, None], "{severity:?}");
+    }
+}
+
+#[test]
+fn a_local_degradation_ends_with_rise_plain_passes_or_becomes_a_down() {
+    let subject = &mut probe_degraded_origin(RESPONSE.with_severity(Severity::Outage));
+    assert_eq!(run(subject, 0..60, &[], Outcome::Pass).0, [5, 6]);
+    assert!(subject.check.is_none());
+
+    let subject = &mut probe_degraded_origin(RESPONSE.with_severity(Severity::Outage));
+    let down = vec![Some(Reason::ConnectRefused)];
+    assert_eq!(run(subject, 0..10, &[], REFUSED), (vec![5, 6, 7], down));
+}
+
+#[test]
+fn a_local_degradation_outlasts_a_minute_only_if_requests_fail_again() {
+    let outage = RESPONSE.with_severity(Severity::Outage);
+    let subject = &mut probe_degraded_origin(outage);
+    // Returns the time at which degraded probes cease to keep the origin degraded.
+    let find_end = |check: &mut LocalCheck| {
+        (0..1_000).find_map(|_| {
+            let now = check.wakes_at();
+            check.start_probe(now);
+            assert!(check.degrade(now, || true));
+            check.verdict_reason().is_none().then_some(now)
+        })
+    };
+    assert_eq!(find_end(subject.check()), Some(Time::ZERO + DEGRADED_HOLD));
+    subject.report(Time::from_millis(61_000), outage);
+    assert_eq!(find_end(subject.check()), None);
+}
+
+#[test]
+fn an_adopted_down_is_probed_with_the_shared_up_and_ends_with_one_pass() {
+    let reason = Reason::ConnectRefused;
+    for (outcome, passes) in [(NOT_PERMITTED, vec![6]), (REFUSED, vec![6, 7])] {
+        let subject = &mut Subject {
+            check: Some(LocalCheck::new(Time::ZERO, PACE, Mutations::NONE)),
+            ..Subject::default()
+        };
+        subject.check().adopt(reason);
+        assert_eq!(run(subject, 0..1, &[], outcome), (vec![], vec![]));
+        let resume = |check: LocalCheck| check.on_shared_verdict(Time::from_millis(1_000), true);
+        assert_eq!(subject.apply(resume), Some(Some(reason)));
+        assert_eq!(run(subject, 1..2, &[], outcome), (vec![1], vec![]));
+        // Only a measured failure confirms the Down, which then needs `rise` passes.
+        assert_eq!(
+            run(subject, 2..20, &[], Outcome::Pass),
+            (passes, vec![None])
+        );
     }
 }
