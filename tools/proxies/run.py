@@ -19,6 +19,7 @@ COMMANDS = {
     "compare failover": ("scenarios.failover", "faults of agents and networks"),
     "compare duel": ("scenarios.duel", "random faults of origins, against tuned proxies"),
     "compare pools": ("scenarios.pools", "pools with generated settings"),
+    "compare capacity": ("scenarios.capacity", "faults in pools without spare capacity"),
     "compare operations": ("scenarios.operations", "edits, reloads and DNS"),
     "compare follow": ("scenarios.follow", "one staged edit of a followed configuration"),
     "compare deployments": ("scenarios.deployments", "blue-green switches and rolling restarts"),

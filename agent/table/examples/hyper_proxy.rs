@@ -4,6 +4,7 @@
 //!
 //! Each server has the form `192.0.2.10:80 weight=2`. The environment variable `TIMEOUT_MS` limits each
 //! phase of a try, and `RETRY_STATUS` is a status after which an idempotent request is repeated.
+//! `POOL_OPTIONS` lists the pool's options, such as `at_least=2 avoid=false`.
 
 use std::env;
 use std::error::Error;
@@ -17,7 +18,7 @@ use hyper::{Request, Response, StatusCode, client, server, service};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use watchfire_table::{Client, ClientOptions, Pool, PoolServer, Tried, Try};
+use watchfire_table::{Client, ClientOptions, Pool, PoolOptions, PoolServer, Tried, Try};
 
 const REQUEST_BODY_BYTES: usize = 1 << 20;
 
@@ -97,13 +98,18 @@ async fn main() -> Result<(), Failure> {
     for setting in parts.flatten() {
         options.apply(setting)?;
     }
+    let mut pool_options = PoolOptions::default();
+    let settings = env::var("POOL_OPTIONS").unwrap_or_default();
+    for setting in settings.split_whitespace() {
+        pool_options.apply(setting)?;
+    }
     let client = Client::with_options("hyper_proxy", &options)?;
     client.tick_in_background()?;
 
     let read_number =
         |name, default| env::var(name).map_or(Ok(default), |text| text.parse::<u16>());
     let proxy = Arc::new(Proxy {
-        pool: client.pool(name, servers),
+        pool: client.pool_with_options(name, servers, &pool_options),
         tries: tries.parse()?,
         timeout: Duration::from_millis(read_number("TIMEOUT_MS", 1_000)?.into()),
         retry_status: read_number("RETRY_STATUS", 0)?,

@@ -153,7 +153,7 @@ class Installation:
 
     def write_origins(self, moved: dict[str, str]) -> None:
         """Writes origins like the proxy's checks, unless `[defaults]` differ. `moved` replaces their hosts."""
-        pools = self.list_hand_written()
+        pools = [pool for pool in self.list_hand_written() if "skip" not in pool.keys]
         origins = [(self.proxy.name_origin(pool, index), host, pool) for pool in pools for index, host in enumerate(pool.hosts)]
         text = ""
         for name, host, pool in origins + [(host, host, pools[0]) for host in self.site.unused_hosts]:

@@ -3,6 +3,7 @@
 import collections
 import contextlib
 import dataclasses
+import math
 import threading
 import time
 from collections.abc import Sequence
@@ -68,7 +69,7 @@ def start_sampling() -> Samples:
 
 
 def omit_injected_timeouts(records: Sequence[Record], scenario: Scenario, starts: Sequence[tuple[Event, float]]) -> list[Record]:
-    """Returns `records` without those of a pool while one of its origins hangs or drops packets.
+    """Returns `records` without those of a pool while one of its origins hangs or drops packets, or after a fault that overloads it.
 
     Such a fault causes timeouts by itself, and at its end, all of Varnish's blocked threads wait for a core at once.
     An overload would also show in the other pools, so a scenario with only one pool keeps all records.
@@ -76,10 +77,11 @@ def omit_injected_timeouts(records: Sequence[Record], scenario: Scenario, starts
     pools = scenario.site.pools if len(scenario.site.pools) > 1 else []
     periods = collections.defaultdict(list)
     for event, at in starts:
-        if event.kind == "pause" or event.args.get("how") == "drop":
-            for pool in pools:
-                if {*pool.hosts} & {*event.args.get("hosts", [])}:
-                    periods[pool.name].append((at, at + event.args.get("seconds", 0)))
+        for pool in (pool for pool in pools if {*pool.hosts} & {*event.args.get("hosts", [])}):
+            if scenario.overloads_origins:
+                periods[pool.name].append((at, math.inf))
+            elif event.kind == "pause" or event.args.get("how") == "drop":
+                periods[pool.name].append((at, at + event.args.get("seconds", 0)))
     return [record for record in records if not any(began <= record.at < ended for began, ended in periods.get(record.subject, []))]
 
 

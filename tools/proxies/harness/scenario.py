@@ -102,8 +102,11 @@ class Site:
     unused_hosts: list[str] = field(default_factory=list)
     # The settings that each proxy's module in `configs` documents. Events can change them.
     options: Json = field(default_factory=dict)
-    # The further sides from `configs/examples.py`, which run other proxies for the same pools.
+    # The further sides from `configs/examples.py`, which run other proxies for the same pools. Any other name
+    # adds another side with the proxy alone.
     examples: list[str] = field(default_factory=list)
+    # The example that runs in place of nginx on every side, with that side's build.
+    replacement: str = ""
 
 
 @dataclass
@@ -172,6 +175,8 @@ class Scenario:
     stall_s: float = 0.3
     # If this is set, the events begin at a multiple of it on the wall clock, which fixes the phases of the agents' probes.
     alignment_s: float = 0
+    # Whether a fault can fill the queues of its pool for good. Later timeouts there say nothing about the machine.
+    overloads_origins: bool = False
 
     def __post_init__(self) -> None:
         site = self.site

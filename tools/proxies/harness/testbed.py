@@ -50,12 +50,13 @@ class Side:
         self.name = name
         self.build = build
         hosts = network.create(site.servers if build else site.proxied or site.servers, number)
-        config_class = (EXAMPLES | CONTROLS).get(name, CONFIGS[site.proxy])
+        example = site.replacement or name
+        config_class = (EXAMPLES | CONTROLS).get(example, CONFIGS[site.proxy])
         self.configs = [config_class(Server(host, number, index), site, bool(build)) for index, host in enumerate(hosts)]
         self.proxies = self.configs[: site.proxied]
         if build and site.upgrades_from and not build.precedes(site.upgrades_from):
             build = of_commit(site.upgrades_from)
-        installation_class = ExampleInstallation if name in EXAMPLES else Installation
+        installation_class = ExampleInstallation if example in EXAMPLES else Installation
         self.installations = [installation_class(build, config) for config in self.configs] if build else []
 
 

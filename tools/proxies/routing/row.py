@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Literal, NamedTuple
 
 from proxies.fixtures.builds import RELEASE_COMMIT
+from proxies.harness.configs.envoy import OTHER_HOST
 from proxies.harness.configs.varnish import RETRY
 from proxies.harness.scenario import (
     Check,
@@ -39,10 +40,6 @@ TIMEOUTS: dict[str, Json] = {
     "envoy": {"cluster": {"connect_timeout": "0.5s"}, "route": {"timeout": "0.5s"}},
     "varnish": {"attributes": ".connect_timeout = 0.5s; .first_byte_timeout = 0.5s;"},
 }
-OTHER_HOST = {
-    "name": "previous_hosts",
-    "typed_config": {"@type": "type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate"},
-}
 ENVOY_RETRIES = {"retry_on": "5xx", "per_try_timeout": "0.5s", "retry_host_predicate": [OTHER_HOST], "host_selection_retry_max_attempts": 3}
 # The settings for each kind of retries. Envoy and Varnish have none by default.
 RETRIES: dict[str, dict[str, Json]] = {
@@ -66,6 +63,7 @@ class Play(NamedTuple):
     proxied: int = 1
     # Rows whose faults could affect the others have a play of their own, with this name.
     topic: str = ""
+    client_timeout_s: float = 3
 
     @property
     def is_upgrade(self) -> bool:
@@ -189,4 +187,4 @@ def create_scenario(play: Play, rows: Sequence[Row], with_examples: bool = False
     events = [dataclasses.replace(event) for row in rows for event in row.events + row.list_observations()]
     if play.action != "nothing":
         events.append(Event(ACTION_S, play.action))
-    return Scenario(play.name, site, Traffic(timeout_s=3, warm_up_s=0), events, alignment_s=ALIGNMENT_S)
+    return Scenario(play.name, site, Traffic(timeout_s=play.client_timeout_s, warm_up_s=0), events, alignment_s=ALIGNMENT_S)

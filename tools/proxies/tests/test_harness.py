@@ -10,10 +10,11 @@ from xml.etree import ElementTree
 
 from proxies.fixtures.zone import HeldAnswer
 from proxies.harness import faults, overload, runner
-from proxies.harness.campaign import shorten
+from proxies.harness.campaign import Outcome, shorten
 from proxies.harness.judge import Reading, Record, judge, read
 from proxies.harness.scenario import ALONE, OURS, PROXIES, Measure, Scenario
 from proxies.scenarios import (
+    capacity,
     deployments,
     failover,
     gain,
@@ -65,6 +66,8 @@ class Harness(unittest.TestCase):
         during, later, elsewhere = (Record("failed", at, ALONE, pool, "single:0") for at, pool in ((101, "p0"), (130, "p0"), (101, "p1")))
         records = [during, later, elsewhere]
         self.assertEqual(overload.omit_injected_timeouts(records, scenario, [(hang, 100)]), [later, elsewhere])
+        scenario.overloads_origins = True
+        self.assertEqual(overload.omit_injected_timeouts(records, scenario, [(hang, 100)]), [elsewhere])
         del scenario.site.pools[1:]
         self.assertEqual(overload.omit_injected_timeouts(records, scenario, [(hang, 100)]), records)
 
@@ -91,12 +94,25 @@ class Harness(unittest.TestCase):
     def test_every_preset_is_valid_and_survives_its_file(self):
         scenarios = failover.select([fault.name for fault in failover.FAULTS]) + [mixed.create(seed, [*PROXIES]) for seed in range(30)]
         scenarios += [gain.create(name, 4, 1) for name in gain.SETUPS]
+        scenarios += [capacity.create(name, 1, range(60)) for name in (*PROXIES, "hyper")]
         for seed, proxy in enumerate(PROXIES):
             scenarios += [*pools.create(proxy, [1], 20, 1, 1), deployments.create(proxy, seed, 5)]
             scenarios.append(operations.create("x", proxy, generate_with_dns(seed, 40)))
         for scenario in scenarios:
             runner.validate(scenario)
             self.assertEqual(Scenario.from_json(scenario.to_json()).to_json(), scenario.to_json())
+
+    def test_tight_pools_count_only_if_the_proxy_alone_serves_them_before_the_fault(self):
+        scenario = capacity.create("nginx", 1, range(3))
+        measures = [entry for event in scenario.events for entry in event.measures]
+        # Each pool has its failures before and after the fault. The first is harmed, and the last fails without a fault.
+        figures = [(0, 0, 0), (130, 100, 90), (1, 0, 0), (114, 100, 110), (0, 0, 9), (500, 0, 0)]
+        sides = (OURS, ALONE, capacity.SECOND_CONTROL)
+        readings = [Reading(entry, dict(zip(sides, values, strict=True))) for entry, values in zip(measures, figures, strict=True)]
+        summary = capacity.summarize([Outcome(scenario, runner.Result(readings), Path())])
+        self.assertEqual(summary["omitted"], ["p2"])
+        self.assertEqual(summary["sides"][OURS], {"failed": 245, "ratio": 1.225, "harmed": 1})
+        self.assertEqual(summary["sides"][capacity.SECOND_CONTROL], {"failed": 200, "ratio": 1, "harmed": 0})
 
     def test_shortening_keeps_only_the_cause_and_the_measure(self):
         def fails(scenario):

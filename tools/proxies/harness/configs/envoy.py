@@ -22,6 +22,11 @@ from proxies.harness.server import Server
 BOOTSTRAP = "/etc/envoy/envoy.yaml"
 # The time for which the old process serves its connections after a hot restart.
 DRAIN_S = 12
+# The predicate with which a retry selects another host.
+OTHER_HOST = {
+    "name": "previous_hosts",
+    "typed_config": {"@type": "type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate"},
+}
 
 
 class EnvoyConfig(Config):

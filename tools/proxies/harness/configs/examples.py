@@ -1,7 +1,8 @@
 """The proxies of docs/proxies/own-proxy.md, and Pingora with its own checks.
 
-They take their timeouts and retries from the `location` option of nginx, and have no limit on connections. A
-program serves one pool on a TCP port, so an nginx without retries passes the clients' requests to it.
+They take their timeouts and retries from the `location` option of nginx, and have no limit on connections. The pools of
+hyper and Lua get the options with which they route like nginx's module. A program serves one pool on a TCP port, so an
+nginx without retries passes the clients' requests to it.
 """
 
 import abc
@@ -30,6 +31,18 @@ def count_tries(pool: Pool) -> str:
     return "1" if "proxy_next_upstream off" in pool.options.get("location", "") else str(len(pool.members))
 
 
+def read_timeout_ms(pool: Pool) -> int:
+    timeout = re.search(r"proxy_read_timeout (\d+)ms", pool.options.get("location", ""))
+    return int(timeout[1]) if timeout else 60_000
+
+
+def list_options(config: Config, pool: Pool) -> list[str]:
+    """Returns the library's options for `pool`. As in nginx, only the quick start's check lets a Down server return."""
+    is_guessed = config.site.proxy == "nginx" and not pool.is_hand_written and "path" not in pool.keys
+    options = [f"try_timeout_ms={read_timeout_ms(pool)}", *["return_down=true"] * is_guessed, *["at_least=0"] * ("no_panic" in pool.options)]
+    return options if config.has_watchfire else []
+
+
 def find_pingora(name: str) -> str:
     directory = Path(os.environ.get("PINGORA_DIR", REPOSITORY / "agent/proxies/pingora/target/release"))
     return need(str(directory / name), "cargo build --release --manifest-path agent/proxies/pingora/Cargo.toml")
@@ -39,24 +52,30 @@ class LuaConfig(NginxConfig):
     def install_module(self, build: Build) -> None:
         need("/usr/lib/nginx/modules/ngx_http_lua_module.so", "apt-get install libnginx-mod-http-lua")
         self.server.path("/etc/nginx/modules-enabled/lua.conf").write_text(MODULES)
-        pools = "".join(f'pools.{pool.name} = client:pool("{pool.name}", {{ {str(list_servers(pool))[1:-1]} }})\n' for pool in self.pools)
+        pools = "".join(map(self.render_pool, self.pools))
         self.server.path("/etc/nginx/conf.d/lua.conf").write_text(
             f'lua_package_path "{build.source_dir}/agent/proxies/nginx/?.lua;;";\n'
             f'init_by_lua_block {{\nwatchfire = require "watchfire_client"\nclient = watchfire.open("lua")\npools = {{}}\n{pools}}}\n'
             "init_worker_by_lua_block { client:start() }\nlog_by_lua_block { watchfire.record() }\n"
         )
 
+    def render_pool(self, pool: Pool) -> str:
+        servers, options = str(list_servers(pool))[1:-1], ", ".join(list_options(self, pool))
+        return f'pools.{pool.name} = client:pool("{pool.name}", {{ {servers} }}, {{ {options} }})\n'
+
     def render_upstream(self, pool: Pool) -> str:
         return f"upstream {pool.name} {{ server 0.0.0.1; balancer_by_lua_block {{ pools.{pool.name}:balance() }} }}\n"
 
 
 class ProgramConfig(NginxConfig):
+    build = THIS
+
     @abc.abstractmethod
     def command(self, pool: Pool, port: int) -> list[str]:
         """Returns the command that serves `pool` on this port of 127.0.0.1."""
 
     def install_module(self, build: Build) -> None:
-        pass
+        self.build = build
 
     def render_location(self, pool: Pool) -> str:
         return f"location /{pool.name}/ {{ proxy_pass http://127.0.0.1:{FIRST_PORT + self.pools.index(pool)}; }}\n"
@@ -75,10 +94,9 @@ class ProgramConfig(NginxConfig):
 
 class HyperConfig(ProgramConfig):
     def command(self, pool: Pool, port: int) -> list[str]:
-        program = need(str(THIS.program.parent / "examples/hyper_proxy"), "cargo build -p watchfire-table --example hyper_proxy")
-        location = pool.options.get("location", "")
-        timeout = re.search(r"proxy_read_timeout (\d+)ms", location)
-        variables = [f"TIMEOUT_MS={timeout[1] if timeout else 60_000}", f"RETRY_STATUS={503 * ('http_503' in location)}"]
+        program = need(str(self.build.program.parent / "examples/hyper_proxy"), "cargo build -p watchfire-table --example hyper_proxy")
+        retry_status = 503 * ("http_503" in pool.options.get("location", ""))
+        variables = [f"TIMEOUT_MS={read_timeout_ms(pool)}", f"RETRY_STATUS={retry_status}", f"POOL_OPTIONS={' '.join(list_options(self, pool))}"]
         return ["env", *variables, program, str(port), count_tries(pool), pool.name, *list_servers(pool)]
 
 
