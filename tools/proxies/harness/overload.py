@@ -78,7 +78,7 @@ def omit_injected_timeouts(records: Sequence[Record], scenario: Scenario, starts
     periods = collections.defaultdict(list)
     for event, at in starts:
         for pool in (pool for pool in pools if {*pool.hosts} & {*event.args.get("hosts", [])}):
-            if scenario.overloads_origins:
+            if scenario.excuses_queues:
                 periods[pool.name].append((at, math.inf))
             elif event.kind == "pause" or event.args.get("how") == "drop":
                 periods[pool.name].append((at, at + event.args.get("seconds", 0)))

@@ -175,8 +175,8 @@ class Scenario:
     stall_s: float = 0.3
     # If this is set, the events begin at a multiple of it on the wall clock, which fixes the phases of the agents' probes.
     alignment_s: float = 0
-    # Whether a fault can fill the queues of its pool for good. Later timeouts there say nothing about the machine.
-    overloads_origins: bool = False
+    # Whether all timeouts after a pool's first fault count as injected, because the fault can fill its origins' queues.
+    excuses_queues: bool = False
 
     def __post_init__(self) -> None:
         site = self.site

@@ -215,7 +215,7 @@ def recover_without_verdict(row: Row) -> None:
 def err_without_verdict(row: Row) -> None:
     """The other origins would shed load if one were removed."""
     pool = add_pool_without_verdicts(row, 3, RATE)
-    set_capacity(pool, 0.8, backlog_s=0.3)
+    set_capacity(pool, 0.8, backlog_s=0.5)
     for member in pool.members:
         member.behaviour["background"] = 0.05
     row.require("failed", 2, STOP_S)

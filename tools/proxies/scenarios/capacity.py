@@ -110,7 +110,8 @@ def create(name: str, seed: int, numbers: Sequence[int]) -> Scenario:
         site.pools.append(pool)
         events += draw_fault(rng, pool, victim)
     traffic = Traffic(timeout_s=CLIENT_TIMEOUT_S, warm_up_s=WARM_UP_S)
-    return Scenario(f"capacity-{name}-{seed}-{numbers[0]}", site, traffic, events, overloads_origins=True)
+    # Varnish has a thread for each queued request, and their waits for a core add up even on a quiet machine.
+    return Scenario(f"capacity-{name}-{seed}-{numbers[0]}", site, traffic, events, excuses_queues=name == "varnish")
 
 
 def summarize(outcomes: Sequence[Outcome]) -> Json:

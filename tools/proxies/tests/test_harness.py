@@ -66,7 +66,7 @@ class Harness(unittest.TestCase):
         during, later, elsewhere = (Record("failed", at, ALONE, pool, "single:0") for at, pool in ((101, "p0"), (130, "p0"), (101, "p1")))
         records = [during, later, elsewhere]
         self.assertEqual(overload.omit_injected_timeouts(records, scenario, [(hang, 100)]), [later, elsewhere])
-        scenario.overloads_origins = True
+        scenario.excuses_queues = True
         self.assertEqual(overload.omit_injected_timeouts(records, scenario, [(hang, 100)]), [elsewhere])
         del scenario.site.pools[1:]
         self.assertEqual(overload.omit_injected_timeouts(records, scenario, [(hang, 100)]), records)
