@@ -52,6 +52,8 @@ class Installation:
         self.site = proxy.site
         # The socket to which the sync process sends its reports.
         self.reports_socket = REPORTS_SOCKET
+        # The output of `watchfire init` for the proxy's files. An example has none.
+        self.report: Any = {}
         self.sync: InstalledSync | None = None
         self.trial: subprocess.Popen[bytes] | None = None
         self.agent: subprocess.Popen[bytes] | None = None

@@ -142,6 +142,7 @@ def main() -> int:
     parser.add_argument("--pools", type=int, default=60, choices=range(1, 250), metavar="N", help="the number of pools for each proxy")
     parser.add_argument("--pools-per-play", type=int, default=POOLS_PER_PLAY, choices=range(1, 250), metavar="N", help="the default suits two cores")
     parser.add_argument("--verbose", action="store_true", help="print the failed requests of every pool")
+    parser.set_defaults(no_shorten=True)
     args = parser.parse_args()
     campaign = Campaign(args)
     for commit in filter(None, [args.build, *args.release]) if "hyper" in args.proxies else ():
