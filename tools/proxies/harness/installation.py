@@ -52,6 +52,8 @@ class Installation:
         self.site = proxy.site
         # The socket to which the sync process sends its reports.
         self.reports_socket = REPORTS_SOCKET
+        # The output of `watchfire init` for the proxy's files. An example has none.
+        self.report: Any = {}
         self.sync: InstalledSync | None = None
         self.trial: subprocess.Popen[bytes] | None = None
         self.agent: subprocess.Popen[bytes] | None = None
@@ -153,7 +155,7 @@ class Installation:
 
     def write_origins(self, moved: dict[str, str]) -> None:
         """Writes origins like the proxy's checks, unless `[defaults]` differ. `moved` replaces their hosts."""
-        pools = self.list_hand_written()
+        pools = [pool for pool in self.list_hand_written() if "skip" not in pool.keys]
         origins = [(self.proxy.name_origin(pool, index), host, pool) for pool in pools for index, host in enumerate(pool.hosts)]
         text = ""
         for name, host, pool in origins + [(host, host, pools[0]) for host in self.site.unused_hosts]:
