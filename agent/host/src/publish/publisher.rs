@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use watchfire_core::io::{Carried, Output, Published};
 use watchfire_core::overrides::{Override, POP};
 use watchfire_core::prefetch::{BATCH, prefetch};
-use watchfire_table::{Entry, ProbedAddress, Storage, TableVerdict, Writer};
+use watchfire_table::{Entry, Flags, ProbedAddress, Storage, TableVerdict, Writer};
 use watchfire_wire::{CheckId, NodeId, Unmeasured, Verdict};
 
 use super::entries::{entry_for_check, entry_to_published, measured_verdict, unknown_entry};
