@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from proxies.fixtures.builds import RELEASE, RELEASE_COMMIT
 from proxies.harness.campaign import Campaign, Outcome, create_parser, report
 from proxies.harness.scenario import ALONE, OURS, PROXIES
-from proxies.routing import named, pairs, tries
+from proxies.routing import named, one_server, pairs, tries
 from proxies.routing.record import (
     ALONE_COLUMN,
     FILE,
@@ -41,9 +41,10 @@ def list_rows() -> list[Row]:
 def is_in_gate(definition: Definition) -> bool:
     """An upgrade would need the build of a release, and a large POP would need the whole machine.
 
-    All plays of the gate run at once, so it has only one of those that lose routes, and none of `tries.py`.
+    All plays of the gate run at once, so it has only one of those that lose routes, and none of `tries.py`
+    or `one_server.py`.
     """
-    omitted = [named.LARGE_POP, *tries.PLAYS, *(play for play in named.LOST_ROUTE if play.proxy != "haproxy")]
+    omitted = [named.LARGE_POP, *tries.PLAYS, *one_server.PLAYS, *(play for play in named.LOST_ROUTE if play.proxy != "haproxy")]
     return definition.is_named and not definition.play.is_upgrade and definition.play not in omitted
 
 

@@ -408,6 +408,15 @@ class Reports(unittest.TestCase):
         kinds = {(re.search(rb'origin="(.*)"', report)[1], b"connect" in report) for report in received}
         self.assertEqual(kinds, {(refusing, True), (erring, False), (hanging, False)})
 
+    def test_a_failing_host_without_a_verdict_is_left_out_until_a_retest_succeeds(self):
+        with shop() as (pop, named), contextlib.closing(Origin("127.0.1.9")) as unchecked:
+            origins = [*named.values(), unchecked]
+            with guide_resources().run(pop, origins), clients(PORT, 100):
+                unchecked.client_status = 503
+                expect_health(origins, HEALTHY, HEALTHY, HEALTHY, UNHEALTHY)
+                unchecked.client_status = 200
+                expect_health(origins, HEALTHY, HEALTHY, HEALTHY, HEALTHY)
+
     def test_a_restarted_host_serves_while_the_last_usable_one_is_unreachable(self):
         for settings, is_admitted in (({}, True), ({"at_least": 0, "has_envoy_panic": True}, True), ({"at_least": 0}, False)):
             with self.subTest(settings), contextlib.ExitStack() as stack:
