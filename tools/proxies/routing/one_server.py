@@ -43,13 +43,14 @@ def drop_one_proxy(row: Row) -> None:
     row.add_options({"lines": ["timeout connect 2s"]})
     row.faulty += pool.hosts
     row.at(row.fault_s, "block_non_owner", how="drop", pool=pool.name, seconds=END_S)
-    # HAProxy alone needs up to three intervals and three timeouts.
-    row.require("seconds until the last failure", 12, reduction="last")
+    # HAProxy alone needs three intervals and three timeouts, and the failed requests are up to a second apart.
+    row.require("seconds until the last failure", 12.5, reduction="last")
 
 
 @named("403 for one proxy", NGINX)
 def reject_one_proxy(row: Row) -> None:
-    row.fail(row.add_pool(4, rate=16).hosts[:1], "behave", probe_status=403, client_status=403, only_server=0)
+    """Another server owns the check of the second origin, so its shared verdict stays Up."""
+    row.fail(row.add_pool(4, rate=16).hosts[1:2], "behave", probe_status=403, client_status=403, only_server=0)
     row.require("seconds until the last failure", 10, reduction="last")
 
 
