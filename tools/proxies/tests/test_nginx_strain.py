@@ -24,19 +24,19 @@ class Strain(PopTest):
         with ThreadPoolExecutor(count) as clients:
             return sorted(clients.map(lambda _: get(PORT, "/shop/")[0], range(count)))
 
+    def list_returned(self):
+        integrations = json.loads(self.pop.command("status", "--json").stdout)["integrations"]
+        return [pool for integration in integrations for pool in integration["returned"]]
+
     def test_late_responses_return_it_and_the_agent_names_the_upstream(self):
         down, remaining = self.start(GUESSED)
         for _ in range(5):
             self.send(10)
         self.assertEqual(down.requests, 0)
 
-        def list_returned():
-            self.send(6)
-            return [pool for integration in json.loads(self.pop.command("status", "--json").stdout)["integrations"] for pool in integration["returned"]]
-
         remaining.client_delay_s = 0.7
-        wait_until("a returned server", list_returned)
-        self.assertEqual(list_returned(), [{"pool": "shop", "servers": 1, "reason": "strained"}])
+        wait_until("a returned server", lambda: self.send(6) and self.list_returned())
+        self.assertEqual(self.list_returned(), [{"pool": "shop", "servers": 1, "reason": "strained"}])
         self.assertIn("has taken 1 server back into the pool shop, because a remaining server is unusually late", self.pop.command("status").stdout)
         self.assertGreater(down.requests, 0)
         wait_until("the metric", lambda: 'watchfire_pools_with_returned_servers{reason="strained"} 1' in get(9946, "/metrics")[1])
@@ -56,6 +56,8 @@ class Strain(PopTest):
         self.assertEqual((self.send(2), down.requests), ([200, 200], 1))
         remaining.client_delay_s = 0
         self.assertEqual(([self.send(1) for _ in range(6)], down.requests), ([[200]] * 6, 1))
+        wait_until("the heartbeat", self.list_returned)
+        self.assertEqual(self.list_returned(), [{"pool": "shop", "servers": 1, "reason": "unavailable"}])
 
     def test_a_hand_written_check_keeps_it_out(self):
         down, remaining = self.start("")

@@ -128,6 +128,12 @@ typedef struct {
 #endif
 } ngx_watchfire_marks_t;
 
+/* The latest return of servers in any worker, which the next heartbeat lists and clears. */
+typedef struct {
+    volatile uint32_t servers;
+    volatile uint8_t reason;
+} ngx_watchfire_return_t;
+
 /* The configuration and per-worker state of one `upstream` block. */
 struct ngx_watchfire_upstream_s {
     ngx_watchfire_t *module;
@@ -144,6 +150,7 @@ struct ngx_watchfire_upstream_s {
     ngx_uint_t scanned_servers;
     ngx_uint_t matched_servers;
     ngx_watchfire_marks_t *marks;
+    ngx_watchfire_return_t *latest_return; /* in shared memory */
 
     ngx_str_t name;
     void *conf; /* nginx's own configuration of the upstream */
@@ -244,7 +251,7 @@ ngx_int_t ngx_watchfire_disable(ngx_conf_t *cf, ngx_watchfire_t *module);
 /* Returns `size` zeroed bytes that the workers of this configuration share, or NULL. */
 void *ngx_watchfire_allocate_shared(ngx_conf_t *cf, size_t size);
 
-/* Allocates the `marks` of every upstream that has been added to `module`. */
+/* Allocates the `marks` and the `latest_return` of every upstream that has been added to `module`. */
 ngx_int_t ngx_watchfire_allocate_marks(ngx_conf_t *cf, ngx_watchfire_t *module);
 
 /* Returns the `watchfire_origin` directive for `server`, or NULL. */

@@ -253,6 +253,10 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
     };
 
     upstream->evaluation = watchfire_rank(&ranking, module->table, servers, members, count, now_ns);
+    if (upstream->evaluation.returned > 0) {
+        upstream->latest_return->reason = upstream->evaluation.return_reason;
+        upstream->latest_return->servers = (uint32_t) upstream->evaluation.returned;
+    }
     /* The full peers count only for the request that has found no other. */
     upstream->has_new_tries = upstream->is_exhausted;
     upstream->marked_ms = ngx_current_msec;

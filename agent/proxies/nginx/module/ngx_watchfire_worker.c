@@ -184,11 +184,12 @@ send_heartbeat(const ngx_watchfire_t *module)
     size_t servers = 0, matched = 0;
 
     for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
-        const watchfire_evaluation *last = &upstreams[i]->evaluation;
+        ngx_watchfire_return_t *latest = upstreams[i]->latest_return;
 
-        if (last->returned > 0) {
+        if (latest->servers > 0) {
             watchfire_lazy_note_return(module->lazy, upstreams[i]->name.data, upstreams[i]->name.len,
-                                       last->returned, last->return_reason, watchfire_now_ns());
+                                       latest->servers, latest->reason, watchfire_now_ns());
+            latest->servers = 0;
         }
         servers += upstreams[i]->scanned_servers;
         matched += upstreams[i]->matched_servers;
@@ -227,9 +228,7 @@ on_timer(ngx_event_t *timer)
     for (ngx_uint_t i = 0; i < module->upstreams.nelts; i++) {
         const watchfire_evaluation *last = &upstreams[i]->evaluation;
 
-        /* The heartbeat must also list a return that only the tries of other workers have caused. */
-        upstreams[i]->has_new_tries |=
-            last->is_temporary || last->needs_statuses || (last->watches_tries && is_logging_worker());
+        upstreams[i]->has_new_tries |= last->is_temporary || last->needs_statuses;
         ngx_watchfire_update(upstreams[i]);
     }
 

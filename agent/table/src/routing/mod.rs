@@ -9,6 +9,7 @@ pub mod avoidance;
 pub(crate) mod host_index;
 pub mod last_resort;
 pub(crate) mod lazy;
+pub(crate) mod member;
 pub mod missing_path;
 pub mod ranking;
 pub(crate) mod reader;
