@@ -55,7 +55,14 @@ class Strain(PopTest):
         remaining.client_delay_s = 0.3
         self.assertEqual((self.send(2), down.requests), ([200, 200], 1))
         remaining.client_delay_s = 0
-        self.assertEqual(([self.send(1) for _ in range(6)], down.requests), ([[200]] * 6, 1))
+        for _ in range(6):
+            # A worker releases its connection only after it has sent the response.
+            self.settle()
+            self.assertEqual((self.send(1), down.requests), ([200], 1))
+        remaining.client_delay_s = 0.3
+        for count in range(2, 6):
+            self.settle()
+            self.assertEqual((self.send(2), down.requests), ([200, 200], count))
         wait_until("the heartbeat", self.list_returned)
         self.assertEqual(self.list_returned(), [{"pool": "shop", "servers": 1, "reason": "unavailable"}])
 

@@ -121,6 +121,8 @@ typedef struct {
      * value is the holder's process ID, so that the lock of a killed worker can be taken over. */
     ngx_atomic_t lock;
     ngx_atomic_t has_tried_last;
+    ngx_atomic_t has_returned;
+    ngx_atomic_t is_for_overflow; /* the marks treat the full peers as failed, so they must be renewed soon */
     ngx_atomic_t is_open; /* a try has failed since the table became stale */
 #if !NGX_WATCHFIRE_HAVE_TRIES
     /* The change in a request's tries that the marks cause, as a negative number. */
@@ -353,7 +355,8 @@ ngx_watchfire_update(ngx_watchfire_upstream_t *upstream)
     }
     if (module->table_version != upstream->marked_table_version
         || *upstream->peers_version != upstream->marked_peers_version
-        || (upstream->has_new_tries && ngx_current_msec - upstream->marked_ms >= NGX_WATCHFIRE_POLL_MS))
+        || ((upstream->has_new_tries || upstream->marks->is_for_overflow)
+            && ngx_current_msec - upstream->marked_ms >= NGX_WATCHFIRE_POLL_MS))
     {
         ngx_watchfire_mark(upstream);
     }

@@ -257,8 +257,9 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
         upstream->latest_return->reason = upstream->evaluation.return_reason;
         upstream->latest_return->servers = (uint32_t) upstream->evaluation.returned;
     }
-    /* The full peers count only for the request that has found no other. */
-    upstream->has_new_tries = upstream->is_exhausted;
+    upstream->marks->has_returned = upstream->evaluation.returned > 0;
+    upstream->marks->is_for_overflow = upstream->is_exhausted;
+    upstream->has_new_tries = 0;
     upstream->marked_ms = ngx_current_msec;
     if (!upstream->evaluation.awaits_failure) {
         upstream->marks->is_open = 0;

@@ -306,11 +306,11 @@ get_peer(ngx_peer_connection_t *connection, void *data)
     ngx_int_t result = get_marked_peer(hooks, connection, data);
 
     /* Every peer in use is full or has failed, so the removed ones may return at once. */
-    if (result == NGX_BUSY && upstream->evaluation.watches_tries && upstream->evaluation.returned == 0) {
+    if (result == NGX_BUSY && upstream->evaluation.watches_tries && !upstream->marks->has_returned) {
         upstream->is_exhausted = 1;
         ngx_watchfire_mark(upstream);
         upstream->is_exhausted = 0;
-        result = upstream->evaluation.returned > 0 ? get_marked_peer(hooks, connection, data) : result;
+        result = upstream->marks->has_returned ? get_marked_peer(hooks, connection, data) : result;
     }
     return result == NGX_BUSY ? get_refusing_peer(connection, data) : result;
 }

@@ -180,7 +180,7 @@ append_upstream(json_t *json, json_t *unmatched, ngx_watchfire_upstream_t *upstr
 
     append_string(json, "{\"name\":", (watchfire_name) {upstream->name.data, upstream->name.len});
     append_flag(json, ",\"panic\":", upstream->evaluation.is_in_panic);
-    append_flag(json, ",\"has_returned\":", upstream->evaluation.returned > 0);
+    append_flag(json, ",\"has_returned\":", upstream->marks->has_returned != 0);
     append(json, ",\"servers\":[");
     for (ngx_uint_t i = 0; i < module->peers.nelts; i++) {
         append(json, i > 0 ? "," : "");
