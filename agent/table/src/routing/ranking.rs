@@ -81,12 +81,8 @@ impl Ranking<'_> {
         let mut lost_weight = 0;
         for (index, member) in members.iter_mut().enumerate() {
             if !member.is_looked_up {
-                member.set_entry(
-                    find_origin(index).as_ref(),
-                    policy,
-                    has_panic_mode,
-                    self.returning_downs,
-                );
+                let found = find_origin(index);
+                member.set_entry(found.as_ref(), policy, has_panic_mode, self.returning_downs);
             }
             (member.try_state, member.is_ejected) = (TryState::Normal, false);
             result.matched += usize::from(member.is_matched);
@@ -112,16 +108,8 @@ impl Ranking<'_> {
             watch_tries(members, &mut result);
         }
 
-        usages.resize(members.len(), Usage::Use);
         let uses_stale_downs = ejects && have_usable_servers_failed(members);
-        let classify = |index: usize| match &members[index] {
-            member if member.state == MemberState::OutOfService => OriginClass::Excluded,
-            member if member.standing == Standing::StaleDown && uses_stale_downs => {
-                OriginClass::Good
-            }
-            member => member.class,
-        };
-        result.is_in_panic = rule::apply_thresholds(&self.rule, classify, usages);
+        result.is_in_panic = self.apply_thresholds(members, uses_stale_downs, usages);
 
         // The primary servers and the backups are spared separately.
         for (is_backup, lost_weight) in [(false, lost_weight), (true, 0)] {
@@ -169,6 +157,24 @@ impl Ranking<'_> {
             }
         }
         result
+    }
+
+    /// Fills `usages` from the verdicts, and returns whether the pool is in panic mode.
+    fn apply_thresholds(
+        &self,
+        members: &[Member],
+        uses_stale_downs: bool,
+        usages: &mut Vec<Usage>,
+    ) -> bool {
+        usages.resize(members.len(), Usage::Use);
+        let classify = |index: usize| match &members[index] {
+            member if member.state == MemberState::OutOfService => OriginClass::Excluded,
+            member if member.standing == Standing::StaleDown && uses_stale_downs => {
+                OriginClass::Good
+            }
+            member => member.class,
+        };
+        rule::apply_thresholds(&self.rule, classify, usages)
     }
 
     /// Demotes the servers of one group that keep failing without a current verdict, if half of the weight

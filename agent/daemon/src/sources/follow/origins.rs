@@ -124,12 +124,7 @@ pub(super) fn render(
     let mut is_used = vec![false; followed.pools.len()];
     let proxy = followed.proxy.kind;
     let pools = PoolIndex::new(&followed.pools);
-    let seeds = Vec::from_iter(
-        followed
-            .pools
-            .iter()
-            .map(|pool| xxh3_64(format!("{:?}{:?}", pool.keys(), pool.port).as_bytes())),
-    );
+    let seeds = Vec::from_iter(followed.pools.iter().map(hash_settings));
     let (mut outcomes, bridges) = (memo.open(), Bridges::current());
     for (position, server) in conversion.servers.iter().enumerate() {
         let strikes = strikes.get(&*server.name).copied().unwrap_or(0);
@@ -212,6 +207,10 @@ pub(super) fn render(
         subscriptions,
         rejections: Vec::new(),
     }
+}
+
+fn hash_settings(pool: &PoolTemplate) -> u64 {
+    xxh3_64(format!("{:?}{:?}", pool.keys(), pool.port).as_bytes())
 }
 
 fn warn_of_unused_settings(followed: &Followed, is_used: &[bool], notices: &mut Notices) {
