@@ -47,8 +47,11 @@ WARM_UP_S, CALM_S, FAULT_S = 5, 20, 45
 CALM_FAILURES = 0.01
 # A pool is harmed if it fails more than this many times the requests that it fails alone, plus one second of its traffic.
 HARM_FACTOR = 1.1
-# The number of pools that two cores can play at once on four sides.
-POOLS_PER_PLAY = 30
+# The number of pools that two cores can play at once on four sides. Envoy needs the most CPU time.
+POOLS_PER_PLAY, ENVOY_POOLS_PER_PLAY = 30, 15
+# The proxies that must fail fewer requests than a release. The others have their own checks, so a Down never
+# returns there, and one chance Down in a pool that fails half of its probes can decide their sum.
+BOUNDED = ("nginx", "hyper")
 
 
 def draw_pool(rng: random.Random, proxy: str, number: int) -> tuple[Pool, int]:
@@ -140,15 +143,18 @@ def main() -> int:
     parser.add_argument("proxies", nargs="+", choices=[*PROXIES, "hyper"], metavar="PROXY", help="a proxy, or hyper for the library's example")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--pools", type=int, default=60, choices=range(1, 250), metavar="N", help="the number of pools for each proxy")
-    parser.add_argument("--pools-per-play", type=int, default=POOLS_PER_PLAY, choices=range(1, 250), metavar="N", help="the default suits two cores")
+    parser.add_argument("--pools-per-play", type=int, choices=range(1, 250), metavar="N", help="the default suits two cores")
     parser.add_argument("--verbose", action="store_true", help="print the failed requests of every pool")
     parser.set_defaults(no_shorten=True)
     args = parser.parse_args()
     campaign = Campaign(args)
     for commit in filter(None, [args.build, *args.release]) if "hyper" in args.proxies else ():
         builds.build_hyper_example(builds.of_commit(commit))
-    groups = [range(args.pools)[first : first + args.pools_per_play] for first in range(0, args.pools, args.pools_per_play)]
-    summaries = {name: summarize(campaign.run([create(name, args.seed, numbers) for numbers in groups])) for name in args.proxies}
+    summaries = {}
+    for name in args.proxies:
+        size = args.pools_per_play or (ENVOY_POOLS_PER_PLAY if name == "envoy" else POOLS_PER_PLAY)
+        groups = (range(args.pools)[first : first + size] for first in range(0, args.pools, size))
+        summaries[name] = summarize(campaign.run([create(name, args.seed, numbers) for numbers in groups]))
     if args.json:
         print(json.dumps(summaries))
     has_failed = False
@@ -157,7 +163,7 @@ def main() -> int:
         if not args.json:
             print_table(name, summary["pools"] if args.verbose else {})
             print_table(f"{name}, {len(summary['pools'])} pools ({len(summary['omitted'])} omitted)", sides)
-        for release in (release for release in args.release if sides and sides[OURS]["failed"] >= sides[release]["failed"]):
+        for release in (release for release in args.release if name in BOUNDED and sides and sides[OURS]["failed"] >= sides[release]["failed"]):
             report(f"FAILED: with {name}, this build does not fail fewer requests than {release}")
             has_failed = True
     status = campaign.finish()
