@@ -301,8 +301,14 @@ fn a_hangup_at_any_moment_of_the_start_is_a_reload() {
         let deadline = Instant::now() + TIMEOUT;
         let hears = || {
             let text = fs::read_to_string(&status).unwrap_or_default();
-            text.lines()
-                .any(|line| line.starts_with("SigBlk:") && line.ends_with('1'))
+            // The agent blocks the signal only until it has a handler, and this thread can miss that time.
+            let masks = text.lines().filter_map(|line| {
+                line.strip_prefix("SigBlk:\t")
+                    .or_else(|| line.strip_prefix("SigCgt:\t"))
+            });
+            masks
+                .filter_map(|mask| u64::from_str_radix(mask, 16).ok())
+                .any(|mask| mask & 1 == 1)
         };
         while !hears() {
             assert!(Instant::now() < deadline, "{}", agent.log());

@@ -113,6 +113,12 @@ typedef struct {
                                const ngx_peer_connection_t *connection, watchfire_server *server);
 } ngx_watchfire_protocol_t;
 
+/* The latest return of servers in any worker, which the next heartbeat lists and clears. */
+typedef struct {
+    volatile uint32_t servers;
+    volatile uint8_t reason;
+} ngx_watchfire_return_t;
+
 /* The state that belongs to the marks in an upstream's peers. The workers share it if they share
  * the peers through a `zone`, because any of them can have set the current marks. */
 typedef struct {
@@ -128,13 +134,8 @@ typedef struct {
     /* The change in a request's tries that the marks cause, as a negative number. */
     ngx_uint_t added_tries;
 #endif
+    ngx_watchfire_return_t latest_return; /* only the shared copy is used, even without a zone */
 } ngx_watchfire_marks_t;
-
-/* The latest return of servers in any worker, which the next heartbeat lists and clears. */
-typedef struct {
-    volatile uint32_t servers;
-    volatile uint8_t reason;
-} ngx_watchfire_return_t;
 
 /* The configuration and per-worker state of one `upstream` block. */
 struct ngx_watchfire_upstream_s {

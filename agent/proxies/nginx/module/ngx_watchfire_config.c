@@ -392,14 +392,13 @@ ngx_watchfire_allocate_marks(ngx_conf_t *cf, ngx_watchfire_t *module)
     }
     ngx_watchfire_marks_t *per_worker = ngx_pcalloc(cf->pool, count * sizeof(*per_worker));
     ngx_watchfire_marks_t *shared = ngx_watchfire_allocate_shared(cf, count * sizeof(*shared));
-    ngx_watchfire_return_t *returns = ngx_watchfire_allocate_shared(cf, count * sizeof(*returns));
 
-    if (per_worker == NULL || shared == NULL || returns == NULL) {
+    if (per_worker == NULL || shared == NULL) {
         return NGX_ERROR;
     }
     for (ngx_uint_t i = 0; i < count; i++) {
         upstreams[i]->marks = upstreams[i]->has_zone ? &shared[i] : &per_worker[i];
-        upstreams[i]->latest_return = &returns[i];
+        upstreams[i]->latest_return = &shared[i].latest_return;
     }
     return NGX_OK;
 }
