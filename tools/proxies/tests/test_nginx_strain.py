@@ -35,10 +35,10 @@ class Strain(PopTest):
         self.assertEqual(down.requests, 0)
 
         remaining.client_delay_s = 0.7
-        wait_until("a returned server", lambda: self.send(6) and self.list_returned())
+        wait_until("a request to the Down server", lambda: self.send(6) and down.requests)
+        wait_until("the heartbeat", self.list_returned)
         self.assertEqual(self.list_returned(), [{"pool": "shop", "servers": 1, "reason": "strained"}])
         self.assertIn("has taken 1 server back into the pool shop, because a remaining server is unusually late", self.pop.command("status").stdout)
-        self.assertGreater(down.requests, 0)
         wait_until("the metric", lambda: 'watchfire_pools_with_returned_servers{reason="strained"} 1' in get(9946, "/metrics")[1])
 
         remaining.client_delay_s = 0
