@@ -5,6 +5,7 @@ mod agent;
 mod core_micro;
 mod memory;
 mod nginx_origin;
+mod pools;
 mod probe;
 mod progress;
 mod table;
@@ -15,10 +16,11 @@ use std::process::ExitCode;
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const USAGE: &str = "\
-usage: watchfire-benches <agent|memory|probe|tls|table|core> [options]
+usage: watchfire-benches <agent|memory|pools|probe|tls|table|core> [options]
 
   agent  Measure the throughput and cost of `watchfire run`, beside HAProxy
   memory Measure the memory per origin in a POP, before and after reloads
+  pools  Measure the memory of declared pools, and the cost and the delay of a change
   probe  Compare the probe engine with a minimal io_uring loop
   tls    Measure full TLS handshakes and session resumption in `watchfire run`
   table  Compare table lookups with hash maps
@@ -37,6 +39,7 @@ fn main() -> ExitCode {
         "probe-farm" => probe::farm::serve(args),
         "probe-once" => probe::instructions::once(args),
         "memory" => memory::run(args),
+        "pools" => pools::run(args),
         "table" => table::run(args),
         "tls" => tls::run(args),
         "core" => {

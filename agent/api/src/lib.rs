@@ -31,7 +31,10 @@ pub use explanation::{Explanation, Fact};
 pub use gossip::GossipFault;
 pub use history::{HistoryQuery, HistorySpan, RecordedPeriod, ServerHistory, SpanKind};
 pub use host::{HostDiagnosis, HostFaultStatus, HostFinding};
-pub use local::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};
+pub use local::{
+    AvoidedOrigin, DeclaredPools, LocalDown, LocalStatus, RecentAvoidance, RefusedPool,
+    UnmeasuredOrigin,
+};
 pub use origins::{AddedOrigin, Diff, NewOrigin};
 pub use outages::{
     Outage, OutageGroup, OutageReport, OutageSummary, OutagesQuery, RecordedRange, UnansweredMember,

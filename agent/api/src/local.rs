@@ -82,12 +82,39 @@ pub struct LocalStatus {
     /// are any. Only the status has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unchecked_hosts: Vec<crate::UncoveredServer>,
+    /// The pools that this server's proxies have declared, if there are any. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<DeclaredPools>,
     /// The totals of the running trials, if there are any. Only the status has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<crate::TrialSummary>,
     /// The problems and the proxies of this server. Only `/v1/screen` has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overview: Option<crate::Overview>,
+}
+
+/// The pools whose checks this server's proxies have declared.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+pub struct DeclaredPools {
+    /// The number of pools that have checks.
+    pub pools: usize,
+    /// The number of pools whose declaration the agent does not apply completely.
+    pub pools_refused: usize,
+    /// Those pools. The list has at most 1,000 entries.
+    pub refused: Vec<RefusedPool>,
+}
+
+/// A declared pool that is invalid or over its quota, or that has a server which the agent does not probe.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+pub struct RefusedPool {
+    /// The pool's name.
+    pub pool: String,
+    /// The pool's tenant.
+    pub tenant: String,
+    /// The cause and the remedy. It omits a value that may be secret.
+    pub reason: String,
+    /// True if the pool still has a check, such as its last valid one.
+    pub has_check: bool,
 }
 
 /// An origin that is Up, but whose last probes have failed or are overdue. Proxies prefer the other

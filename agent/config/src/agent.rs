@@ -14,6 +14,7 @@ use watchfire_probe_core::policy::Policy;
 
 use super::admin::{AdminTcp, RawAdmin};
 use super::brake::{RawBrake, parse_brake_config};
+use super::declarations::RawDeclarations;
 use super::events::{EventsConfig, RawEvents, parse_events_config};
 use super::followed::{Followed, RawFollowed, parse_followed};
 use super::gossip::{GossipConfig, IpVersion, RawGossip, parse_gossip_config};
@@ -91,6 +92,8 @@ pub struct AgentConfig {
     pub agent_check_listen: Option<SocketAddr>,
     /// The socket for failure reports, if it is enabled.
     pub reports: Option<ReportsConfig>,
+    /// The names or IDs of the further users that may declare checks.
+    pub declarers: Vec<String>,
     /// The paths or glob patterns of the origins files, relative to [`AgentConfig::base_dir`].
     pub origins: Vec<String>,
     /// The control plane from which the agent fetches additional origins, if one is configured.
@@ -170,6 +173,11 @@ struct Raw {
     ///
     /// - Default: none
     reports: Option<RawReports>,
+    /// The `[declarations]` section controls which proxies may declare the checks of their pools.
+    ///
+    /// - Default: none
+    #[serde(default)]
+    declarations: RawDeclarations,
     /// The `[events]` section configures a file to which the agent appends one JSON line for each
     /// change of verdict.
     ///
@@ -434,6 +442,7 @@ impl AgentConfig {
             join_patience,
             local_verdicts: raw.probe.local_verdicts.unwrap_or(true),
             reports: raw.reports.map(|it| it.resolve(base, &table)),
+            declarers: raw.declarations.users,
             // By default, the group that may read the table may also query the admin API.
             admin_group: (admin.group.or_else(|| table.group.clone()))
                 .filter(|name| !name.is_empty()),

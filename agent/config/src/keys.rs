@@ -45,6 +45,22 @@ pub struct OriginDefaults {
 }
 
 impl OriginDefaults {
+    /// Returns a copy in which `convert` has replaced or removed each value.
+    pub(super) fn filter_map(&self, convert: impl Fn(&str, &Toml) -> Option<Toml>) -> Self {
+        let mut keys = KeyTable::new();
+        for name in self.keys.keys() {
+            if let Some(written) = self.keys.get(name.get_ref())
+                && let Some(value) = convert(name.get_ref(), written.get_ref())
+            {
+                keys.push(name.clone(), Spanned::new(written.span(), value));
+            }
+        }
+        Self {
+            keys,
+            ..self.clone()
+        }
+    }
+
     /// An empty set of defaults.
     const NONE: Self = Self {
         keys: KeyTable::new(),
@@ -68,16 +84,7 @@ impl OriginDefaults {
     /// Returns a copy of the defaults that lacks `key`.
     #[must_use]
     pub fn without(&self, key: &str) -> Self {
-        let mut keys = KeyTable::new();
-        for name in self.keys.keys().filter(|name| name.get_ref() != key) {
-            if let Some(value) = self.keys.get(name.get_ref()) {
-                keys.push(name.clone(), value.clone());
-            }
-        }
-        Self {
-            keys,
-            ..self.clone()
-        }
+        self.filter_map(|name, value| (name != key).then(|| value.clone()))
     }
 
     /// Marks the defaults as defined in the agent configuration at `file`, whose quotas give `timeouts`.
@@ -557,6 +564,7 @@ impl Layers<'_> {
         let found = match to_key_value(written.get_ref()) {
             // nginx does not trust the agent's default.
             _ if is_nginx_ca && level == KeyLevel::Agent => return None,
+            value if self.source.is_inline => value,
             KeyValue::Text(path) if key == HEADERS_FILE || FILE_KEYS.contains(&key) => {
                 let agents = self.agent_file.filter(|_| level == KeyLevel::Agent);
                 let by = agents.unwrap_or(self.source.path());

@@ -24,6 +24,7 @@ mod agent;
 mod brake;
 mod compressed;
 mod cost;
+mod declarations;
 mod duration;
 mod events;
 pub mod followed;
@@ -72,11 +73,11 @@ pub use named_files::{read_headers_file, to_sensitive_headers};
 #[cfg(feature = "nats")]
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
 pub use origins::{
-    FileIndex, FileOrigin, FileOrigins, OriginDefaults, OriginSet, Scope, StoredOrigins, delayed,
-    expand, generated, is_origins_file, merge, parse,
+    FileIndex, FileOrigin, FileOrigins, OriginDefaults, OriginSet, Scope, StoredOrigins, declared,
+    delayed, expand, generated, is_origins_file, merge, parse,
 };
 pub use probe::{USER_AGENT, user_agent};
-pub use quota::{QuotaUsage, Quotas};
+pub use quota::{QuotaUsage, Quotas, TenantUsage};
 pub use redacted::Redacted;
 pub use remote::*;
 pub use reports::{REPORTS_SOCKET, ReportsConfig};

@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const FILE_BYTES: u64 = 64 * 1_024 * 1_024;
 
 /// Maximum number of origins that one agent loads from all sources together. The origins file that
-/// exceeds the limit is rejected.
+/// exceeds the limit is rejected. An agent accepts as many declared checks in addition.
 pub const ORIGINS: usize = 500_000;
 
 /// Maximum number of checks of one origin. An origins file that gives an origin more checks is

@@ -159,10 +159,11 @@ pub(super) fn parse_quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, C
 #[derive(Clone, Debug, Default)]
 pub struct QuotaUsage(BTreeMap<Arc<str>, TenantUsage>);
 
+/// The number of checks and the probe rate of a tenant, or of one of its pools.
 #[derive(Clone, Copy, Debug, Default)]
-struct TenantUsage {
-    checks: u64,
-    probes_per_s: f64,
+pub struct TenantUsage {
+    pub checks: u64,
+    pub probes_per_s: f64,
 }
 
 impl Quotas {
@@ -192,15 +193,41 @@ impl Quotas {
     /// Returns each tenant's quota for the extra probes that failure reports trigger. Includes only
     /// the tenants in `usage` that have a limit on their probe rate or interval.
     pub fn for_triggered_probes(&self, usage: &QuotaUsage) -> BTreeMap<Tenant, TriggerQuota> {
-        let quotas = usage.0.iter().map(|(tenant, used)| {
-            let (quota, mut trigger) = (self.quota_for(tenant), TriggerQuota::default());
-            let spare = |most| (most as f64 - used.probes_per_s).max(0.0);
-            trigger.spare_per_s = quota.probes_per_s.map(spare);
-            trigger.interval_min = quota.interval;
-            (Tenant::from_name(tenant), trigger)
+        let quotas = usage.0.iter().filter_map(|(tenant, used)| {
+            Some((
+                Tenant::from_name(tenant),
+                self.trigger_quota(tenant, *used)?,
+            ))
         });
-        let limited = quotas.filter(|(_, quota)| *quota != TriggerQuota::default());
-        limited.collect()
+        quotas.collect()
+    }
+
+    /// Returns that quota for one `tenant`, which has `used` a part of its limits.
+    pub fn trigger_quota(&self, tenant: &str, used: TenantUsage) -> Option<TriggerQuota> {
+        let quota = self.quota_for(tenant);
+        let spare = |most| (most as f64 - used.probes_per_s).max(0.0);
+        let trigger = TriggerQuota {
+            spare_per_s: quota.probes_per_s.map(spare),
+            interval_min: quota.interval,
+        };
+        Some(trigger).filter(|trigger| *trigger != TriggerQuota::default())
+    }
+
+    /// Returns the usage of `specs`, and the first limit that they exceed if `tenant` has already `used` a part.
+    pub fn measure<'a>(
+        &self,
+        tenant: &Arc<str>,
+        used: TenantUsage,
+        specs: impl Iterator<Item = &'a CheckSpec>,
+    ) -> (TenantUsage, Option<String>) {
+        let mut usage = QuotaUsage([(Arc::clone(tenant), used)].into());
+        let over = specs.map(|spec| self.count_check(&mut usage, tenant, spec));
+        let over = over.fold(None, Option::or);
+        let added = TenantUsage {
+            checks: usage.0[tenant].checks - used.checks,
+            probes_per_s: usage.0[tenant].probes_per_s - used.probes_per_s,
+        };
+        (added, over)
     }
 
     /// Subtracts the origin `entry` from its tenant's `usage`.

@@ -112,6 +112,8 @@ pub struct Source {
     path: PathBuf,
     text: String,
     is_unterminated: bool,
+    /// Whether a key that otherwise names a file has the file's content as its value.
+    pub(super) is_inline: bool,
     /// The byte offset of each newline, which lets a binary search find a line number.
     line_ends: OnceCell<Vec<u32>>,
     named: RefCell<ReferencedFiles>,
@@ -187,6 +189,7 @@ impl Source {
         }
         Self {
             is_unterminated,
+            is_inline: false,
             path: path.to_owned(),
             text,
             line_ends: OnceCell::new(),

@@ -200,8 +200,8 @@ const _: () = assert!(VOTERS <= VOTERS_CONTACTED);
 pub(crate) const SET_BUCKETS: usize = 64;
 const _: () = assert!(SET_BUCKETS.is_power_of_two() && SET_BUCKETS <= u64::BITS as usize);
 
-/// Maximum number of newly announced addresses per second that an agent probes at once. Further
-/// addresses are probed within the first-probe window.
+/// Maximum number of newly announced addresses per second that an agent probes at once. Declared pools
+/// that rarely change have the same number again. Further addresses are probed within the first-probe window.
 pub(crate) const NEW_ADDRESSES_PER_S: u32 = 64;
 
 /// Maximum number of its own previous check sets that an agent remembers. At the limit, the oldest

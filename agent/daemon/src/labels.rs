@@ -8,6 +8,7 @@ use watchfire_config::AgentConfig;
 use watchfire_host::per_address::split_entry_name;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::declarations::Declarations;
 use crate::file_list::{ExaminedFiles, FileList};
 
 /// A transition with its labels, as the agent exports it.
@@ -40,6 +41,7 @@ pub(crate) struct Labels {
 #[derive(Debug, Default)]
 struct Tenants {
     files: FileList,
+    declarations: Declarations,
     /// The tenants, sorted by the hash of the origin's name. The first lookup after a reload builds
     /// the index, so an agent without event destinations or exported origins never does.
     index: Option<Vec<(u64, Arc<str>)>>,
@@ -66,10 +68,18 @@ impl Labels {
         tenants.index = None;
     }
 
-    /// Returns the tenant of `origin`, or `None` if no active file defines the origin, or if it is a
+    pub(crate) fn set_declarations(&self, declarations: &Declarations) {
+        self.lock().declarations = declarations.clone();
+    }
+
+    /// Returns the tenant of `origin`, or `None` if nothing defines the origin, or if it is a
     /// group whose origins have different tenants.
     pub(crate) fn tenant(&self, origin: &str) -> Option<String> {
-        let Tenants { files, index } = &mut *self.lock();
+        let Tenants {
+            files,
+            declarations,
+            index,
+        } = &mut *self.lock();
         let index = index.get_or_insert_with(|| {
             // This is the precedence of a name: an origin, then a proxy's server, then a group.
             let mut files = Vec::from_iter(files.all());
@@ -87,7 +97,9 @@ impl Labels {
             let first = index.get(index.partition_point(|it| it.0 < hash));
             first.filter(|it| it.0 == hash).map(|it| &*it.1)
         };
-        let tenant = find(origin).or_else(|| find(split_entry_name(origin)?.0))?;
+        let Some(tenant) = find(origin).or_else(|| find(split_entry_name(origin)?.0)) else {
+            return Some(declarations.find_tenant(origin)?.to_string());
+        };
         Some(
             tenant
                 .strip_prefix(&self.state_prefix)

@@ -12,6 +12,7 @@ mod admin;
 pub mod bridges;
 pub mod clock;
 pub mod credentials;
+mod declarations;
 pub mod diagnosis;
 pub mod dns;
 pub mod explanation;

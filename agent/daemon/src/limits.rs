@@ -537,3 +537,37 @@ pub(crate) const UNMEASURED_LINES_PER_S: u32 = 1;
 /// Maximum number of waiting requests from the integrations to test a connection. A further origin stays
 /// Down after the proxy's reload.
 pub(crate) const CONNECTION_TESTS: usize = 256;
+
+/// Maximum number of worker processes that declare pools. At the limit, the link of a further one is closed.
+pub(crate) const DECLARER_LINKS: usize = 4_096;
+
+/// Maximum size of all distinct declarations, in bytes. At the limit, further pools are refused, and at twice
+/// that size, their worker's link is closed.
+pub(crate) const DECLARATION_BYTES: usize = 256 << 20;
+
+/// Time for which the probes of a pool continue after its last worker has closed it or has stopped.
+pub(crate) const DECLARATION_LINGER: Duration = Duration::from_secs(3);
+
+/// Interval at which the agent validates a declared pool again that exceeds a quota, or that this host cannot probe.
+pub(crate) const DECLARATION_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time after which the agent requests pools from another worker, if the first one has not sent them.
+pub(crate) const BUCKET_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Length of the windows in which the agent counts the changes of declared pools. The current window and the
+/// previous one count together.
+pub(crate) const CHANGE_WINDOW: Duration = Duration::from_secs(5);
+
+/// Maximum number of changes of one declared pool in those windows that have priority. Further ones wait for the
+/// changes of other pools.
+pub(crate) const PROMPT_POOL_CHANGES: u32 = 3;
+
+/// Maximum number of changes of one tenant's declared pools in those windows that have priority.
+pub(crate) const PROMPT_TENANT_CHANGES: u32 = 200;
+
+/// Maximum number of refused pools that the status lists. It counts the others.
+pub(crate) const REFUSED_POOLS_LISTED: usize = 1_000;
+
+/// Maximum number of log lines per second about refused pools. The burst is ten times that, and further
+/// refusals appear only in the status.
+pub(crate) const REFUSAL_LINES_PER_S: u32 = 1;

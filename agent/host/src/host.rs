@@ -2,6 +2,7 @@
 //! table itself, and leaves all other work to its caller.
 
 mod causes;
+mod configure;
 mod convert;
 #[cfg(test)]
 mod tests;
@@ -25,7 +26,7 @@ use watchfire_probe_core::check::{CheckDraft, DEFAULT_TIMEOUT, HealthRule};
 use watchfire_probe_core::demand::ThrottledDestinations;
 use watchfire_probe_core::engine::{Inherited, Report, ReportKind, Signal};
 use watchfire_probe_core::limits::OVERDUE_MARGIN_MIN;
-use watchfire_probe_core::policy::{Denial, Policy};
+use watchfire_probe_core::policy::Policy;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
 use watchfire_table::limits::CONNECTION_TEST_TIMEOUT;
 use watchfire_table::{Storage, Writer};
@@ -37,10 +38,8 @@ use watchfire_wire::{
 use self::convert::{inherited_from_carried, to_core_report};
 use crate::dns::demand::{NameDemand, NameDemands};
 use crate::limits::{AVOIDANCE_CHECKS, CHECKS_PER_REPORT, LOCAL_CHECKS};
-use crate::origins::addresses::{AnnouncedCheck, opinion_report};
-use crate::origins::catalogue;
+use crate::origins::addresses::opinion_report;
 use crate::origins::catalogue::Catalogue;
-use crate::origins::change::{OriginChange, Refusal};
 use crate::output::{AvoidanceCause, AvoidanceRecord, LocalChange, Output, ProbeCommand};
 use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
@@ -106,8 +105,12 @@ impl<H: Storage> Host<H> {
     /// Passes `input` to the core ([`Node::handle`]), handles expired deadlines and queues the
     /// resulting outputs.
     pub fn handle(&mut self, now: Time, input: Input<'_>) {
+        let is_tick = matches!(input, Input::Tick);
         self.feed_core(now, input);
         self.run_timers(now);
+        if is_tick && self.catalogue().declared.remembered.next_expiry() <= now {
+            self.expire_remembered(now);
+        }
     }
 
     /// Queues the outputs that earlier calls, such as [`report_failure`](Self::report_failure), have
@@ -147,147 +150,9 @@ impl<H: Storage> Host<H> {
         Ok(query)
     }
 
-    /// Applies a change of the configured origins, first to the table and then to the POP core.
-    ///
-    /// A check that the address policy denies is never passed to the core. A check that this server
-    /// is merely unable to probe is passed on, so that the table can show other members' verdicts
-    /// for it.
-    ///
-    /// Returns the checks that were removed, including the per-address checks of origins with
-    /// `addresses = "each"`.
-    pub fn configure_origins(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
-        let expanded = self.publisher.catalogue.expand_templates(change);
-        let change = expanded.as_ref().unwrap_or(change);
-        let updates = self.publisher.catalogue.expansion_mut().take_updates();
-        for (&check, &state) in &updates {
-            if state != AnnouncedCheck::No {
-                self.node.set_announced(now, check, true);
-            }
-            if self.publisher.view.findings(check).is_unroutable {
-                self.set_unroutable(now, check, false);
-            }
-        }
-        self.unlist_own_addresses(now, change);
-        self.apply_expanded_change(now, change);
-        self.list_own_addresses(now, change);
-        for (check, state) in updates {
-            match state {
-                AnnouncedCheck::No => self.node.set_announced(now, check, false),
-                AnnouncedCheck::Routable => {}
-                AnnouncedCheck::Unroutable => self.set_unroutable(now, check, true),
-            }
-        }
-        change.checks_removed.clone()
-    }
-
     /// See [`Node::record_load_time`].
     pub fn record_load_time(&mut self, now: Time, took: Duration) {
         self.node.record_load_time(now, took);
-    }
-
-    /// Applies `change`, in which checks with `addresses = "each"` have already been expanded into
-    /// one check per address. The POP core never receives the unexpanded checks.
-    fn apply_expanded_change(&mut self, now: Time, change: &OriginChange) {
-        let wall_ms = self.wall_ms(now);
-        let catalogue = self.catalogue();
-        let accepts_verdicts = |id: &CheckId| {
-            catalogue
-                .refusal(*id)
-                .is_none_or(Refusal::accepts_peer_verdicts)
-        };
-        let is_in_core = |id: &CheckId| catalogue.is_probeable(*id) && accepts_verdicts(id);
-        let refused = change.refused.iter().map(|(id, _)| id);
-        let leaving = change.checks_removed.iter().chain(refused);
-        // A check that is no longer refused is removed and added again, to reset its state.
-        let leaving = leaving.chain(&change.accepted);
-        let remove: Vec<_> = leaving.filter(|id| is_in_core(id)).copied().collect();
-        // An adopted verdict may predate the first address of its host name.
-        let view = &self.publisher.view;
-        let moved = change.retargeted.iter().map(|(id, _)| *id);
-        let moved = moved.filter(|id| {
-            view.local_check(*id)
-                .is_some_and(|local| !local.is_adopted())
-        });
-        for check in Vec::from_iter(remove.iter().copied().chain(moved)) {
-            self.cancel_local_check(now, check);
-        }
-        self.publisher.apply_origin_change(change, wall_ms);
-        self.publisher.view.forget_verification(&remove);
-        self.update_name_tracking(now, change);
-        let added = change.checks_added.iter().map(|(id, _)| id);
-        let add: Vec<_> = added
-            .chain(&change.accepted)
-            .chain(change.refused.iter().map(|(id, _)| id))
-            .chain(change.retargeted.iter().filter_map(|(id, spec)| {
-                // The core needs to know whether there is an address, but not which.
-                let meta = self.node.check_meta(*id)?;
-                (meta.unresolved == spec.has_address()).then_some(id)
-            }))
-            .filter(|id| self.catalogue().is_probeable(**id))
-            .filter_map(|id| {
-                let spec = &self.catalogue().unpack_spec(*id)?;
-                let refusal = self.catalogue().refusal(*id);
-                let able = refusal.is_none();
-                let carried = self.publisher.oldest_carried_verdict(*id);
-                let reference = change.references.contains(id);
-                let meta = CheckMeta {
-                    interval: self.probe_interval(*id, spec),
-                    ..catalogue::build_check_meta(spec, carried, reference, able)
-                };
-                refusal
-                    .is_none_or(Refusal::accepts_peer_verdicts)
-                    .then_some((*id, meta))
-            })
-            .collect();
-        for (check, meta) in &add {
-            if meta.able && meta.carried.is_some() {
-                self.adopt_local_verdict(now, *check);
-            }
-        }
-        let (add, remove, more) = (&add, &remove, change.more);
-        self.handle(now, Input::Checks { add, remove, more });
-        for (check, _) in &change.refused {
-            // The core has registered the check again, and publishes only if it has a slot.
-            if self.node.published_verdict(*check).is_none() {
-                let output = self.publish_verdict(*check, None, wall_ms);
-                // A template can only retain a verdict that was already reported, so it emits no
-                // output.
-                if !self.catalogue().awaits_expansion(*check) {
-                    self.out.push_back(output);
-                }
-            }
-        }
-        let retargeted = change.retargeted.iter().map(|(check, _)| *check);
-        let alternates = change.alternates.iter().map(|(check, _)| *check);
-        let refused = change.refused.iter().map(|(check, _)| *check);
-        for check in retargeted
-            .chain(alternates)
-            .chain(refused)
-            .collect::<BTreeSet<_>>()
-        {
-            self.retarget_probes(now, check);
-        }
-        self.emit_publisher_outputs();
-    }
-
-    /// Starts or stops tracking the host names of the checks that `change` adds or removes, and
-    /// updates the failover addresses of each check.
-    fn update_name_tracking(&mut self, now: Time, change: &OriginChange) {
-        // Every member resolves the name of a template, regardless of demand.
-        for (check, spec) in change.added_probeable_checks() {
-            if spec.name.is_some() {
-                self.demands.track_check(now, *check);
-            }
-        }
-        for (check, alternates) in &change.alternates {
-            self.probes
-                .failovers
-                .set_alternates(*check, Arc::clone(alternates));
-        }
-        for check in &change.checks_removed {
-            self.demands.untrack_check(*check);
-            self.probes.failovers.set_alternates(*check, Arc::default());
-        }
     }
 
     /// Passes the new addresses of `check` to the probe threads, and resumes the one-off probes
@@ -434,7 +299,8 @@ impl<H: Storage> Host<H> {
             .probes
             .failovers
             .next_timeout()
-            .min(self.publisher.view.next_timeout());
+            .min(self.publisher.view.next_timeout())
+            .min(self.catalogue().declared.remembered.next_expiry());
         self.node.next_timeout().min(own)
     }
 
@@ -1665,32 +1531,6 @@ impl<H: Storage> Host<H> {
     /// Sets the address policy from which the refusals of later changes come.
     pub fn set_policy(&mut self, policy: Policy) {
         self.own_addresses.policy = policy;
-    }
-
-    /// Removes the checks that `change` affects from the [`OwnAddresses`].
-    fn unlist_own_addresses(&mut self, now: Time, change: &OriginChange) {
-        let refused = change.refused.iter().map(|(check, _)| check);
-        for check in refused
-            .chain(&change.checks_removed)
-            .chain(&change.accepted)
-        {
-            if self.own_addresses.listed.remove(check) {
-                self.node.set_listed(now, *check, false);
-            }
-        }
-    }
-
-    /// Adds the checks that the applied `change` refuses to the [`OwnAddresses`], if they belong there.
-    fn list_own_addresses(&mut self, now: Time, change: &OriginChange) {
-        for &(check, _) in &change.refused {
-            let record = self.catalogue().check_record(check);
-            let permission =
-                record.map(|record| self.own_addresses.policy.verify(record.spec().target()));
-            if let Some(Err(Denial::Member(_))) = permission {
-                self.own_addresses.listed.insert(check);
-                self.node.set_listed(now, check, true);
-            }
-        }
     }
 
     /// Marks `template` as one whose addresses the local proxy may announce, so that they can differ

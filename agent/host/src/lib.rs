@@ -70,6 +70,8 @@ pub use host::Host;
 pub use origins::catalogue::Catalogue;
 pub use origins::change::{OriginChange, Origins, Refusal};
 pub use origins::combine::{Combine, CombinedChecks, CombinedVerdict, OriginChecks};
+pub use origins::declared::{DeclaredPool, DeclaredServer};
+pub use origins::destination_load::shortest_interval;
 pub use origins::{group, per_address};
 pub use output::{
     AvoidanceCause, AvoidanceRecord, LocalChange, OriginTransition, Output, ProbeCommand,

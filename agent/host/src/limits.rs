@@ -131,3 +131,10 @@ pub const AVOIDANCE_RETRIES_PER_S: u32 = 50;
 /// Maximum number of recent avoidances that an agent keeps for `watchfire why`. At the limit, the
 /// oldest one is dropped.
 pub const AVOIDANCE_HISTORY: usize = 256;
+
+/// Time for which the table keeps the verdict of a declared server after its pool was closed, or after its
+/// proxy or the agent has stopped.
+pub const DECLARED_VERDICT_MEMORY: Duration = Duration::from_secs(60);
+
+/// Maximum number of those verdicts. At the limit, the oldest one leaves the table.
+pub const REMEMBERED_VERDICTS: usize = 500_000;

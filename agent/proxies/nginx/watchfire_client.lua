@@ -25,6 +25,9 @@ void watchfire_client_close(watchfire_client *);
 watchfire_server_pool *watchfire_pool_new(const watchfire_client *, const char *, const char *const *,
                                           const char *const *, watchfire_error *);
 int watchfire_pool_set_servers(const watchfire_server_pool *, const char *const *, watchfire_error *);
+int watchfire_pool_update(const watchfire_server_pool *, const char *const *, const char *const *,
+                          watchfire_error *);
+int watchfire_pool_problem(const watchfire_server_pool *, watchfire_error *);
 void watchfire_pool_free(watchfire_server_pool *);
 int watchfire_pool_pick(const watchfire_server_pool *, watchfire_tried *, watchfire_picked *);
 int watchfire_pool_pick_in_order(const watchfire_server_pool *, watchfire_tried *, const uint32_t *,
@@ -57,10 +60,25 @@ local function to_c_list(strings)
     local position = ffi.cast("char *", list) + first
     ffi.copy(position, text)
     for index, item in ipairs(strings) do
+        if item:find("\0", 1, true) then
+            error("watchfire: a server or an option contains a NUL byte", 0)
+        end
         list[index - 1] = position
         position = position + #item + 1
     end
     return list
+end
+
+-- Appends a setting for each value in the table `keys`, and in the tables that it contains.
+local function append_keys(settings, prefix, keys)
+    for key, value in pairs(keys) do
+        local name = prefix .. "." .. key
+        if type(value) == "table" then
+            append_keys(settings, name, value)
+        else
+            settings[#settings + 1] = name .. "=" .. tostring(value)
+        end
+    end
 end
 
 -- Converts the table `options` to the library's settings, without the key `own_key`. The library rejects
@@ -68,12 +86,23 @@ end
 local function to_settings(options, own_key)
     local settings = {}
     for key, value in pairs(options or {}) do
-        if key ~= own_key then
+        if key == "check" and type(value) == "table" and next(value) then
+            append_keys(settings, key, value)
+        elseif key ~= own_key then
             local text = type(value) == "table" and table.concat(value, ",") or tostring(value)
             settings[#settings + 1] = key .. "=" .. text
         end
     end
     return to_c_list(settings)
+end
+
+-- Returns the validated option `tries`.
+local function read_tries(options)
+    local tries = options and options.tries
+    if tries ~= nil and (type(tries) ~= "number" or tries < 1) then
+        error("watchfire: invalid option tries: expected a number from 1", 3)
+    end
+    return tries
 end
 
 -- Returns the host and the port of each server, as ngx.balancer needs them.
@@ -129,6 +158,26 @@ function Pool:set_servers(servers)
     self.peers = list_peers(servers)
 end
 
+-- Replaces the pool's servers and all its options in this worker. After an error, the old ones stay.
+function Pool:update(servers, options)
+    local tries = read_tries(options)
+    if lib.watchfire_pool_update(self.handle, to_c_list(servers), to_settings(options, "tries"), message) ~= 0 then
+        raise()
+    end
+    self.peers, self.tries = list_peers(servers), tries
+end
+
+-- Removes the pool's servers and its check in this worker, so that their probes stop. Running requests get no
+-- further try.
+function Pool:close()
+    self:update({})
+end
+
+-- Returns the reason why the agent has refused the pool's check or does not probe a server, or nil.
+function Pool:problem()
+    return lib.watchfire_pool_problem(self.handle, message) == 1 and ffi.string(message.message) or nil
+end
+
 -- Selects the server of the next try. Call it in balancer_by_lua. The optional `order` lists indexes of the
 -- pool's servers, from 1, in the order of a consistent hash or of another preference.
 function Pool:balance(order)
@@ -173,14 +222,11 @@ end
 local Client = {}
 Client.__index = Client
 
--- Creates a pool, which exists until it is garbage-collected. Each of `servers` has the form
--- "192.0.2.10:80 weight=2 backup". The option `tries` limits the tries of a request, and the others are
--- those of the library.
+-- Creates a pool, which exists until it is closed or garbage-collected. Each of `servers` has the form
+-- "192.0.2.10:80 weight=2 backup". The option `check` is a table with the keys of an origins file, `tries`
+-- limits the tries of a request, and the others are those of the library.
 function Client:pool(name, servers, options)
-    local tries = options and options.tries
-    if tries ~= nil and (type(tries) ~= "number" or tries < 1) then
-        error("watchfire: invalid option tries: expected a number from 1", 2)
-    end
+    local tries = read_tries(options)
     local handle = lib.watchfire_pool_new(self.handle, name, to_c_list(servers), to_settings(options, "tries"), message)
     if handle == nil then
         raise()
@@ -202,6 +248,7 @@ function Client:start()
             logged = problem
         end
     end
+    lib.watchfire_client_tick(self.handle)
     assert(ngx.timer.every(1, tick))
 end
 

@@ -4,7 +4,7 @@
 //!
 //! Each server has the form `192.0.2.10:80 weight=2`. The environment variable `TIMEOUT_MS` limits each
 //! phase of a try, and `RETRY_STATUS` is a status after which an idempotent request is repeated.
-//! `POOL_OPTIONS` lists the pool's options, such as `at_least=2 avoid=false`.
+//! `POOL_OPTIONS` replaces the pool's options, which declare its check by default.
 
 use std::env;
 use std::error::Error;
@@ -20,6 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use watchfire_table::{Client, ClientOptions, Pool, PoolOptions, PoolServer, Tried, Try};
 
+const POOL_OPTIONS: &str = "check.path=/health check.interval=2s";
 const REQUEST_BODY_BYTES: usize = 1 << 20;
 
 type Body = Either<Incoming, Full<Bytes>>;
@@ -99,7 +100,7 @@ async fn main() -> Result<(), Failure> {
         options.apply(setting)?;
     }
     let mut pool_options = PoolOptions::default();
-    let settings = env::var("POOL_OPTIONS").unwrap_or_default();
+    let settings = env::var("POOL_OPTIONS").unwrap_or_else(|_| POOL_OPTIONS.to_owned());
     for setting in settings.split_whitespace() {
         pool_options.apply(setting)?;
     }

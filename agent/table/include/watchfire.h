@@ -4,8 +4,9 @@
  * maps each origin name to a health verdict. A proxy needs five calls, which
  * come first in this file. The rest is the low level.
  *
+ *   const char *options[] = {"check.kind=https", "check.path=/health", NULL};
  *   watchfire_client *client = watchfire_client_open("edge", NULL, &error);
- *   watchfire_server_pool *pool = watchfire_pool_new(client, "shop", servers, NULL, &error);
+ *   watchfire_server_pool *pool = watchfire_pool_new(client, "shop", servers, options, &error);
  *
  *   watchfire_tried tried = {0};                      for each request
  *   watchfire_pool_pick(pool, &tried, &server);       for each try
@@ -89,9 +90,16 @@ watchfire_client *watchfire_client_open(const char *name, const char *const *opt
 
 /* Creates a pool, or returns NULL. Each server has the form
  * "192.0.2.10:80 weight=2 backup name=web1 host=shop.example", of which only the
- * address is required. It matches the origin NAME/ADDRESS. With a host name, the client
- * announces the address to the agent. The options are:
+ * address is required. Its verdict is that of the origin NAME/ADDRESS. The options are:
  *
+ *   check.KEY=VALUE       a key of the check that the agent runs for each server. The
+ *                         keys are those of an origins file, and a dot selects an
+ *                         element: check.headers.Accept=text/html, check.alpn.1=h2.
+ *                         Certificates and keys are PEM text. Without a check, the
+ *                         operator defines the origins, and host is announced.
+ *   tenant=NAME           the customer whose quotas apply to the check
+ *   require_up=BOOLEAN    only servers that are Up are ever used; default false.
+ *                         Enable it if the check selects a role.
  *   at_least=NUMBER       fewer usable servers start panic mode; default 1
  *   share_percent=NUMBER  so does a smaller share of them; default 0
  *   when_stale=POLICY     last_resort (default), static or open
@@ -117,8 +125,9 @@ int watchfire_pool_pick(const watchfire_server_pool *pool, watchfire_tried *trie
 void watchfire_pool_record(const watchfire_server_pool *pool, watchfire_tried *tried,
                            int outcome);
 
-/* Opens the table if necessary, notices that it is stale, and sends a heartbeat.
- * Call it once a second. It never waits for the agent or for a lock. */
+/* Opens the table if necessary, notices that it is stale, and sends a heartbeat
+ * and the changed pools. Call it once a second. It never waits for the agent or
+ * for a lock. */
 void watchfire_client_tick(const watchfire_client *client);
 
 /* Starts a thread that ticks the client until it and its pools are freed. Call it
@@ -133,6 +142,16 @@ int watchfire_client_problem(const watchfire_client *client, watchfire_error *pr
  * Returns 0, or returns -EINVAL and leaves the pool unchanged. */
 int watchfire_pool_set_servers(const watchfire_server_pool *pool, const char *const *servers,
                                watchfire_error *error);
+
+/* Replaces a pool's servers and all its options, in the same way. If the check
+ * changes, each server keeps its verdict until the new check has one. */
+int watchfire_pool_update(const watchfire_server_pool *pool, const char *const *servers,
+                          const char *const *options, watchfire_error *error);
+
+/* Only the agent validates a check. Returns 1 and fills *problem if it has refused the
+ * pool's check, or does not probe one of its servers. Otherwise, returns 0. The reason
+ * arrives within two ticks of a change, and the pool keeps its last valid check. */
+int watchfire_pool_problem(const watchfire_server_pool *pool, watchfire_error *problem);
 
 /* The same as watchfire_pool_pick, for a proxy with its own balancing. order has
  * count indexes of servers, in the order of a consistent hash or of another
@@ -149,7 +168,7 @@ struct watchfire_answer;
 int watchfire_pool_status(const watchfire_server_pool *pool, size_t index,
                           struct watchfire_answer *answer);
 
-/* Each frees its handle, which may be NULL. */
+/* Each frees its handle, which may be NULL. The probes of a freed pool stop. */
 void watchfire_pool_free(watchfire_server_pool *pool);
 void watchfire_client_close(watchfire_client *client);
 

@@ -107,9 +107,10 @@ pub use self::{
     routing::strain::{Removals, ReturnReason, ReturningDowns, TryState},
     routing::{answer, avoidance, host_index::HostIndex, last_resort, missing_path, ranking},
     storage::backend::{HeapReader, HeapStorage, Storage},
+    storage::extension::ExtensionState,
     storage::verify::{Stat, Verification},
     storage::writer::{Writer, WriterOptions},
-    storage::{address::ProbedAddress, entry_name::EntryName, extension::ExtensionState},
+    storage::{address::ProbedAddress, entry_name::EntryName, entry_name::TAG_BYTES},
     storage::{file, file::FileStorage, layout, notice::Notice, view::View},
 };
 

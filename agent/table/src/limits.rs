@@ -128,5 +128,17 @@ pub(crate) const UNRECORDED_TRIES_NS: u64 = 10_000_000_000;
 /// Time for which a client's heartbeat repeats the error of its last failure report, in nanoseconds.
 pub(crate) const REPORT_ERROR_MEMORY_NS: u64 = 60_000_000_000;
 
-/// Time without a tick after which another worker of a client takes over its announcements, in nanoseconds.
-pub(crate) const LINK_LEASE_NS: u64 = 3_000_000_000;
+/// Maximum number of servers in a pool that declares a check. The agent refuses a larger pool.
+pub const DECLARED_SERVERS: usize = 2_048;
+
+/// Maximum size of the keys and values of a declared check, in bytes. The agent refuses a larger check.
+pub const DECLARED_CHECK_BYTES: usize = 512 << 10;
+
+/// Size from which equal values of declared checks are stored and sent once, in bytes.
+pub(crate) const SHARED_VALUE_BYTES: usize = 256;
+
+/// Size at which a client ends the declarations of one tick, in bytes. The others wait for the next tick.
+pub(crate) const DECLARATION_BYTES_PER_TICK: usize = 16 << 20;
+
+/// Time after which a client connects again to an agent that does not accept its declarations, in nanoseconds.
+pub(crate) const DECLARATION_RETRY_NS: u64 = 3_000_000_000;

@@ -303,3 +303,29 @@ fn a_target_that_no_proxy_can_find_is_not_covered() {
         ]
     );
 }
+
+#[test]
+fn a_proxy_user_needs_no_list() {
+    let home = tempfile::tempdir().unwrap();
+    let (_, text) = run(
+        home.path(),
+        "init --dir etc --proxy-user edge --proxy-unit edge",
+    );
+    for expected in [
+        "watchfire-readers edge\n",
+        "declare the checks",
+        "systemctl restart edge",
+    ] {
+        assert!(text.contains(expected), "{expected}: {text}");
+    }
+    assert!(!text.contains("Define origins"), "{text}");
+    let agent = AgentConfig::load(&home.path().join("etc/agent.toml")).unwrap();
+    assert_eq!(agent.declarers, ["edge"]);
+    assert!(agent.reports.unwrap().announcer.is_none() && agent.admin_group.is_none());
+
+    let report = init(home.path(), "--proxy-user other");
+    assert!(
+        report["warnings"].to_string().contains("[declarations]"),
+        "{report}"
+    );
+}

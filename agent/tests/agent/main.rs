@@ -27,6 +27,7 @@ mod compat;
 mod config_check;
 mod convert;
 mod convert_input;
+mod declared;
 mod delivered;
 mod demo;
 mod denied;

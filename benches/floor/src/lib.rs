@@ -34,6 +34,7 @@
 // The ring shares addresses and buffers with the kernel. Each unsafe block states its invariant.
 #![allow(unsafe_code)]
 
+pub mod fork;
 mod paced;
 
 use std::io;

@@ -45,7 +45,7 @@ impl Limits {
 }
 
 /// The load that one check puts on a destination address, as input for rate limiting.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Demand {
     /// The address that the check probes.
     pub addr: IpAddr,

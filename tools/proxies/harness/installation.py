@@ -221,13 +221,18 @@ class Installation:
 
 
 class ExampleInstallation(Installation):
-    """The agent beside a proxy that uses the library. Its origins file has the checks of the site's own proxy."""
+    """The agent beside a proxy that uses the library. Its checks are those of the site's own proxy."""
 
     def adopt(self, peers: list[Installation]) -> None:
         self.prepare_joining(peers)
-        self.server.run(f"watchfire init --join {JOIN_NAME} --interface gossip {'--avoid' * self.site.avoids}")
-        self.configure()
+        options = "--proxy-user www-data" if self.site.examples_declare else "--avoid" * self.site.avoids
+        self.server.run(f"watchfire init --join {JOIN_NAME} --interface gossip {options}")
+        if not self.site.examples_declare:
+            self.configure()
         self.start_agent()
+
+    def is_ready(self) -> bool:
+        return super().is_ready() and self.status()["origins"] > 0
 
     def list_hand_written(self) -> list[Pool]:
         return self.proxy.pools

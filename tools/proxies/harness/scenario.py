@@ -107,6 +107,8 @@ class Site:
     examples: list[str] = field(default_factory=list)
     # The example that runs in place of nginx on every side, with that side's build.
     replacement: str = ""
+    # Whether the examples declare their checks, which must have the default settings, instead of getting an origins file.
+    examples_declare: bool = False
 
 
 @dataclass

@@ -117,6 +117,7 @@ def create(args: argparse.Namespace) -> Scenario:
     site = Site(args.proxy, [], args.servers or (16 if args.proxy == "haproxy" else 4), workers=args.workers)
     tunings = TUNINGS if args.proxy == "haproxy" and not (args.harmless or args.pair or args.examples) else {}
     site.examples = [*EXAMPLES, *CONTROLS] if args.examples else []
+    site.examples_declare = args.interval == Check().interval_s
     if tunings:
         site.settings = '[[origins.follow.pool]]\nmatch = "watchfire*"\navoid = false\n'
     lines = REDISPATCH * (args.redispatch or args.retry_on) + [RETRY_ON] * args.retry_on

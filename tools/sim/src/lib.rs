@@ -65,6 +65,8 @@ pub mod options;
 pub mod oracle;
 pub mod plot;
 #[doc(hidden)]
+pub mod pools;
+#[doc(hidden)]
 pub mod pop;
 pub mod report;
 pub mod reports;

@@ -12,6 +12,7 @@ use serde::de::IgnoredAny;
 use toml::Spanned;
 use watchfire_host::per_address::{SUFFIX_BYTES, is_template};
 use watchfire_probe_core::keys::{self, KeyError};
+use watchfire_table::EntryName;
 
 use super::checks;
 use super::parsed::{Annotations, FileOrigin, FileOrigins};
@@ -375,6 +376,13 @@ fn check_name<'a>(source: &Source, name: &'a Spanned<String>) -> Result<&'a str,
             name.span(),
             "the origin's name contains a control character",
             "use only printable characters",
+        ));
+    }
+    if EntryName::strip_tag(text).is_some() {
+        return Err(source.error(
+            name.span(),
+            "a name that ends with an address, `#` and eight hexadecimal digits is reserved for declared checks",
+            "change the end of the name",
         ));
     }
     if text.len() > ORIGIN_NAME_BYTES {

@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod accounts;
 mod checks;
+pub mod declared;
 pub mod delayed;
 mod derived;
 mod expand;

@@ -14,13 +14,14 @@ use crate::AgentConfig;
 mod restart;
 
 /// Each section in page order, with the file and the name of the struct that parses it.
-const SECTIONS: [(&str, &str, &str); 18] = [
+const SECTIONS: [(&str, &str, &str); 19] = [
     ("node", "node.rs", "RawNode"),
     ("gossip", "gossip.rs", "RawGossip"),
     ("origins", "agent.rs", "RawOrigins"),
     ("origins.remote", "remote.rs", "RawRemote"),
     ("origins.follow", "followed.rs", "RawFollowed"),
     ("origins.proxy", "proxy_source.rs", "RawProxySource"),
+    ("declarations", "declarations.rs", "RawDeclarations"),
     ("probe", "probe.rs", "RawProbe"),
     ("resolver", "resolver.rs", "RawResolver"),
     ("tenants.NAME", "quota.rs", "RawQuota"),

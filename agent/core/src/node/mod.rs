@@ -1798,6 +1798,11 @@ impl Node {
         });
     }
 
+    /// Replaces the announced `checks` whose first probes have priority if they are added.
+    pub fn prioritize(&mut self, checks: impl IntoIterator<Item = CheckId>) {
+        self.ownership.prioritize(checks);
+    }
+
     /// Sets whether the configuration digest includes `template`, in place of its announced checks.
     pub fn set_announced_template(&mut self, now: Time, template: CheckId, is_included: bool) {
         self.ownership.set_listed(now, template, is_included);

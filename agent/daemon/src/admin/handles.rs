@@ -76,6 +76,7 @@ impl Handles {
         status.sync_processes = self.inspector.sync_monitor.statuses();
         status.integrations = self.inspector.sync_monitor.integrations();
         status.local.trials = self.inspector.sync_monitor.links.trials();
+        status.local.declared = self.inspector.sync_monitor.links.declarations.summarize();
         status.local.slow_write = crate::state::latency::find_slow_write();
         self.config.borrow().add_to_status(status);
         Some(snapshot)

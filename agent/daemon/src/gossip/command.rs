@@ -24,6 +24,8 @@ use crate::state::peers::KnownMember;
 pub(crate) enum Command {
     /// Applies a change of the configured origins.
     Origins(Box<OriginChange>),
+    /// Replaces pools that the local proxy has declared, and replies once the table has them.
+    Declared(Box<crate::declarations::Batch>, Sender<()>),
     /// Marks the templates whose addresses a proxy may announce.
     Announced(crate::dns::TemplateMarks),
     /// Requests the addresses of the address entries that are Down.
@@ -130,6 +132,13 @@ impl CommandSender {
                     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
                 }
             }
+        }
+    }
+
+    /// Sends `command` from a thread that may block. Does nothing if the gossip thread has exited.
+    pub(crate) fn send_blocking(&self, command: Command) {
+        if self.sender.send(command).is_ok() {
+            let _ = self.waker.wake();
         }
     }
 

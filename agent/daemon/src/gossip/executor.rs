@@ -23,6 +23,7 @@ use super::queries::OpenQueries;
 use super::span_tracker::{Evidence, SpanTracker, collect_evidence};
 use super::why::explain_verdict;
 use super::{local, log, overrides, reports, status, summary};
+use crate::declarations::Batch;
 use crate::dns::TemplateMarks;
 use crate::history::RecorderMessage;
 use crate::{clock, history};
@@ -187,11 +188,24 @@ impl Executor {
         log::log_truncated_origins(&driver.host.take_truncated_origins());
     }
 
+    fn apply_declarations(&mut self, driver: &mut GossipDriver, batch: &Batch) {
+        for &(tenant, quota) in &batch.trigger_quotas {
+            driver.host.set_declared_trigger_quota(tenant, quota);
+        }
+        let removed = driver.host.declare_pools(clock::now(), &batch.pools);
+        driver.observer.forget_checks(&removed);
+        self.spans.on_origins_changed();
+    }
+
     /// Executes `command` from the control thread, and sends its reply if it has one.
     pub(super) fn handle_command(&mut self, command: Command, driver: &mut GossipDriver) {
         let now = clock::now();
         match command {
             Command::Origins(change) => self.apply_origin_change(driver, &change),
+            Command::Declared(batch, reply) => {
+                self.apply_declarations(driver, &batch);
+                let _ = reply.send(());
+            }
             Command::ThrottledDestinations(throttled_destinations) => {
                 driver
                     .host

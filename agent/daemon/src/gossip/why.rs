@@ -177,7 +177,7 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
         .catalogue()
         .override_parent_of(name)
         .filter(|_| inherits);
-    let overridden = parent.map_or(name, |it| it);
+    let overridden = parent.unwrap_or(name);
     let operator = host.active_override(name);
     let frozen = host.active_freeze();
     let why = Why {

@@ -11,6 +11,9 @@ use super::peer::{Kind, Peer, parse_hosts};
 use super::{Links, ProxyKind, State};
 use crate::limits::ANNOUNCEMENT_RETENTION;
 
+/// The number of the peer that stands for all links that declare pools.
+const OWN_WORKERS: u64 = u64::MAX;
+
 /// The hosts that one process of a proxy has in a pool.
 pub(crate) struct PoolUse {
     pub(crate) hosts: BTreeSet<SocketAddr>,
@@ -69,6 +72,26 @@ impl State {
 }
 
 impl Links {
+    /// Replaces the `hosts` that all workers of the own proxies announce for `pool`. If the announcement ends
+    /// because its worker has disconnected, it `is_lost` and stays in use for a while.
+    pub(crate) fn set_own_announcement(&self, pool: &str, hosts: &str, is_lost: bool) {
+        let pool = &*pool.replace(char::is_control, "?");
+        let mut state = self.lock();
+        let peer = state.peers.entry(OWN_WORKERS);
+        let peer = peer.or_insert_with(|| Peer::new(ProxyKind::Own, "", None));
+        let before = peer
+            .record(Kind::Addresses, pool)
+            .unwrap_or_default()
+            .to_owned();
+        if before != hosts && peer.apply(&[(Kind::Addresses, pool, hosts)]) {
+            state.announcements.record_change(ProxyKind::Own, pool);
+            if is_lost {
+                state.announcements.retain(ProxyKind::Own, pool, &before);
+            }
+            self.address_events.notify_one();
+        }
+    }
+
     /// Returns the addresses that `proxy` uses for `host` in `pool`, or `None` without an announcement.
     pub(crate) fn announced_addresses(
         &self,

@@ -24,6 +24,7 @@ pub(crate) use self::peer::Load;
 use self::peer::{Kind, Peer};
 pub(crate) use self::server::LinkServer;
 use self::users::TrustedUsers;
+use crate::declarations::Declarations;
 
 #[derive(Default)]
 struct State {
@@ -53,6 +54,7 @@ impl State {
 #[derive(Clone)]
 pub(crate) struct Links {
     state: Arc<Mutex<State>>,
+    pub(crate) declarations: Declarations,
     load_sender: Sender<()>,
     /// Receives a message whenever an integration has reported a load.
     pub(crate) load_events: Receiver<()>,
@@ -67,6 +69,7 @@ impl Default for Links {
         let (load_sender, load_events) = bounded(1);
         Self {
             state: Arc::default(),
+            declarations: Declarations::default(),
             load_sender,
             load_events,
             address_events: Arc::default(),

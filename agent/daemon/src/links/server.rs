@@ -14,13 +14,14 @@ use socket2::{Socket, Type};
 use watchfire_config::AgentConfig;
 use watchfire_config::followed::Proxy;
 use watchfire_table::limits::LINK_MESSAGE_BYTES;
-use watchfire_table::link::{Channel, Message, append_record, parse_records, socket_path};
+use watchfire_table::link::{Channel, Message, append_record, parse_records, pools, socket_path};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::peer::{self, Kind, Peer};
 use super::users::TrustedUsers;
 use super::{Links, ProxyKind};
-use crate::limits::{LINKS, STATE_FLUSH_TIMEOUT};
+use crate::declarations::Rights;
+use crate::limits::{DECLARER_LINKS, LINKS, STATE_FLUSH_TIMEOUT};
 use crate::state::background;
 use crate::threads::join_within;
 use crate::unix_socket::{SocketFile, SocketSpec};
@@ -99,7 +100,7 @@ fn listen(spec: SocketSpec) -> io::Result<(Socket, SocketFile)> {
     let (listener, file) = spec
         .bind()
         .map_err(|error| io::Error::other(error.to_string()))?;
-    listener.listen(LINKS as i32)?;
+    listener.listen(DECLARER_LINKS as i32)?;
     Ok((listener, file))
 }
 
@@ -128,6 +129,7 @@ fn serve(mut listener: Socket, mut file: SocketFile, waker: &EventFd, mut contex
         drop(state);
         if std::mem::replace(&mut context.users, users) != context.users {
             connections.clear();
+            context.links.declarations.close_links();
         }
         if let Some(recreated) = file.recreate_if_deleted(listen) {
             (listener, file) = recreated;
@@ -148,6 +150,14 @@ fn serve(mut listener: Socket, mut file: SocketFile, waker: &EventFd, mut contex
             result.is_ok()
                 && (connection.is_trusted || connection.since.elapsed() < UNTRUSTED_LIFETIME)
         });
+        for connection in connections.extract_if(.., |connection| connection.rights.is_some()) {
+            if let Some(rights) = connection.rights {
+                context
+                    .links
+                    .declarations
+                    .accept(connection.channel, rights);
+            }
+        }
         close_excess(&mut connections, &context.links);
         std::thread::sleep(ROUND_PAUSE);
         let own = [listener.as_fd(), waker.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
@@ -165,19 +175,19 @@ fn close_excess(connections: &mut Vec<Connection>, links: &Links) {
     let mut classes = [Vec::new(), Vec::new(), Vec::new()];
     let state = links.lock();
     for connection in &*connections {
-        let peer = state.peers.get(&connection.id);
+        let peer = state.peers.get(&connection.peer.id);
         let importance = peer.and_then(Peer::importance);
         let class = match importance {
             _ if !connection.is_trusted => 0,
             None => 1,
             Some(_) => 2,
         };
-        classes[class].push((importance, connection.id));
+        classes[class].push((importance, connection.peer.id));
     }
     drop(state);
     for class in classes.iter().filter(|class| class.len() > LINKS) {
         let least = class.iter().min().map(|(_, id)| *id);
-        connections.retain(|connection| Some(connection.id) != least);
+        connections.retain(|connection| Some(connection.peer.id) != least);
     }
 }
 
@@ -186,12 +196,13 @@ fn invalid() -> io::Error {
 }
 
 struct Connection {
-    id: u64,
-    links: Links,
+    peer: PeerHandle,
     channel: Channel,
     since: Instant,
     /// The proxy, once the integration has sent `hello`.
     proxy: Option<ProxyKind>,
+    /// The sender's rights, if its `hello` has shown that the link declares pools. Another thread serves those.
+    rights: Option<Rights>,
     /// Whether a trusted user wrote the last message.
     is_trusted: bool,
     /// Whether a trusted user has opened the connection.
@@ -202,7 +213,13 @@ struct Connection {
     sent: [Option<Arc<str>>; 2],
 }
 
-impl Drop for Connection {
+/// Removes a connection's peer when it is dropped.
+struct PeerHandle {
+    id: u64,
+    links: Links,
+}
+
+impl Drop for PeerHandle {
     fn drop(&mut self) {
         let mut state = self.links.lock();
         state.connection_tests.take_reply(self.id);
@@ -216,11 +233,14 @@ impl Drop for Connection {
 impl Connection {
     fn new(id: u64, socket: Socket, links: &Links) -> Self {
         Self {
-            id,
-            links: links.clone(),
+            peer: PeerHandle {
+                id,
+                links: links.clone(),
+            },
             channel: Channel::new(socket.into()),
             since: Instant::now(),
             proxy: None,
+            rights: None,
             is_trusted: false,
             is_opened_by_trusted: false,
             memory_file: PathBuf::new(),
@@ -247,20 +267,20 @@ impl Connection {
             (Some(message), None) => self.handle_hello(message, context)?,
             (Some(message), Some(proxy)) if context.users.include(proxy, message.sender) => {
                 if self.apply(message, context).is_none() {
-                    self.links.count_rejection();
+                    context.links.count_rejection();
                 }
             }
             // The user may have lost its trust, or its lookup may have failed. Both need a new start.
             (Some(_), _) if self.is_trusted => return Err(invalid()),
-            (Some(_), _) => self.links.count_rejection(),
+            (Some(_), _) => context.links.count_rejection(),
             (None, _) => {}
         }
         self.channel.flush()?;
         // Only these proxies have checks of their own.
         let stock = self.proxy.and_then(ProxyKind::stock);
         if self.channel.is_idle() && matches!(stock, Some(Proxy::Haproxy | Proxy::Varnish)) {
-            let mut state = self.links.lock();
-            if let Some(reply) = state.connection_tests.take_reply(self.id) {
+            let mut state = context.links.lock();
+            if let Some(reply) = state.connection_tests.take_reply(self.peer.id) {
                 self.channel.queue(reply.into());
             }
             for (sent, latest) in self.sent.iter_mut().zip([&state.checks, &state.applied]) {
@@ -286,6 +306,10 @@ impl Connection {
             return Err(invalid());
         };
         let (name, instance) = value.split_once('\t').ok_or_else(invalid)?;
+        if key == pools::HELLO {
+            self.rights = Some(context.users.find_rights(sender));
+            return Ok(());
+        }
         let proxy = ProxyKind::from_key(key);
         // The sender's own word must not become part of a file's name.
         let key = proxy.key();
@@ -305,7 +329,7 @@ impl Connection {
         }
         self.channel.queue(reply.into());
         let peer = Peer::new(proxy, name, (!self.is_trusted).then_some(sender));
-        self.links.lock().peers.insert(self.id, peer);
+        context.links.lock().peers.insert(self.peer.id, peer);
         Ok(())
     }
 
@@ -322,8 +346,8 @@ impl Connection {
         if self.proxy == Some(ProxyKind::Own) {
             records.retain(|record| record.0 == Kind::Addresses);
         }
-        let mut state = self.links.lock();
-        let peer = state.peers.get_mut(&self.id)?;
+        let mut state = context.links.lock();
+        let peer = state.peers.get_mut(&self.peer.id)?;
         if !peer.apply(&records) {
             return None;
         }
@@ -331,13 +355,13 @@ impl Connection {
         let of_kind = |kind| records.iter().filter(move |record| record.0 == kind);
         for (_, pool, _) in of_kind(Kind::Addresses) {
             state.announcements.record_change(self.proxy?, pool);
-            self.links.address_events.notify_one();
+            context.links.address_events.notify_one();
         }
         for (_, origin, load) in of_kind(Kind::Connect).filter(|record| !record.2.is_empty()) {
-            state.connection_tests.request(self.id, origin, load);
-            self.links.connection_events.notify_one();
+            state.connection_tests.request(self.peer.id, origin, load);
+            context.links.connection_events.notify_one();
         }
-        let trials = state.update_trial(self.id);
+        let trials = state.update_trial(self.peer.id);
         drop(state);
         if let Some(json) = trials {
             background::write_or_warn(&context.trials_file(), json);
@@ -351,7 +375,7 @@ impl Connection {
         };
         if records.iter().any(shows_load) {
             // If the queue is full, an event is already pending.
-            let _ = self.links.load_sender.try_send(());
+            let _ = context.links.load_sender.try_send(());
         }
         if of_kind(Kind::Memory).next().is_some() {
             let mut memory = self.read_memory();

@@ -10,14 +10,18 @@ use watchfire_config::AgentConfig;
 use watchfire_config::followed::Proxy;
 
 use super::ProxyKind;
+use crate::declarations::Rights;
 
 const DYNAMIC_USER_SERVICE: &str = "io.systemd.DynamicUser";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES: u64 = 16 << 10;
 
-/// The proxy and the `user` of each followed configuration, and `reports.announcer`.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct TrustedUsers(Vec<(ProxyKind, Option<String>)>);
+pub(super) struct TrustedUsers {
+    /// The proxy and the `user` of each followed configuration, and `reports.announcer`.
+    reporters: Vec<(ProxyKind, Option<String>)>,
+    declarers: Vec<String>,
+}
 
 impl TrustedUsers {
     pub(super) fn new(agent: &AgentConfig) -> Self {
@@ -25,13 +29,26 @@ impl TrustedUsers {
         let followed =
             followed.map(|section| (ProxyKind::Stock(section.proxy.kind), section.user.clone()));
         let announcer = agent.reports.as_ref().and_then(|it| it.announcer.clone());
-        Self(followed.chain([(ProxyKind::Own, announcer)]).collect())
+        Self {
+            reporters: followed.chain([(ProxyKind::Own, announcer)]).collect(),
+            declarers: agent.declarers.clone(),
+        }
+    }
+
+    /// Returns the rights of `user` on a link that declares pools. The lookups can block.
+    pub(super) fn find_rights(&self, user: u32) -> Rights {
+        let mut declarers = self.declarers.iter();
+        Rights {
+            user,
+            may_declare: is_operator(user) || declarers.any(|it| look_up_user(it) == Some(user)),
+            may_announce: self.include(ProxyKind::Own, user),
+        }
     }
 
     /// Returns whether `uid` may report for `proxy`. The ID of a dynamic user changes, so each call
     /// looks the names up, which can block.
     pub(super) fn include(&self, proxy: ProxyKind, uid: u32) -> bool {
-        let sections = self.0.iter().filter(|(kind, _)| *kind == proxy);
+        let sections = self.reporters.iter().filter(|(kind, _)| *kind == proxy);
         let mut names = Vec::from_iter(sections.map(|(_, user)| user.as_deref()));
         if names.is_empty() {
             names.push(None);
@@ -40,8 +57,12 @@ impl TrustedUsers {
         let mut ids = names
             .into_iter()
             .filter_map(|name| look_up_user(name.or(usual)?));
-        uid == 0 || uid == geteuid().as_raw() || ids.any(|id| id == uid)
+        is_operator(uid) || ids.any(|id| id == uid)
     }
+}
+
+fn is_operator(uid: u32) -> bool {
+    uid == 0 || uid == geteuid().as_raw()
 }
 
 /// Returns the ID of the user `name`, which may be a number or a dynamic user of systemd.
@@ -79,8 +100,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_announcer_is_trusted_for_no_stock_proxy() {
-        let users = TrustedUsers(vec![(ProxyKind::Own, Some("4242".to_owned()))]);
+    fn the_announcer_and_the_declarers_gain_no_other_right() {
+        let users = TrustedUsers {
+            reporters: vec![(ProxyKind::Own, Some("4242".to_owned()))],
+            declarers: vec!["4243".to_owned()],
+        };
+        let rights = [4242, 4243].map(|user| users.find_rights(user));
+        assert_eq!(
+            rights.map(|it| [it.may_announce, it.may_declare]),
+            [[true, false], [false, true]]
+        );
         let trusted = ProxyKind::all().filter(|kind| users.include(*kind, 4242));
         assert_eq!(Vec::from_iter(trusted), [ProxyKind::Own]);
         assert!(!users.include(ProxyKind::Own, 4243));

@@ -10,6 +10,7 @@ use watchfire_wire::Reason;
 use super::census::Census;
 use super::gossip::{UPGRADE_MEMBER, describe_unsupported_members};
 use crate::clock::wall_ms;
+use crate::limits::REFUSED_POOLS_LISTED;
 use crate::phrases::{count_with_noun, format_age, format_expiry_suffix, format_reason_suffix};
 
 /// The time after which an edit that the proxy has not loaded is a problem.
@@ -39,6 +40,7 @@ pub(super) fn find(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Pr
         Problem::new("REJECTED", text, "WatchfireConfigRefused")
     });
     problems.extend(shorten(files, limit));
+    problems.extend(describe_refused_pools(status, limit));
     let named = census.empty_pools.iter().map(ToString::to_string);
     let reported = status
         .integrations
@@ -81,6 +83,33 @@ pub(super) fn find(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Pr
     problems.extend(find_in_origins(status, census, limit));
     let snapshots = status.outdated_snapshots.iter();
     problems.extend(snapshots.map(|text| Problem::new("OUTDATED", text.clone(), "")));
+    problems
+}
+
+fn describe_refused_pools(status: &Status, limit: usize) -> Vec<Problem> {
+    let Some(declared) = &status.local.declared else {
+        return Vec::new();
+    };
+    let listed = declared.refused.iter().take(limit).map(|refused| {
+        let (pool, tenant, reason) = (&refused.pool, &refused.tenant, &refused.reason);
+        let active = match refused.has_check {
+            true => "its valid parts, or its last valid check, remain active",
+            false => "it has no check",
+        };
+        Problem::new(
+            "REFUSED",
+            format!("the pool {pool} of tenant {tenant}: {reason}\n  {active}"),
+            "",
+        )
+    });
+    let mut problems = Vec::from_iter(listed);
+    if let rest @ 1.. = declared.pools_refused - problems.len() {
+        problems.push(Problem::new(
+            "REFUSED",
+            format!("{rest} more; `watchfire status --all` lists up to {REFUSED_POOLS_LISTED}"),
+            "",
+        ));
+    }
     problems
 }
 

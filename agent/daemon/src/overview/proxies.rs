@@ -75,6 +75,10 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
             });
         }
     }
+    if let Some(declared) = &status.local.declared {
+        let pools = count_with_noun(declared.pools, "declared pool");
+        lines.push(format!("The agent checks {pools}."));
+    }
     lines.extend(details);
     lines.extend(describe_rates(status).unwrap_or_default());
     lines.extend(readers);

@@ -21,7 +21,7 @@ use super::listeners::Listeners;
 use super::seeds::new_interval;
 use super::signals::{SignalAction, Signals};
 use super::supervisor::Supervisor;
-use super::{address, seeds};
+use super::{address, declared, seeds};
 use crate::admin::handles::Handles;
 use crate::admin::inspector::Inspector;
 use crate::admin::overrides::OverridesHandle;
@@ -148,6 +148,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     spawn_membership_tasks(config, peers, &gossip);
     let links = configuration.sync_monitor().links;
     tokio::spawn(test_connections(links.clone(), commands.clone()));
+    let _declarations = declared::start(config, &links, &commands).map_err(ControlError::Setup)?;
     serve_member_requests(&mut gossip, &handles.inspector.recorder);
     let mut epochs = gossip.epoch.clone();
     let mut kept = gossip.kept.clone();
@@ -247,8 +248,10 @@ fn log_start(config: &AgentConfig, origins: usize) {
         version = crate::version::VERSION,
         "agent started"
     );
-    let has_source =
-        !config.origins.is_empty() || config.remote.is_some() || !config.proxy_sources.is_empty();
+    let has_source = !config.origins.is_empty()
+        || config.remote.is_some()
+        || !config.proxy_sources.is_empty()
+        || !config.declarers.is_empty();
     if origins == 0 && !has_source {
         tracing::warn!(
             "the agent has no source of origins; create origins files in {}, and run `watchfire \

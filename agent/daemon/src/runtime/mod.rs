@@ -3,6 +3,7 @@
 pub mod access;
 mod address;
 mod control;
+mod declared;
 mod disk_monitor;
 mod error;
 mod listeners;

@@ -144,6 +144,7 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     let names = Names::start(&config, sources.origin_sources().sync_monitor.links.clone())?;
     sources.origin_sources().start(&config)?;
     let labels = recorder.labels().clone();
+    labels.set_declarations(&sources.origin_sources().sync_monitor.links.declarations);
     let unprobed = reading.briefing.list_skipped();
     let load =
         |apply: &mut dyn FnMut(_, &_)| Configuration::new(sources, reading, names, labels, apply);

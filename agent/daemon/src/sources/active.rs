@@ -13,6 +13,7 @@ use watchfire_host::{OriginChange, Origins};
 use watchfire_probe::{Tenant, ThrottledDestinations};
 use watchfire_probe_core::demand::{Demand, Limits};
 
+use crate::declarations::Declarations;
 use crate::file_list::{ExaminedFiles, FileList};
 
 #[derive(Default)]
@@ -137,8 +138,12 @@ impl ActiveOrigins {
         }
     }
 
-    /// Returns the destinations whose checks exceed `limits`.
-    pub(super) fn rate_limited_destinations(&self, limits: &Limits) -> ThrottledDestinations {
+    /// Returns the destinations whose checks exceed `limits`, together with the `declared` ones.
+    pub(super) fn rate_limited_destinations(
+        &self,
+        declared: &Declarations,
+        limits: &Limits,
+    ) -> ThrottledDestinations {
         let variable = self.set.origins.destination_demands();
         let fixed = self.fixed.iter().flat_map(|(&(tenant, interval), it)| {
             it.addresses.iter().map(move |&addr| Demand {
@@ -147,7 +152,7 @@ impl ActiveOrigins {
                 interval,
             })
         });
-        ThrottledDestinations::from_demands(fixed.chain(variable.iter().copied()), limits)
+        declared.throttle(fixed.chain(variable.iter().copied()), limits)
     }
 
     /// Returns every tenant that can appear in the result of `rate_limited_destinations`. A tenant

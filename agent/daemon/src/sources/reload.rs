@@ -165,13 +165,18 @@ impl Configuration {
     /// logs it and sends it to the gossip thread.
     pub(crate) async fn update_rate_limits(&mut self, gossip: &CommandSender) {
         self.addresses_changed = false;
+        let declared = self.sync_monitor().links.declarations;
         let throttled_destinations = self
             .active
-            .rate_limited_destinations(&self.agent.probe.rate_limits());
+            .rate_limited_destinations(&declared, &self.agent.probe.rate_limits());
         if throttled_destinations == *self.throttled_destinations {
             return;
         }
-        for line in rate_caps::format_warnings(&throttled_destinations, self.active.tenants()) {
+        let declared = declared.list_tenants();
+        for line in rate_caps::format_warnings(
+            &throttled_destinations,
+            self.active.tenants().chain(&declared),
+        ) {
             tracing::warn!("{line}");
         }
         self.throttled_destinations = Arc::new(throttled_destinations);
@@ -251,7 +256,7 @@ impl Configuration {
             .names
             .revalidate_egress(origins, &self.agent.refusal_checker());
         self.send_address_change(change, gossip).await;
-        if self.addresses_changed {
+        if self.addresses_changed || self.sync_monitor().links.declarations.has_new_demands() {
             self.update_rate_limits(gossip).await;
         }
         let judged = self
@@ -513,6 +518,10 @@ impl Configuration {
         self.origin_sources.reconfigure(&agent);
         self.addresses_changed |= agent.probe.rate_limits() != self.agent.probe.rate_limits();
         restart::apply_reloadable_settings(&mut self.agent, agent);
+        self.sync_monitor()
+            .links
+            .declarations
+            .configure(&self.agent);
     }
 }
 

@@ -7,6 +7,7 @@ pub(super) fn apply_reloadable_settings(old: &mut AgentConfig, new: AgentConfig)
     old.capacity = new.capacity;
     old.origins = new.origins;
     old.remote = new.remote;
+    old.declarers = new.declarers;
     old.proxy_sources = new.proxy_sources;
     old.followed = new.followed;
     old.watch_origins = new.watch_origins;
@@ -48,6 +49,7 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
         policy: _,
         origins: _,
         remote: _,
+        declarers: _,
         proxy_sources: _,
         followed: _,
         quotas: _,

@@ -6,7 +6,7 @@ use watchfire_table::{HeapReader, HeapStorage, TableVerdict, WriterOptions};
 use watchfire_wire::Reason;
 
 use super::*;
-use crate::origins::change::Origins;
+use crate::origins::change::{OriginChange, Origins};
 
 /// Covers the whole path from the configuration to the table.
 #[test]

@@ -16,6 +16,7 @@ use super::addresses::per_address::is_template;
 use super::change::{OriginChange, Refusal};
 use super::check_record::CheckRecord;
 use super::combine::{CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts};
+use super::declared::{Declarations, DeclaredPool, Effects};
 use super::group;
 use super::per_address::split_entry_name;
 use super::records::Records;
@@ -31,6 +32,7 @@ pub struct Catalogue {
     references: BTreeSet<CheckId>,
     followed_pools: Arc<BTreeSet<String>>,
     expansion: Expansion,
+    pub(crate) declared: Declarations,
     /// Maps the name of each origin that belongs to a [`group`] to the name of that group.
     groups: BTreeMap<Arc<str>, Arc<str>>,
 }
@@ -253,10 +255,11 @@ impl Catalogue {
     }
 
     /// Returns the origin whose override also applies to `name`. For a per-address entry, this is
-    /// the entry's origin. For an origin in a [`group`], it is the group.
+    /// the entry's origin. For an origin in a [`group`], it is the group, and for a declared server its pool.
     #[must_use]
-    pub fn override_parent_of(&self, name: &str) -> Option<&Arc<str>> {
-        self.origin_of_entry(name).or_else(|| self.group_of(name))
+    pub fn override_parent_of<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        let configured = self.origin_of_entry(name).or_else(|| self.group_of(name));
+        (configured.map(|it| &**it)).or_else(|| self.declared.override_parent_of(name))
     }
 
     /// Returns the name of the origin group that contains the origin `name`, if any.
@@ -284,7 +287,31 @@ impl Catalogue {
     /// one check per address, or `None` if there is nothing to expand. The caller must apply the
     /// result before any other change.
     pub(crate) fn expand_templates(&mut self, change: &OriginChange) -> Option<OriginChange> {
-        self.expansion.expand_change(change, &self.records)
+        self.expansion
+            .expand_change(change, &self.records, &self.declared)
+    }
+
+    /// Extends the expanded `change` with the declared `pools`; see [`Declarations::apply`].
+    pub(crate) fn add_declarations(
+        &mut self,
+        pools: &[DeclaredPool],
+        expired: &[Arc<str>],
+        change: &mut OriginChange,
+    ) -> Effects {
+        self.declared.apply(pools, expired, change, &self.records)
+    }
+
+    /// Returns a change that has no effect.
+    pub(crate) fn empty_change(&self) -> OriginChange {
+        OriginChange {
+            references: self.references.clone(),
+            ..OriginChange::default()
+        }
+    }
+
+    /// Returns whether other members may lack the check `id`, because it comes from the local proxy.
+    pub(crate) fn is_from_proxy(&self, id: CheckId) -> bool {
+        self.declared.is_only_declared(id) || self.expansion.is_announced(id)
     }
 
     pub(crate) const fn expansion_mut(&mut self) -> &mut Expansion {

@@ -67,6 +67,18 @@ pub struct CombinedChecks {
 }
 
 impl OriginChecks {
+    /// Returns a copy whose check IDs are replaced with as many `ids`.
+    #[must_use]
+    pub fn with_ids(&self, ids: Vec<CheckId>) -> Self {
+        match self {
+            Self::One(_) => Self::One(ids[0]),
+            Self::Several(several) => Self::Several(Arc::new(CombinedChecks {
+                checks: ids.into(),
+                ..CombinedChecks::clone(several)
+            })),
+        }
+    }
+
     /// Returns the IDs of the origin's checks.
     #[must_use]
     pub fn ids(&self) -> &[CheckId] {

@@ -109,7 +109,8 @@ fn probed_ips(spec: &CheckSpec) -> impl Iterator<Item = IpAddr> + '_ {
 
 /// Returns the shortest of the regular, fast and down intervals of `spec`. A tenant can keep an
 /// origin at any of them indefinitely.
-fn shortest_interval(spec: &CheckSpec) -> Duration {
+#[must_use]
+pub fn shortest_interval(spec: &CheckSpec) -> Duration {
     let others = [spec.fast_interval, spec.down_interval];
     others
         .into_iter()

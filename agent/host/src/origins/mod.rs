@@ -5,6 +5,7 @@ pub(crate) mod catalogue;
 pub(crate) mod change;
 pub(crate) mod check_record;
 pub(crate) mod combine;
+pub(crate) mod declared;
 pub(crate) mod destination_load;
 pub mod group;
 pub use addresses::per_address;

@@ -5,6 +5,7 @@
 //! checks change, the origin keeps its old verdict, flagged as carried, until the new checks have
 //! one. An origin with a new address keeps nothing.
 
+mod declared;
 #[cfg(test)]
 mod tests;
 
@@ -124,7 +125,9 @@ impl<H: Storage> Publisher<H> {
         }
         if change.first {
             self.writer.remove_unconfigured(|name, is_forced| {
-                self.catalogue.contains_origin(name) || is_forced && self.unprobed.contains(name)
+                self.catalogue.contains_origin(name)
+                    || self.catalogue.declared.remembered.contains(name)
+                    || is_forced && self.unprobed.contains(name)
             });
         }
     }
@@ -262,6 +265,7 @@ impl<H: Storage> Publisher<H> {
             self.writer.overrides.set_override(name, record);
             let mut children = self.catalogue.group_members_and_entries(name);
             children.extend(self.catalogue.address_entries_of(name).cloned());
+            children.extend(self.catalogue.declared.list_children(name));
             self.inherit_override(name);
             for name in children.iter().chain([name]) {
                 self.inherit_override(name);
@@ -551,7 +555,9 @@ impl<H: Storage> Publisher<H> {
     /// Rewrites the table entry of the origin `name`, after a change of its override or of the
     /// freeze.
     fn rewrite_entry(&mut self, name: &Arc<str>, wall_ms: u64) {
-        if self.catalogue.contains_origin(name) {
+        if self.catalogue.declared.remembered.contains(name) {
+            self.write_remembered(name, wall_ms);
+        } else if self.catalogue.contains_origin(name) {
             let not_yet = || unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
             let measured = self.writer.measured_entry(name).unwrap_or_else(not_yet);
             self.write_entry(name, measured);
@@ -703,7 +709,9 @@ impl<H: Storage> Publisher<H> {
     /// Returns whether an override of `name` has an effect on this server.
     #[must_use]
     pub fn accepts_override(&self, name: &str) -> bool {
-        self.catalogue.contains_origin(name) || self.unprobed.contains(name)
+        self.catalogue.contains_origin(name)
+            || self.unprobed.contains(name)
+            || self.catalogue.declared.contains_pool(name)
     }
 
     /// Returns the names for which [`accepts_override`](Self::accepts_override) holds.

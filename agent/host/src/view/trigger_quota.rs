@@ -23,6 +23,8 @@ pub struct TriggerQuota {
 #[derive(Debug, Default)]
 pub(crate) struct TriggerQuotas {
     quotas: BTreeMap<Tenant, TriggerQuota>,
+    /// The quotas that apply to tenants that have only declared pools.
+    declared: BTreeMap<Tenant, TriggerQuota>,
     /// The time at which each tenant's allowance is fully refilled (generic cell rate algorithm).
     refilled_at: BTreeMap<Tenant, Time>,
 }
@@ -30,14 +32,22 @@ pub(crate) struct TriggerQuotas {
 impl TriggerQuotas {
     pub(crate) fn replace_quotas(&mut self, quotas: BTreeMap<Tenant, TriggerQuota>) {
         self.refilled_at
-            .retain(|tenant, _| quotas.contains_key(tenant));
+            .retain(|tenant, _| quotas.contains_key(tenant) || self.declared.contains_key(tenant));
         self.quotas = quotas;
+    }
+
+    pub(crate) fn set_declared_quota(&mut self, tenant: Tenant, quota: Option<TriggerQuota>) {
+        if let Some(quota) = quota {
+            self.declared.insert(tenant, quota);
+        } else if self.declared.remove(&tenant).is_some() {
+            self.refilled_at.remove(&tenant);
+        }
     }
 
     /// Charges one triggered probe to `tenant`, and returns whether the quota allows it. The quota
     /// is divided equally among `members` agents.
     pub(crate) fn try_acquire(&mut self, now: Time, tenant: Tenant, members: usize) -> bool {
-        let Some(quota) = self.quotas.get(&tenant) else {
+        let Some(quota) = self.quotas.get(&tenant).or(self.declared.get(&tenant)) else {
             return true;
         };
         let seconds = quota.spare_per_s.map_or(0.0, |it| members as f64 / it);

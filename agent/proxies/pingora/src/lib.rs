@@ -47,7 +47,7 @@ impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
         Self::with_options(client, name, servers, &PoolOptions::default())
     }
 
-    /// Creates the pool `name` with `options`.
+    /// Creates the pool `name` with `options`, such as [a check](PoolOptions::with_check).
     pub fn with_options(
         client: &Client,
         name: &str,
@@ -73,8 +73,15 @@ impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
         self.pool.set_servers(servers);
     }
 
-    /// Returns the pool, which has the state of each server. Replace its servers only with
-    /// [`set_servers`](Self::set_servers).
+    /// Replaces the servers and the options. If the check changes, each server keeps its verdict until the new
+    /// check has one.
+    pub fn update(&self, servers: Vec<PoolServer>, options: &PoolOptions) {
+        self.selection.store(Selection::new(&servers).into());
+        self.pool.update(servers, options);
+    }
+
+    /// Returns the pool, which has the state of each server and the reason for a refused check. Replace its
+    /// servers only through the balancer.
     pub fn pool(&self) -> &Pool {
         &self.pool
     }

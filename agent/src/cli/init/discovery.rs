@@ -22,10 +22,6 @@ use super::{
 use crate::cli::output::Failure;
 use crate::cli::target_list::{describe_notices, format_paths, refer_to_options, render_snapshot};
 
-/// The section that keeps the table's group, to which the proxy's user belongs, from the admin API.
-const ADMIN_SECTION: &str =
-    "\n[admin]\n# The proxy's user needs no access to the admin API.\ngroup = \"\"\n";
-
 /// Returns the URL in `from`, if there is one.
 pub(super) fn find_url(from: &[PathBuf]) -> Result<Option<&str>, &'static str> {
     let is_url = |text: &&str| text.contains("://") && !Path::new(text).exists();
@@ -220,7 +216,7 @@ fn finish(
         loaded.as_ref(),
         warnings,
     ));
-    report.steps = steps::plan_for_list(options, is_key_new);
+    report.steps = steps::plan_for_own_proxy(options, is_key_new);
     conclude(options, &report, None)
 }
 
@@ -267,7 +263,8 @@ fn reject_proxy_options(options: &Options) -> Result<(), &'static str> {
 
 /// Returns `agent.toml` without `[origins.remote]`.
 fn render_head(options: &Options) -> String {
-    render_agent_toml(options, true, options.health_path.as_deref()) + ADMIN_SECTION
+    render_agent_toml(options, true, options.health_path.as_deref())
+        + &super::declared::render_sections(options)
 }
 
 /// Returns the line for `--headers-file`, or an empty string.

@@ -2,6 +2,7 @@
 
 mod avoidance;
 mod coverage;
+mod declared;
 mod discovery;
 mod files;
 mod follow;
@@ -16,7 +17,7 @@ use std::collections::HashSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use nix::unistd::{AccessFlags, eaccess};
 use serde::Serialize;
 use watchfire_config::{AgentConfig, ConfigErrors};
@@ -37,9 +38,11 @@ use super::text::count_with_noun;
 use super::transcript::escape_for_terminal;
 
 #[derive(Args)]
+#[command(group = ArgGroup::new("source").multiple(true))]
 #[command(after_help = "Examples:\n  \
                         watchfire init --join watchfire.pop1.example.net --from \
                         /etc/haproxy/haproxy.cfg\n  \
+                        watchfire init --join watchfire.pop1.example.net --proxy-user www-data\n  \
                         watchfire init --join watchfire.pop1.example.net --from \
                         https://control.example/pops/ams1\n\n\
                         Exit status:\n  \
@@ -65,7 +68,7 @@ pub(super) struct Options {
     /// Convert the health checks in this configuration file of HAProxy, nginx, Envoy or Varnish, or
     /// in standard input if FILE is -; for HAProxy, also several files or a directory. Or take the
     /// origins from a URL, or from JSON or YAML files, in the format of Prometheus service discovery
-    #[arg(long, value_name = "FILE", num_args = 1..)]
+    #[arg(long, value_name = "FILE", num_args = 1.., group = "source")]
     from: Vec<PathBuf>,
     /// Warn if the agent cannot follow the file given with --from, or if a snapshot of its checks exists; by
     /// default, the agent follows that file if it can, and otherwise uses a snapshot
@@ -180,7 +183,10 @@ pub(super) fn run_init_command(options: &Options) -> Result<(), Failure> {
         return Err("--headers-file applies only to a URL\n  help: omit it".into());
     }
     if options.from.is_empty() {
-        return init_for_proxy(options, None);
+        return match &options.setup.proxy_user {
+            Some(user) => declared::init(options, user),
+            None => init_for_proxy(options, None),
+        };
     }
     let input = Input::read(&options.from)?;
     if TargetList::is_in(&input) {

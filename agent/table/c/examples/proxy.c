@@ -142,9 +142,10 @@ int main(int argc, const char **argv) {
     }
     tries = atol(argv[2]);
 
+    const char *check[] = {"check.path=/health", "check.interval=2s", NULL};
     watchfire_error error;
     watchfire_client *client = watchfire_client_open("c_proxy", options, &error);
-    pool = client ? watchfire_pool_new(client, argv[3], &argv[4], NULL, &error) : NULL;
+    pool = client ? watchfire_pool_new(client, argv[3], &argv[4], check, &error) : NULL;
     if (pool == NULL) {
         fprintf(stderr, "%s\n", error.message);
         return 1;

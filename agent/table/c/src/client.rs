@@ -83,6 +83,19 @@ unsafe fn read_servers(list: *const *const c_char) -> Fallible<Vec<PoolServer>> 
     Ok(servers.collect::<Result<_, _>>()?)
 }
 
+/// Parses the options of a pool in `list`.
+///
+/// # Safety
+/// The requirements of [`read_list`] apply.
+unsafe fn read_pool_options(list: *const *const c_char) -> Fallible<PoolOptions> {
+    let mut options = PoolOptions::default();
+    // SAFETY: The caller meets the requirements.
+    for setting in unsafe { read_list(list) }? {
+        options.apply(setting)?;
+    }
+    Ok(options)
+}
+
 /// Opens a client. Returns null after an error.
 ///
 /// # Safety
@@ -148,17 +161,13 @@ pub unsafe extern "C" fn watchfire_pool_new(
 ) -> Option<Box<Pool>> {
     let create = || -> Fallible<_> {
         // SAFETY: The caller guarantees that the string and the lists are terminated.
-        let (name, servers, settings) = unsafe {
+        let (name, servers, options) = unsafe {
             (
                 read_string(name)?,
                 read_servers(servers)?,
-                read_list(options)?,
+                read_pool_options(options)?,
             )
         };
-        let mut options = PoolOptions::default();
-        for setting in settings {
-            options.apply(setting)?;
-        }
         Ok(Box::new(client.pool_with_options(name, servers, &options)))
     };
     report(create(), error)
@@ -180,6 +189,33 @@ pub unsafe extern "C" fn watchfire_pool_set_servers(
     };
     pool.set_servers(servers);
     0
+}
+
+/// Replaces the servers and the options of a pool. Returns 0, or `-EINVAL` and keeps the old ones.
+///
+/// # Safety
+/// Each list must be null or a null-terminated list of NUL-terminated strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_update(
+    pool: &Pool,
+    servers: *const *const c_char,
+    options: *const *const c_char,
+    error: Option<&mut ErrorText>,
+) -> c_int {
+    let update = || -> Fallible<_> {
+        // SAFETY: The caller guarantees that the lists are terminated.
+        let (servers, options) = unsafe { (read_servers(servers)?, read_pool_options(options)?) };
+        pool.update(servers, &options);
+        Ok(0)
+    };
+    report(update(), error).unwrap_or(-(Errno::EINVAL as c_int))
+}
+
+/// Returns 1 and writes the reason if the agent has refused a part of the pool's declaration, and otherwise 0.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_pool_problem(pool: &Pool, problem: Option<&mut ErrorText>) -> c_int {
+    let result = pool.problem().map_or(Ok(()), Err);
+    c_int::from(report(result, problem).is_none())
 }
 
 /// Removes a pool.

@@ -1,7 +1,8 @@
 //! The interface for a proxy that selects its own servers. A [`Client`] creates [pools](Pool), which
 //! apply every routing rule and report failed tries to the agent.
 
-mod announcer;
+mod declaration;
+mod declarer;
 mod options;
 mod pool;
 mod registry;
@@ -102,7 +103,7 @@ impl Client {
         self.pool_with_options(name, servers, &PoolOptions::default())
     }
 
-    /// Creates a pool with `options`.
+    /// Creates a pool with `options`. If they have a [check](PoolOptions::check), the next tick declares it.
     pub fn pool_with_options(
         &self,
         name: &str,
@@ -114,7 +115,7 @@ impl Client {
         pool
     }
 
-    /// Opens the table if necessary, notices that it is stale, and sends a heartbeat and any announcements.
+    /// Opens the table if necessary, notices that it is stale, and sends a heartbeat and the changed pools.
     /// Call it once a second in every process that picks servers. It never waits for the agent or for a lock.
     pub fn tick(&self) {
         let client = &*self.0;
@@ -126,7 +127,9 @@ impl Client {
             client.poll_table(&mut registry, now_ns);
         }
         registry.evaluate_pending(client, now_ns);
-        registry.announcer.tick(client, now_ns);
+        registry
+            .declarer
+            .tick(client.table.path(), &client.name, now_ns);
         if client.shared.claim_heartbeat(now_ns) {
             client.send_heartbeat(&registry, now_ns);
         }
@@ -194,6 +197,9 @@ impl ClientState {
 
     fn find_problem(&self, registry: &Registry, now_ns: u64) -> Option<String> {
         if let Some(problem) = self.table.find_problem(now_ns) {
+            return Some(problem);
+        }
+        if let Some(problem) = registry.find_missing_right() {
             return Some(problem);
         }
         if let Some(name) = registry.find_name_if_nothing_matches() {

@@ -1,8 +1,11 @@
 //! The options of a client and of a pool, and their text form for C, Lua and command lines.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::limits::CLIENT_SERVERS;
@@ -106,6 +109,17 @@ pub struct PoolOptions {
     /// The time for which the proxy waits for the response header of one try. The pool does not enforce it, but
     /// needs it to notice late tries before they time out. Without it, the pool assumes at least 2.5 s.
     pub try_timeout: Option<Duration>,
+    /// The check that the agent runs for each server, as keys of an origins file with their values. A dot
+    /// selects an element of a table or of a list, as in `headers.Accept` and `alpn.1`. Certificates and keys
+    /// are PEM text. Only the agent validates the check; see [`Pool::problem`](super::Pool::problem).
+    ///
+    /// Without any key, the pool's servers match the operator's origins by name.
+    pub check: BTreeMap<String, String>,
+    /// The customer whose quotas apply to the check.
+    pub tenant: Option<String>,
+    /// Whether the pool uses only servers that are Up, even in panic mode or without an agent. The default is
+    /// `false`. Enable it if the check selects a role, such as the primary of a database.
+    pub require_up: bool,
 }
 
 impl Default for PoolOptions {
@@ -118,14 +132,30 @@ impl Default for PoolOptions {
             statuses: vec![403, 500, 502, 503, 504],
             return_down: false,
             try_timeout: None,
+            check: BTreeMap::new(),
+            tenant: None,
+            require_up: false,
         }
     }
 }
 
 impl PoolOptions {
+    /// Returns the default options with a [`check`](Self::check) that has `keys`.
+    pub fn with_check(
+        keys: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Self {
+        let keys = keys
+            .into_iter()
+            .map(|(key, value)| (key.into(), value.into()));
+        Self {
+            check: keys.collect(),
+            ..Self::default()
+        }
+    }
+
     /// Applies one of `at_least=NUMBER`, `share_percent=NUMBER`, `when_stale=last_resort|static|open`,
-    /// `avoid=true|false`, `return_down=true|false`, `try_timeout_ms=NUMBER` and `statuses=LIST`. The list is
-    /// `none`, or has the form `429,500-504`.
+    /// `avoid=true|false`, `return_down=true|false`, `require_up=true|false`, `try_timeout_ms=NUMBER`,
+    /// `tenant=NAME`, `check.KEY=VALUE` and `statuses=LIST`. The list is `none`, or has the form `429,500-504`.
     ///
     /// # Errors
     /// Fails for any other `setting`.
@@ -153,9 +183,15 @@ impl PoolOptions {
                 let expected = "none, or statuses and ranges from 400 to 599, such as 429,500-504";
                 self.statuses = parse_statuses(value).ok_or_else(|| invalid(expected))?;
             }
+            ("require_up", _) => self.require_up = parse(value, setting, "true or false")?,
+            ("tenant", _) => self.tenant = Some(value.to_owned()),
+            _ if let Some(key) = key.strip_prefix("check.") => {
+                self.check.insert(key.to_owned(), value.to_owned());
+            }
             _ => {
                 return Err(invalid(
-                    "a value for at_least, share_percent, when_stale, avoid, return_down, try_timeout_ms or statuses",
+                    "a value for check.KEY, tenant, at_least, share_percent, when_stale, avoid, return_down, \
+                     require_up, try_timeout_ms or statuses",
                 ));
             }
         }
@@ -180,28 +216,17 @@ fn parse_statuses(list: &str) -> Option<Vec<u16>> {
     Some(statuses)
 }
 
-/// The [`PoolOptions`] in the form that a pool stores.
+/// The [`PoolOptions`] that an evaluation applies.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
     pub(super) pool: PoolRule,
     pub(super) avoids: bool,
+    pub(super) requires_up: bool,
     pub(super) returning_downs: ReturningDowns,
-    /// It is 0 if the timeout is unknown.
-    pub(super) try_timeout_ms: u32,
-    /// One bit for each status from 400.
-    failure_statuses: [u8; 25],
 }
 
 impl Rules {
-    pub(super) fn new(options: &PoolOptions) -> Self {
-        let mut failure_statuses = [0; 25];
-        for status in options
-            .statuses
-            .iter()
-            .filter(|status| (400..600).contains(*status))
-        {
-            failure_statuses[usize::from(status - 400) / 8] |= 1 << (status % 8);
-        }
+    pub(super) const fn new(options: &PoolOptions) -> Self {
         Self {
             pool: PoolRule {
                 at_least: options.at_least,
@@ -209,20 +234,50 @@ impl Rules {
                 when_stale: options.when_stale,
             },
             avoids: options.avoid,
+            requires_up: options.require_up,
             returning_downs: match options.return_down {
                 true => ReturningDowns::All,
                 false => ReturningDowns::None,
             },
-            try_timeout_ms: (options.try_timeout).map_or(0, |timeout| {
-                timeout.as_millis().clamp(1, u32::MAX.into()) as u32
-            }),
-            failure_statuses,
         }
+    }
+}
+
+/// The [`PoolOptions`] that a record of a try applies. They can change while requests run.
+#[derive(Debug, Default)]
+pub(super) struct TryRules {
+    /// It is 0 if the timeout is unknown.
+    timeout_ms: AtomicU32,
+    /// One bit for each status from 400.
+    failure_statuses: [AtomicU32; 7],
+}
+
+impl TryRules {
+    pub(super) fn set(&self, options: &PoolOptions) {
+        let mut words = [0; 7];
+        for status in options
+            .statuses
+            .iter()
+            .filter(|it| (400..600).contains(*it))
+        {
+            words[usize::from(status - 400) / 32] |= 1 << ((status - 400) % 32);
+        }
+        for (stored, word) in self.failure_statuses.iter().zip(words) {
+            stored.store(word, Relaxed);
+        }
+        let to_ms = |timeout: Duration| timeout.as_millis().clamp(1, u32::MAX.into()) as u32;
+        let timeout_ms = options.try_timeout.map_or(0, to_ms);
+        self.timeout_ms.store(timeout_ms, Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn timeout_ms(&self) -> u32 {
+        self.timeout_ms.load(Relaxed)
     }
 
     #[inline]
     pub(super) fn is_failure(&self, status: u16) -> bool {
-        (400..600).contains(&status)
-            && self.failure_statuses[usize::from(status - 400) / 8] & 1 << (status % 8) != 0
+        let word = || self.failure_statuses[usize::from(status - 400) / 32].load(Relaxed);
+        (400..600).contains(&status) && word() & 1 << ((status - 400) % 32) != 0
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use arc_swap::ArcSwap;
 
 use super::ClientState;
-use super::options::{PoolOptions, Rules};
+use super::options::{PoolOptions, TryRules};
 use super::server::{Member, PoolServer, ServerStatus};
 use super::tried::{Picked, Tried, Try};
 use crate::routing::last_resort::needs_last_resort;
@@ -40,10 +40,10 @@ pub(super) struct PoolState {
     evaluated_in: AtomicU64,
     /// The position in the rotation over the weights.
     cursor: AtomicU64,
-    pub(super) rules: Rules,
+    rules: TryRules,
     needs_statuses: AtomicBool,
     watches_tries: AtomicBool,
-    _padding: [u8; 8],
+    _padding: [u8; 22],
 }
 
 // An `Arc` puts 16 bytes before the state.
@@ -66,17 +66,18 @@ pub(super) struct Servers {
 
 impl Pool {
     pub(super) fn register(client: Arc<ClientState>, name: &str, options: &PoolOptions) -> Self {
-        let state = client.lock_registry().add(|id| PoolState {
+        let state = client.lock_registry().add(name, options, |id| PoolState {
             id,
             name: name.into(),
-            rules: Rules::new(options),
+            rules: TryRules::default(),
             servers: ArcSwap::default(),
             cursor: AtomicU64::new(0),
             evaluated_in: AtomicU64::new(0),
             needs_statuses: AtomicBool::new(false),
             watches_tries: AtomicBool::new(false),
-            _padding: [0; 8],
+            _padding: [0; 22],
         });
+        state.rules.set(options);
         Self { client, state }
     }
 
@@ -89,16 +90,45 @@ impl Pool {
     /// Replaces the pool's servers. Those that keep their address keep the history of their tries.
     /// Running requests continue, and this call may wait briefly for a lock.
     pub fn set_servers(&self, servers: impl IntoIterator<Item: Into<PoolServer>>) {
+        self.replace(servers, None);
+    }
+
+    /// Replaces the pool's servers and options together, like [`set_servers`](Self::set_servers). If the check
+    /// changes, each server keeps its verdict until the new check has one.
+    pub fn update(
+        &self,
+        servers: impl IntoIterator<Item: Into<PoolServer>>,
+        options: &PoolOptions,
+    ) {
+        self.replace(servers, Some(options));
+    }
+
+    /// Returns the reason why the agent has refused the pool's check or does not probe one of its servers. The
+    /// pool then keeps its last valid check. The reason arrives within two ticks of a change.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        self.client.lock_registry().find_refusal(self.state.id)
+    }
+
+    fn replace(
+        &self,
+        servers: impl IntoIterator<Item: Into<PoolServer>>,
+        options: Option<&PoolOptions>,
+    ) {
         let members = servers
             .into_iter()
             .map(|server| Member::new(self.name(), server.into()));
-        let servers = Servers {
+        let mut servers = Servers {
             members: members.collect(),
             ..Servers::default()
         };
         let mut registry = self.client.lock_registry();
         let now_ns = monotonic_ns();
-        registry.watch(&self.state, &servers);
+        if let Some(options) = options {
+            self.state.rules.set(options);
+            registry.set_options(self.state.id, options);
+        }
+        registry.watch(&self.state, &mut servers);
         self.client.poll_table(&mut registry, now_ns);
         registry.evaluate(&self.client, self.state.id, &servers, now_ns);
         self.state.servers.store(Arc::new(servers));
@@ -196,7 +226,7 @@ impl Pool {
         }
         let ended = TimedTry {
             duration_ms: tried.duration_ms(now_ns),
-            timeout_ms: self.state.rules.try_timeout_ms,
+            timeout_ms: self.state.rules.timeout_ms(),
             has_failed,
         };
         let try_state = outcomes.record_duration(ended, now_ns);

@@ -6,13 +6,16 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::ClientState;
-use super::announcer::Announcer;
+use super::declaration::{Head, Record};
+use super::declarer::{Declarer, RecordKey};
+use super::options::{PoolOptions, Rules};
 use super::pool::{PoolState, Servers};
 use super::server::AddressText;
 use crate::limits::POOLS_PER_TICK;
+use crate::link::pools::entry_tag;
 use crate::routing::missing_path::PathKey;
 use crate::routing::ranking::{self, Evaluation, Ranking};
-use crate::{Changes, Rank, Reader, Removals, Tracker, Usage};
+use crate::{Changes, Rank, Reader, Removals, TableVerdict, Tracker, Usage};
 
 #[derive(Debug, Default)]
 pub(super) struct Registry {
@@ -27,7 +30,7 @@ pub(super) struct Registry {
     /// The buffers for an evaluation, which must not allocate because a request can cause it.
     ranked: Vec<ranking::Member>,
     usages: Vec<Usage>,
-    pub(super) announcer: Announcer,
+    pub(super) declarer: Declarer,
     /// The number of servers in all pools, and of those that match an origin.
     pub(super) servers: usize,
     pub(super) matched: usize,
@@ -36,6 +39,9 @@ pub(super) struct Registry {
 #[derive(Debug)]
 struct PoolEntry {
     pool: Arc<PoolState>,
+    rules: Rules,
+    head: Arc<Head>,
+    record: Option<RecordKey>,
     removals: Removals,
     servers: u32,
     matched: u32,
@@ -44,7 +50,12 @@ struct PoolEntry {
 
 impl Registry {
     /// Adds the pool that `create` returns for an unused ID.
-    pub(super) fn add(&mut self, create: impl FnOnce(usize) -> PoolState) -> Arc<PoolState> {
+    pub(super) fn add(
+        &mut self,
+        name: &str,
+        options: &PoolOptions,
+        create: impl FnOnce(usize) -> PoolState,
+    ) -> Arc<PoolState> {
         let id = self.unused_ids.pop().unwrap_or_else(|| {
             self.entries.push(None);
             self.entries.len() - 1
@@ -54,6 +65,9 @@ impl Registry {
         let pool = Arc::new(create(id));
         self.entries[id] = Some(PoolEntry {
             pool: Arc::clone(&pool),
+            rules: Rules::new(options),
+            head: Head::new(name, options, &mut self.declarer.texts).into(),
+            record: None,
             removals: Removals::default(),
             servers: 0,
             matched: 0,
@@ -67,7 +81,9 @@ impl Registry {
             return;
         };
         self.tracker.watch(id, []);
-        self.announcer.update(&entry.pool, &[]);
+        if let Some(record) = entry.record {
+            self.declarer.remove(record);
+        }
         if entry.is_pending {
             self.pending.retain(|pending| *pending != id);
         }
@@ -76,8 +92,48 @@ impl Registry {
         self.unused_ids.push(id);
     }
 
-    /// Prepares the evaluations of `servers`, which are about to become those of `pool`.
-    pub(super) fn watch(&mut self, pool: &PoolState, servers: &Servers) {
+    /// Replaces the options of the pool `id`. Its declaration changes with the next [`watch`](Self::watch).
+    pub(super) fn set_options(&mut self, id: usize, options: &PoolOptions) {
+        if let Some(entry) = &mut self.entries[id] {
+            entry.rules = Rules::new(options);
+            entry.head = Head::new(&entry.pool.name, options, &mut self.declarer.texts).into();
+        }
+    }
+
+    /// Returns the reason why the agent does not apply the declaration of the pool `id` completely.
+    pub(super) fn find_refusal(&self, id: usize) -> Option<String> {
+        self.declarer
+            .find_refusal(self.entries[id].as_ref()?.record?)
+    }
+
+    /// Returns the reason why the agent accepts none of the pools' checks, or none of their announcements.
+    pub(super) fn find_missing_right(&self) -> Option<String> {
+        [true, false].into_iter().find_map(|has_check| {
+            let text = self.declarer.describe_missing_right(has_check)?;
+            let mut declared = self
+                .entries
+                .iter()
+                .flatten()
+                .filter(|it| it.record.is_some());
+            declared
+                .any(|entry| entry.head.check_hash.is_some() == has_check)
+                .then_some(text)
+        })
+    }
+
+    /// Declares `servers`, which are about to become those of `pool`, and prepares their evaluations.
+    pub(super) fn watch(&mut self, pool: &PoolState, servers: &mut Servers) {
+        if let Some(entry) = &mut self.entries[pool.id] {
+            for member in &mut servers.members {
+                let host = member.server.host.as_deref();
+                member.tag = entry.head.check_hash.map(|hash| entry_tag(hash, host));
+            }
+            let record = Record::new(&entry.head, &servers.members);
+            let record = record.map(|record| self.declarer.insert(&pool.name, record));
+            if let Some(previous) = std::mem::replace(&mut entry.record, record) {
+                self.declarer.remove(previous);
+            }
+        }
         let members = servers.members.iter();
         let addresses = Vec::from_iter(
             members
@@ -92,7 +148,6 @@ impl Registry {
         self.ranked.reserve(servers.members.len());
         self.usages.clear();
         self.usages.reserve(servers.members.len());
-        self.announcer.update(pool, &servers.members);
     }
 
     /// Marks the pools that have changed in `table`, or increases `epoch` if any may have.
@@ -122,22 +177,29 @@ impl Registry {
         pool.begin_evaluation(client.epoch.load(Relaxed));
         let table = client.table.opened();
         let ranking = Ranking {
-            rule: pool.rules.pool,
+            rule: entry.rules.pool,
             paths: Some(client.shared.paths()),
             removals: Some(&mut entry.removals),
-            returning_downs: pool.rules.returning_downs,
-            avoids: pool.rules.avoids,
+            returning_downs: entry.rules.returning_downs,
+            avoids: entry.rules.avoids,
             ejects: true,
             has_failed_try: false,
             has_own_panic_mode: false,
         };
-        self.ranked.clear();
-        self.ranked.extend(servers.members.iter().map(|member| {
-            let key = PathKey::from_hash(member.key);
-            ranking::Member::new(key, member.server.weight, member.server.is_backup)
-        }));
         let freshness = table.map(|table| table.freshness(now_ns));
         let find = |index: usize| servers.members[index].find_origin(&pool.name, table, now_ns);
+        let is_up = |index: usize| {
+            let entry = find(index).and_then(|found| found.lookup.entry());
+            entry.is_some_and(|entry| entry.verdict == TableVerdict::Up)
+        };
+        self.ranked.clear();
+        self.ranked
+            .extend(servers.members.iter().enumerate().map(|(index, member)| {
+                let key = PathKey::from_hash(member.key);
+                let is_allowed = !entry.rules.requires_up || is_up(index);
+                let weight = if is_allowed { member.server.weight } else { 0 };
+                ranking::Member::new(key, weight, member.server.is_backup)
+            }));
         let outcomes = client.shared.outcomes();
         let find_try_state =
             |index: usize| outcomes.find(servers.members[index].key).try_state(now_ns);

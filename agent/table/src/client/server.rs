@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
@@ -110,6 +111,8 @@ pub(super) struct Member {
     pub(super) server: PoolServer,
     /// Identifies the pool's name and the address in every process. It is never zero.
     pub(super) key: u64,
+    /// The [tag](crate::link::pools::entry_tag) of the server's check, if its pool declares one.
+    pub(super) tag: Option<NonZeroU32>,
     rank: AtomicU8,
     try_state: AtomicU8,
     /// The sum of the weights up to this server, among those with the pool's best rank.
@@ -123,6 +126,7 @@ impl Member {
         Self {
             server,
             key: key.max(1),
+            tag: None,
             rank: AtomicU8::new(Rank::Unused as u8),
             try_state: AtomicU8::new(TryState::Normal as u8),
             weight_so_far: AtomicU64::new(0),
@@ -162,6 +166,10 @@ impl Member {
         now_ns: u64,
     ) -> Option<ServerMatch> {
         let address = AddressText::new(self.server.address);
-        table?.find_match(&self.describe(pool, &address), now_ns)
+        let server = self.describe(pool, &address);
+        match self.tag {
+            Some(tag) => table?.find_declared(&server, tag, now_ns),
+            None => table?.find_match(&server, now_ns),
+        }
     }
 }

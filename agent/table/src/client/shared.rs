@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use crate::ReportError;
 use crate::connection::outcome_table::{OutcomeSlot, OutcomeTable};
-use crate::limits::{LINK_LEASE_NS, REPORT_ERROR_MEMORY_NS, TICK_INTERVAL, UNRECORDED_TRIES_NS};
+use crate::limits::{REPORT_ERROR_MEMORY_NS, TICK_INTERVAL, UNRECORDED_TRIES_NS};
 use crate::routing::missing_path::PathMemory;
 use crate::storage::layout::WORD;
 use crate::storage::mapping::Mapping;
@@ -26,8 +26,6 @@ const NEXT_HEARTBEAT_NS: usize = 8;
 const FIRST_PICK_NS: usize = 9;
 const REPORT_ERRNO: usize = 10;
 const REPORT_FAILED_NS: usize = 11;
-const LINK_HOLDER: usize = 12;
-const LINK_EXPIRY_NS: usize = 13;
 
 /// The name, the table and the capacity of a client.
 type Identity = (Box<str>, PathBuf, usize);
@@ -125,18 +123,6 @@ impl SharedMemory {
             return None;
         }
         Some(ReportError::from_send_errno(errno as i32))
-    }
-
-    /// Returns whether `worker` is the one that keeps the link to the agent. If two hold the lease for a
-    /// moment, the agent merges their announcements.
-    pub(super) fn renew_link_lease(&self, worker: u64, now_ns: u64) -> bool {
-        let is_taken = self.words[LINK_HOLDER].load(Relaxed) != worker
-            && now_ns < self.words[LINK_EXPIRY_NS].load(Relaxed);
-        if !is_taken {
-            self.words[LINK_HOLDER].store(worker, Relaxed);
-            self.words[LINK_EXPIRY_NS].store(now_ns + LINK_LEASE_NS, Relaxed);
-        }
-        !is_taken
     }
 
     /// Returns whether the caller is the one worker that sends the heartbeat that is due.

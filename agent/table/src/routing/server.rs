@@ -15,7 +15,9 @@
 //! `pool/name` is the only name that does not imply the server's address. Its verdict applies only
 //! if the origin's checks probe that address; see [`AddressMatch`].
 
+use std::io::Write as _;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 
 use crate::limits::NAME_BYTES;
 use crate::routing::reader::Reader;
@@ -23,6 +25,8 @@ use crate::routing::rule::{self, PoolRule, Usage};
 use crate::storage::address::AddressMatch;
 use crate::storage::backend::HeapReader;
 use crate::storage::entry::{Flags, TableVerdict};
+use crate::storage::entry_name::TAG_BYTES;
+use crate::storage::extension::Mark;
 use crate::storage::view::{Lookup, View};
 
 /// The names by which a proxy identifies one of its servers. A field is empty if the proxy has no
@@ -186,6 +190,31 @@ impl Reader {
             .filter(|found| found.address != AddressMatch::Other)
     }
 
+    /// Works like [`find_match`](Self::find_match) for a server whose pool declares a check. If `POOL/ADDRESS`
+    /// has another check, the entry with the server's `tag` replaces it.
+    pub(crate) fn find_declared(
+        &self,
+        server: &Server<'_>,
+        tag: NonZeroU32,
+        now_ns: u64,
+    ) -> Option<ServerMatch> {
+        let plain = OriginName::join([server.pool, server.address, &[]])?;
+        let found = self.find_match(server, now_ns);
+        if found.is_some_and(|found| {
+            ![plain.as_bytes(), server.address].contains(&found.origin.as_bytes())
+        }) {
+            return found;
+        }
+        let mut tagged = plain;
+        let rest = tagged.bytes.get_mut(plain.length..plain.length + TAG_BYTES);
+        if rest.is_none_or(|mut rest| write!(rest, "#{tag:08x}").is_err()) {
+            return found;
+        }
+        tagged.length += TAG_BYTES;
+        let own = match_name(self, tagged, now_ns);
+        own.map(|own| add_marks(self, own, server)).or(found)
+    }
+
     /// Returns the origin that `server` matches by name, and whether it probes the server's
     /// address. An origin that probes another host is returned only if no later name matches.
     #[must_use]
@@ -271,35 +300,38 @@ fn match_server(table: &impl Table, server: &Server<'_>, now_ns: u64) -> Option<
             found = compare_address(table, found, server, now_ns);
         }
         if found.address != AddressMatch::Other {
-            let entry = found
-                .lookup
-                .entry()
-                .filter(|it| !it.flags.contains(Flags::FORCED));
-            let family = usize::from(server.address.starts_with(b"["));
-            found.is_unverified = match entry.map(|it| it.verdict) {
-                Some(TableVerdict::Up) => {
-                    found.is_unverified || unreachable_families(table)[family]
-                }
-                Some(TableVerdict::Down) => found.is_unverified,
-                _ => false,
-            };
-            found.is_avoided = entry.is_some_and(|entry| {
-                entry.verdict == TableVerdict::Up && !entry.flags.contains(Flags::FROZEN)
-            }) && found.lookup.freshness().fresh
-                && !found.is_unverified
-                && table.read(|view| view.is_avoided(found.origin.as_bytes())) == Some(true);
-            let is_degraded = entry.is_some_and(|entry| entry.flags.contains(Flags::DEGRADED));
-            let is_down = entry.is_some_and(|entry| entry.verdict == TableVerdict::Down);
-            let is_guessed = (is_degraded || is_down)
-                && table.read(|view| view.has_guessed_check(found.origin.as_bytes())) == Some(true);
-            found.lacks_health_path = is_guessed && is_degraded;
-            found.fails_default_check =
-                is_guessed && is_down && !probes_other_port(table, &found, server);
-            return Some(found);
+            return Some(add_marks(table, found, server));
         }
         of_other_host = Some(found);
     }
     of_other_host
+}
+
+/// Completes `found`, which applies to `server`, with the marks of its entry.
+fn add_marks(table: &impl Table, mut found: ServerMatch, server: &Server<'_>) -> ServerMatch {
+    let entry = found
+        .lookup
+        .entry()
+        .filter(|it| !it.flags.contains(Flags::FORCED));
+    let family = usize::from(server.address.starts_with(b"["));
+    found.is_unverified = match entry.map(|it| it.verdict) {
+        Some(TableVerdict::Up) => found.is_unverified || unreachable_families(table)[family],
+        Some(TableVerdict::Down) => found.is_unverified,
+        _ => false,
+    };
+    found.is_avoided = entry.is_some_and(|entry| {
+        entry.verdict == TableVerdict::Up && !entry.flags.contains(Flags::FROZEN)
+    }) && found.lookup.freshness().fresh
+        && !found.is_unverified
+        && table.read(|view| view.is_avoided(found.origin.as_bytes())) == Some(true);
+    let is_degraded = entry.is_some_and(|entry| entry.flags.contains(Flags::DEGRADED));
+    let is_down = entry.is_some_and(|entry| entry.verdict == TableVerdict::Down);
+    let is_guessed = (is_degraded || is_down)
+        && table.read(|view| view.has_mark(found.origin.as_bytes(), Mark::GuessedCheck))
+            == Some(true);
+    found.lacks_health_path = is_guessed && is_degraded;
+    found.fails_default_check = is_guessed && is_down && !probes_other_port(table, &found, server);
+    found
 }
 
 /// Returns whether the origin `found` is checked at a separate port, which may be closed to drain `server`.

@@ -120,6 +120,10 @@ impl Tracker {
             let slot = extension.changed_slot(view.slot_count(), write)?;
             let length = view.copy_name(view.slots().get(slot)?, &mut buffer)?;
             let name = &buffer[..length];
+            let plain = str::from_utf8(name)
+                .ok()
+                .and_then(crate::EntryName::strip_tag);
+            let name = plain.map_or(name, str::as_bytes);
             // A server can match any entry `NAME/ADDRESS` of the origin `NAME`.
             let origin = crate::storage::entry_name::split_last(name);
             for name in std::iter::once(name).chain(origin.map(|(origin, _)| origin.as_bytes())) {

@@ -118,8 +118,8 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         content.unverified = content.extension().map_or(0, count);
         for mark in Mark::ALL {
             // An avoidance ends with the probes of its agent, whereas a verdict stays in the table.
-            let is_kept = mark == Mark::GuessedCheck
-                && MarkBits::find(mark, &content.region, slots).is_some();
+            let is_kept =
+                mark != Mark::Avoided && MarkBits::find(mark, &content.region, slots).is_some();
             if !is_kept && let Some(bits) = content.mark_bits(mark) {
                 bits.clear();
             }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 
 /// The name `ORIGIN/ADDRESS:PORT`, such as `shop/web1/192.0.2.10:80`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +27,26 @@ impl<'a> EntryName<'a> {
         Some(Self::new(origin, address.parse().ok()?))
     }
 }
+
+impl EntryName<'_> {
+    /// Returns the name of a further entry for this address, which a second declared check has.
+    #[must_use]
+    pub fn tagged(&self, tag: NonZeroU32) -> String {
+        format!("{self}#{tag:08x}")
+    }
+
+    /// Returns `name` without its [tag](Self::tagged), or `None` if it has none.
+    #[must_use]
+    pub fn strip_tag(name: &str) -> Option<&str> {
+        let (plain, tag) = name.split_at_checked(name.len().checked_sub(TAG_BYTES)?)?;
+        let digits = tag.strip_prefix('#')?;
+        let is_tag = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        (is_tag && EntryName::parse(plain).is_some()).then_some(plain)
+    }
+}
+
+/// The length that a [tag](EntryName::tagged) adds to a name.
+pub const TAG_BYTES: usize = 9;
 
 /// Splits `name` at its last slash.
 pub(crate) fn split_last(name: &[u8]) -> Option<(&str, &str)> {

@@ -173,10 +173,12 @@ pub(crate) enum Mark {
     Avoided,
     /// The origin is degraded or Down by a check that was guessed.
     GuessedCheck,
+    /// A proxy has declared the origin's check.
+    Declared,
 }
 
 impl Mark {
-    pub(crate) const ALL: [Self; 2] = [Self::Avoided, Self::GuessedCheck];
+    pub(crate) const ALL: [Self; 3] = [Self::Avoided, Self::GuessedCheck, Self::Declared];
 }
 
 /// One bit per slot that is set if its entry has a certain [`Mark`].

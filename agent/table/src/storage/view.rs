@@ -315,8 +315,8 @@ impl<'a> View<'a> {
         )
     }
 
-    pub(crate) fn has_guessed_check(&self, name: &[u8]) -> Option<bool> {
-        let bits = MarkBits::find(Mark::GuessedCheck, self.words, self.slots.len())?;
+    pub(crate) fn has_mark(&self, name: &[u8], mark: Mark) -> Option<bool> {
+        let bits = MarkBits::find(mark, self.words, self.slots.len())?;
         Some(bits.contains(self.index_of(self.find_slot(self.hash(name), name)?)))
     }
 

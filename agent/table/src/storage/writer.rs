@@ -282,6 +282,18 @@ impl<S: Storage> Writer<S> {
         );
     }
 
+    /// Stores whether a proxy has declared the check of the origin `name`. The next agent reads this mark.
+    pub fn set_declared(&mut self, name: &[u8], is_declared: bool) {
+        let is_set = is_declared && self.get(name).is_some();
+        self.content.set_mark(name, Mark::Declared, is_set);
+    }
+
+    /// Returns the value of [`set_declared`](Self::set_declared).
+    #[must_use]
+    pub fn is_declared(&self, name: &[u8]) -> bool {
+        self.view().has_mark(name, Mark::Declared) == Some(true)
+    }
+
     /// Returns `true` if every entry is [current](Self::set_current).
     #[must_use]
     pub const fn are_all_current(&self) -> bool {

@@ -47,8 +47,9 @@ fn serve(index: usize) {
 }
 
 /// Asserts that the proxy with the client `name` works before the agent runs, and then gets its verdicts
-/// and reports to it. `prepare` returns the command that starts the proxy on port 8080.
-fn assert_uses_the_agent(name: &str, prepare: impl FnOnce(&Path) -> Command) {
+/// and reports to it. Unless it `declares` its check, a file has the origins. `prepare` returns the command that
+/// starts the proxy on port 8080.
+fn assert_uses_the_agent(name: &str, declares: bool, prepare: impl FnOnce(&Path) -> Command) {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     let mut command = prepare(home);
@@ -61,7 +62,12 @@ fn assert_uses_the_agent(name: &str, prepare: impl FnOnce(&Path) -> Command) {
     wait_for_traffic(&mut shell, &SERVERS);
 
     let origins = SERVERS.map(|it| format!("[[origin]]\nname = 'shop/{it}'\naddress = '{it}'\n"));
-    fs::write(home.join("origins.toml"), origins.concat()).unwrap();
+    let origins = if declares {
+        String::new()
+    } else {
+        origins.concat()
+    };
+    fs::write(home.join("origins.toml"), origins).unwrap();
     fs::write(home.join("agent.toml"), AGENT).unwrap();
     shell.succeed("watchfire run --config agent.toml 2> agent.log &");
     for server in SERVERS {
@@ -83,17 +89,18 @@ fn assert_uses_the_agent(name: &str, prepare: impl FnOnce(&Path) -> Command) {
 #[test]
 fn the_hyper_proxy_uses_the_agent() {
     in_sandbox(|| {
-        assert_uses_the_agent("hyper_proxy", |_| {
+        assert_uses_the_agent("hyper_proxy", true, |_| {
             let mut command = Command::new(build_library_dir().join("hyper_proxy"));
             command.args(["8080", "1", "shop"]).args(SERVERS);
+            command.env("POOL_OPTIONS", "check.path=/health");
             command
         });
     });
 }
 
-fn assert_c_proxy_uses_the_agent(source: &str) {
+fn assert_c_proxy_uses_the_agent(source: &str, declares: bool) {
     in_sandbox(|| {
-        assert_uses_the_agent("c_proxy", |home| {
+        assert_uses_the_agent("c_proxy", declares, |home| {
             let mut cc = Command::new("cc");
             cc.args(["-Wall", "-Wextra", "-Werror", "-O2", "-I"])
                 .args(["agent/table/include", source].map(in_repository))
@@ -110,12 +117,12 @@ fn assert_c_proxy_uses_the_agent(source: &str) {
 
 #[test]
 fn the_c_proxy_uses_the_agent() {
-    assert_c_proxy_uses_the_agent("agent/table/c/examples/proxy.c");
+    assert_c_proxy_uses_the_agent("agent/table/c/examples/proxy.c", true);
 }
 
 #[test]
 fn the_c_proxy_of_0_7_0_uses_the_agent() {
-    assert_c_proxy_uses_the_agent("tools/compat/examples/proxy.c");
+    assert_c_proxy_uses_the_agent("tools/compat/examples/proxy.c", false);
 }
 
 /// Runs nginx with `config`, and with the `watchfire_client.lua` in `lua_directory`.
@@ -124,11 +131,12 @@ fn assert_lua_uses_the_agent(config: &str, lua_directory: &str) {
         return;
     }
     in_sandbox(|| {
-        assert_uses_the_agent("edge", |home| {
+        assert_uses_the_agent("edge", config.contains("check = "), |home| {
             // The sandbox has no user but root, and the Lua files are not installed.
             let lua = in_repository(lua_directory);
             let config = config
                 .replace("user www-data;", "user root;")
+                .replace(r#"interval = "2s""#, r#"interval = "1h""#)
                 .replace("/etc/nginx/lua/", lua.to_str().unwrap());
             let file = home.join("nginx.conf");
             fs::write(&file, config).unwrap();
@@ -197,5 +205,14 @@ fn the_agent_checks_the_addresses_that_a_client_announces() {
             r#""verdict":"down""#,
         );
         assert!(!shell.succeed("watchfire table dump").contains("192.0.2.10"));
+
+        // A new worker announces its address while the old one runs, and until its pool is closed.
+        let successor = Client::open("edge").unwrap();
+        successor.tick_in_background().unwrap();
+        let next = successor.pool("shop", at(SERVERS[0]));
+        let count = "watchfire table dump | grep -c shop/192.0.2.1";
+        shell.wait_for(count, "2");
+        drop(next);
+        shell.wait_for(count, "1");
     });
 }

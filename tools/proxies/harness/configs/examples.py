@@ -61,6 +61,7 @@ class LuaConfig(NginxConfig):
 
     def render_pool(self, pool: Pool) -> str:
         servers, options = str(list_servers(pool))[1:-1], ", ".join(list_options(self, pool))
+        options += ', check = { path = "/health", interval = "2s" }' * self.site.examples_declare
         return f'pools.{pool.name} = client:pool("{pool.name}", {{ {servers} }}, {{ {options} }})\n'
 
     def render_upstream(self, pool: Pool) -> str:
@@ -96,7 +97,8 @@ class HyperConfig(ProgramConfig):
     def command(self, pool: Pool, port: int) -> list[str]:
         program = need(str(self.build.program.parent / "examples/hyper_proxy"), "cargo build -p watchfire-table --example hyper_proxy")
         retry_status = 503 * ("http_503" in pool.options.get("location", ""))
-        variables = [f"TIMEOUT_MS={read_timeout_ms(pool)}", f"RETRY_STATUS={retry_status}", f"POOL_OPTIONS={' '.join(list_options(self, pool))}"]
+        options = list_options(self, pool) + ["check.path=/health", "check.interval=2s"] * self.site.examples_declare
+        variables = [f"TIMEOUT_MS={read_timeout_ms(pool)}", f"RETRY_STATUS={retry_status}", f"POOL_OPTIONS={' '.join(options)}"]
         return ["env", *variables, program, str(port), count_tries(pool), pool.name, *list_servers(pool)]
 
 

@@ -101,6 +101,8 @@ enum Command {
     Switches(switches::SwitchesArgs),
     /// Measure gossip and probes while the announced addresses of host names differ and move.
     Names(names::NamesArgs),
+    /// Measure gossip and probes while the pools that proxies declare change all the time.
+    Pools(names::PoolsArgs),
     /// Verify that the simulator detects deliberately injected bugs.
     ///
     /// Each bug (a mutation) is enabled in turn until a seed detects it. The command fails if a bug
@@ -166,6 +168,10 @@ impl Cli {
             Command::Traffic(traffic) => Ok(traffic.run()),
             Command::Hashes(hashes) => hashes.run().map(|()| true),
             Command::Switches(switches) => Ok(switches.run()),
+            Command::Pools(pools) => {
+                pools.run();
+                Ok(true)
+            }
             Command::Names(names) => {
                 names.run();
                 Ok(true)

@@ -1,4 +1,4 @@
-//! Tracks the checks of announced addresses.
+//! Tracks the checks of announced addresses and of declared pools.
 //!
 //! Proxies receive different DNS answers, which change all the time. These checks are therefore not
 //! part of the advertised set, in which their templates represent them.
@@ -15,6 +15,9 @@ use crate::ownership::checks::Presence;
 pub(super) struct AnnouncedChecks {
     pub(super) ids: BTreeSet<CheckId>,
     urgent_starts: TokenBucket,
+    /// The checks that have a separate allowance, so that a flood of other additions cannot delay them.
+    pub(super) prioritized: BTreeSet<CheckId>,
+    prioritized_starts: TokenBucket,
 }
 
 impl AnnouncedChecks {
@@ -22,6 +25,8 @@ impl AnnouncedChecks {
         Self {
             ids: BTreeSet::new(),
             urgent_starts: TokenBucket::new(NEW_ADDRESSES_PER_S, NEW_ADDRESSES_PER_S),
+            prioritized: BTreeSet::new(),
+            prioritized_starts: TokenBucket::new(NEW_ADDRESSES_PER_S, NEW_ADDRESSES_PER_S),
         }
     }
 
@@ -29,6 +34,9 @@ impl AnnouncedChecks {
     pub(super) fn classify(&mut self, now: Time, id: CheckId) -> Presence {
         match self.ids.contains(&id) {
             false => Presence::Listed,
+            true if self.prioritized.contains(&id) && self.prioritized_starts.try_acquire(now) => {
+                Presence::Urgent
+            }
             true if self.urgent_starts.try_acquire(now) => Presence::Urgent,
             true => Presence::Announced,
         }

@@ -576,6 +576,10 @@ impl Ownership {
         }
     }
 
+    pub(crate) fn prioritize(&mut self, checks: impl IntoIterator<Item = CheckId>) {
+        self.announced.prioritized = checks.into_iter().collect();
+    }
+
     /// Adds `id` to the advertised set, or removes it.
     pub(crate) fn set_listed(&mut self, now: Time, id: CheckId, is_listed: bool) {
         match is_listed {

@@ -193,11 +193,11 @@ impl<'a> CheckView<'a> {
         match (&self.slots.winner, basis) {
             (_, Basis::Backup | Basis::Shadow) => StartTiming::CatchUp,
             _ if self.slots.lone_down.is_some() => StartTiming::CatchUp,
-            (None, Basis::Owner) if self.check.rare_state().carried.is_some() => {
-                StartTiming::AtPhase
-            }
             (None, Basis::Owner) if self.check.presence == Presence::Urgent => {
                 StartTiming::Within(Duration::ZERO)
+            }
+            (None, Basis::Owner) if self.check.rare_state().carried.is_some() => {
+                StartTiming::AtPhase
             }
             (None, Basis::Owner) => {
                 StartTiming::Within(self.checks.spread_window(interval, self.config))

@@ -23,6 +23,16 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
             local.checks_unmeasured,
         ),
         (
+            "declared_pools",
+            "Number of pools whose checks this server's proxies have declared.",
+            local.declared.as_ref().map_or(0, |it| it.pools),
+        ),
+        (
+            "declared_pools_refused",
+            "Number of declared pools whose check is refused, or that have a server which the agent does not probe.",
+            local.declared.as_ref().map_or(0, |it| it.pools_refused),
+        ),
+        (
             "unreachable",
             "1 if this server reaches practically no origin of an address family, otherwise 0.",
             usize::from(!local.unreachable.is_empty()),

@@ -16,6 +16,7 @@ use watchfire_wire::{CheckId, Unmeasured};
 
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::combine::{Combine, CombinedChecks, OriginChecks};
+use crate::origins::declared::Declarations;
 use crate::origins::group;
 use crate::origins::per_address::{
     ENTRIES_PER_AGENT, entry_name, expand_templates, split_entry_name,
@@ -123,6 +124,12 @@ impl Expansion {
         std::mem::take(&mut self.updates)
     }
 
+    /// Returns whether `id` is the check of an announced address.
+    pub(crate) fn is_announced(&self, id: CheckId) -> bool {
+        let derived = self.derived.get(&id);
+        derived.is_some_and(|derived| derived.applied != AnnouncedCheck::No)
+    }
+
     pub(crate) fn is_derived(&self, id: CheckId) -> bool {
         self.derived.contains_key(&id)
     }
@@ -134,6 +141,7 @@ impl Expansion {
         &mut self,
         change: &OriginChange,
         records: &Records,
+        declared: &Declarations,
     ) -> Option<OriginChange> {
         for (id, spec) in change.added_templates() {
             self.templates.entry(*id).or_insert_with(|| Template {
@@ -159,13 +167,13 @@ impl Expansion {
                 self.updates.extend(derived.update(*id, &mut out));
             }
         }
-        let is_configured =
-            |id| added.contains(&id) || (records.get(id).is_some() && !removed.contains(&id));
+        let exists = |id| records.get(id).is_some() && !declared.is_only_declared(id);
+        let is_configured = |id| added.contains(&id) || (exists(id) && !removed.contains(&id));
         for origin in &stale {
-            old_entries.extend(self.expand_origin(origin, &mut out, records, &is_configured));
+            old_entries.extend(self.expand_origin(origin, &mut out, &exists, &is_configured));
         }
         while let Some(origin) = self.truncated.first().filter(|_| self.room() > 0).cloned() {
-            old_entries.extend(self.expand_origin(&origin, &mut out, records, &is_configured));
+            old_entries.extend(self.expand_origin(&origin, &mut out, &exists, &is_configured));
         }
         self.expand_groups(&mut out);
         for (name, checks) in old_entries {
@@ -257,7 +265,7 @@ impl Expansion {
         &mut self,
         origin: &Arc<str>,
         out: &mut OriginChange,
-        records: &Records,
+        exists: &dyn Fn(CheckId) -> bool,
         is_configured: &dyn Fn(CheckId) -> bool,
     ) -> Vec<(Arc<str>, OriginChecks)> {
         let (room, was_truncated) = (self.room(), self.truncated.remove(origin));
@@ -289,7 +297,7 @@ impl Expansion {
                 ids.push(id);
                 let derived = self.derived.entry(id).or_insert_with(|| {
                     let is_configured = is_configured(id);
-                    if !is_configured && records.get(id).is_none() {
+                    if !is_configured && !exists(id) {
                         out.checks_added.push((id, Arc::new(spec)));
                     }
                     Derived {
@@ -309,7 +317,7 @@ impl Expansion {
                     out.tenants.push((id, Arc::clone(tenant)));
                 }
             }
-            let checks = replace_check_ids(&expanded.templates, ids);
+            let checks = expanded.templates.with_ids(ids);
             entries.push((entry_name(origin, address).into(), checks));
             addresses.push(address);
         }
@@ -413,17 +421,6 @@ impl Expansion {
     /// Returns the number of configured checks with `addresses = "each"`.
     pub(crate) fn template_count(&self) -> usize {
         self.templates.len()
-    }
-}
-
-/// Returns a copy of `templates` whose check IDs are replaced with `ids`.
-fn replace_check_ids(templates: &OriginChecks, ids: Vec<CheckId>) -> OriginChecks {
-    match templates {
-        OriginChecks::One(_) => OriginChecks::One(ids[0]),
-        OriginChecks::Several(several) => OriginChecks::Several(Arc::new(CombinedChecks {
-            checks: ids.into(),
-            ..CombinedChecks::clone(several)
-        })),
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use pingora::http::ResponseHeader;
 use pingora::prelude::*;
-use watchfire_pingora::{Balancer, Client, ClientOptions, Tries};
+use watchfire_pingora::{Balancer, Client, ClientOptions, PoolOptions, Tries};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -80,7 +80,8 @@ fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
     let client = Client::with_options("pingora", &options)?;
     // A proxy that runs as a daemon must start this thread after its fork, such as in a background service.
     client.tick_in_background()?;
-    let balancer = Balancer::new(&client, &name, servers).with_max_tries(tries);
+    let check = PoolOptions::with_check([("path", "/health"), ("interval", "2s")]);
+    let balancer = Balancer::with_options(&client, &name, servers, &check).with_max_tries(tries);
 
     let mut server = Server::new(None)?;
     server.bootstrap();

@@ -48,11 +48,11 @@ pub(super) struct Flags {
     #[arg(long, value_name = "PATH", requires = "from")]
     pub(super) proxy_program: Option<PathBuf>,
     /// Name or ID of the user of the proxy's workers; `init` also trusts a proxy that this user has
-    /// started
-    #[arg(long, value_name = "USER", requires = "from")]
+    /// started. Your own proxy may declare its checks as this user, and then needs no --from
+    #[arg(long, value_name = "USER", group = "source")]
     pub(super) proxy_user: Option<String>,
     /// Name of the proxy's systemd service
-    #[arg(long, value_name = "UNIT", requires = "from")]
+    #[arg(long, value_name = "UNIT", requires = "source")]
     pub(super) proxy_unit: Option<String>,
     /// For a proxy in a container, a file or directory and its path in the container; this option can
     /// be repeated

@@ -144,8 +144,8 @@ pub(super) fn plan(options: &Options, import: Option<&Import>, is_key_new: bool)
     steps
 }
 
-/// Returns the steps that remain if the origins come from a list of targets.
-pub(super) fn plan_for_list(options: &Options, is_key_new: bool) -> Vec<Step> {
+/// Returns the steps that remain for a proxy that uses the library.
+pub(super) fn plan_for_own_proxy(options: &Options, is_key_new: bool) -> Vec<Step> {
     let mut steps = vec![start_agent(options)];
     steps.extend(own_proxy::plan(options, &ThisHost));
     if is_key_new {

@@ -12,7 +12,9 @@ pub(super) fn plan(options: &Options, host: &dyn Host) -> Vec<Step> {
         status += &format!(" --config {}", quote_path(&options.dir.join("agent.toml")));
     }
     let text = "Check that the healthy origins are Up. If they are not, correct their probes.";
-    let mut steps = vec![Step::new(Phase::Trial, text, [status])];
+    let verification = Step::new(Phase::Trial, text, [status.clone()]);
+    let is_declared = options.from.is_empty();
+    let mut steps = Vec::from_iter((!is_declared).then_some(verification));
 
     let access = format!(
         "Add the proxy's user to the group {READERS_GROUP}, which lets it read the table and send reports."
@@ -27,12 +29,24 @@ pub(super) fn plan(options: &Options, host: &dyn Host) -> Vec<Step> {
             steps.push(Step::new(Phase::Steering, text, []));
         }
     }
+    let declare = if is_declared {
+        "declare the checks of its pools, "
+    } else {
+        ""
+    };
     let text = format!(
-        "Make the proxy pick its servers and record each try with Watchfire's library, as \
+        "Make the proxy {declare}pick its servers and record each try with Watchfire's library, as \
          {MANUAL_DIR}/proxies/own-proxy.md describes. Then restart the proxy."
     );
     let unit = options.setup.proxy_unit.as_deref();
     let restart = unit.map(|unit| format!("systemctl restart {}", shell_quote(unit)));
     steps.push(Step::new(Phase::Steering, text, restart));
+    steps.extend(is_declared.then(|| {
+        Step::new(
+            Phase::Steering,
+            "Check that the healthy servers are Up, and that no pool is refused.",
+            [status],
+        )
+    }));
     steps
 }

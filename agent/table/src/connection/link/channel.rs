@@ -25,6 +25,9 @@ const IMMUTABLE: SealFlag = SealFlag::F_SEAL_WRITE
     .union(SealFlag::F_SEAL_GROW)
     .union(SealFlag::F_SEAL_SHRINK);
 
+/// The size from which a message may exceed the socket's buffer.
+const LARGE_MESSAGE_BYTES: usize = 64 << 10;
+
 /// The kernel's limit on the descriptors in one message. With less room, they could not be closed.
 const SCM_MAX_FD: usize = 253;
 
@@ -103,11 +106,32 @@ impl Channel {
         }
     }
 
-    pub(super) fn connect(path: &Path) -> nix::Result<Self> {
+    pub(crate) fn connect(path: &Path) -> nix::Result<Self> {
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
         let stream = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
         socket::connect(stream.as_raw_fd(), &UnixAddr::new(path)?)?;
         Ok(Self::new(stream))
+    }
+
+    /// Fails unless the listener is a user from whom a reader accepts `table`: root, this process's user, or
+    /// the owner of the table's directory.
+    pub(crate) fn verify_listener(&self, table: &Path) -> io::Result<()> {
+        let user = socket::getsockopt(&self.socket, sockopt::PeerCredentials)?.uid();
+        let owner = table.parent().unwrap_or(table).metadata()?.uid();
+        match [0, nix::unistd::geteuid().as_raw(), owner].contains(&user) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    }
+
+    /// Sends the message `text` on an idle channel. A large one goes into a file, because it would otherwise
+    /// take many calls of [`flush`](Self::flush).
+    pub(crate) fn send_at_once(&mut self, text: String) -> io::Result<()> {
+        let send_file = || seal(&text).and_then(|file| self.send_sealed(&file));
+        if text.len() < LARGE_MESSAGE_BYTES || send_file().is_err() {
+            self.queue(text.into());
+        }
+        self.flush()
     }
 
     /// Queues the message `text`. To bound the queue, call this only while the channel

@@ -5,6 +5,7 @@
 //! The agent replies with the origins that it has converted from the proxy's own checks.
 
 mod channel;
+pub mod pools;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -57,6 +58,15 @@ fn without_controls(text: &str) -> String {
     text.replace(char::is_control, "?")
 }
 
+/// Returns the first message of a link, with the arguments of [`Link::new`].
+pub(crate) fn format_hello(proxy: &str, name: &str, instance: &str) -> String {
+    let [proxy, name, instance] = [proxy, name, instance].map(without_controls);
+    let mut hello = String::new();
+    let value = format_args!("{name:.256}\t{instance}");
+    append_record(&mut hello, "hello", &proxy, value);
+    hello
+}
+
 impl Link {
     /// Creates a link to the agent of `table`, without connecting. `proxy` is the `kind` in
     /// `[[origins.follow]]`, or any other word for a proxy that only announces addresses. `name` is the
@@ -64,18 +74,10 @@ impl Link {
     /// empty for other proxies.
     #[must_use]
     pub fn new(table: &Path, proxy: &str, name: &str, instance: &str) -> Self {
-        let [proxy, name, instance] = [proxy, name, instance].map(without_controls);
-        let mut hello = String::new();
-        append_record(
-            &mut hello,
-            "hello",
-            &proxy,
-            format_args!("{name:.256}\t{instance}"),
-        );
         Self {
             path: socket_path(table),
-            hello,
-            instance,
+            hello: format_hello(proxy, name, instance),
+            instance: without_controls(instance),
             ..Self::default()
         }
     }

@@ -191,3 +191,29 @@ fn a_lone_down_waits_for_missing_votes() {
     site.pop.run_for(30 * SECOND);
     assert!((0..3).all(|host| site.pop.shows(host, &checks, Verdict::Down)));
 }
+
+#[test]
+fn declared_pools_stay_probed_once_while_they_change() {
+    let workload = watchfire_sim::pools::Workload {
+        nodes: 12,
+        pools: 200,
+        changes_per_s: 1,
+        seconds: 60,
+        seed: 0,
+    };
+    let figures = watchfire_sim::pools::measure(workload, |_, _| {});
+    // The bound of Coverage is the interval plus 4 s.
+    assert!(
+        figures["longest_gap_ms"].as_u64() <= Some(9_000),
+        "{figures}"
+    );
+    assert!(
+        figures["longest_wait_for_first_probe_ms"].as_u64() <= Some(2_000),
+        "{figures}"
+    );
+    assert!(
+        figures["probes_per_interval"].as_f64() <= Some(1.1),
+        "{figures}"
+    );
+    assert_eq!(figures["faults"], 0);
+}

@@ -107,7 +107,7 @@ fn start(
         all.refused.extend(change.refused);
     });
     let counts = (active.origin_count, active.check_count);
-    let throttled_destinations = active.rate_limited_destinations(limits);
+    let throttled_destinations = active.rate_limited_destinations(&Default::default(), limits);
     (errors, shadowed, all, counts, throttled_destinations)
 }
 
@@ -156,7 +156,7 @@ proptest! {
             prop_assert_eq!(apply_read(&mut active, read), OriginChange::between(Some(&before), &after));
             prop_assert_eq!((active.origin_count, active.check_count), (origin_count, after.checks.len()));
             prop_assert_eq!(&active.set.origins.refused, &after.refused);
-            prop_assert_eq!(active.rate_limited_destinations(&limits), after.destination_limits(&limits));
+            prop_assert_eq!(active.rate_limited_destinations(&Default::default(), &limits), after.destination_limits(&limits));
             before = after;
         }
     }

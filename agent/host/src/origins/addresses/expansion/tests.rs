@@ -265,6 +265,7 @@ fn a_name_beyond_the_remaining_room_harms_no_other_origin() {
         expansion.expand_change(
             &OriginChange::between(Some(&active), &next),
             &Records::default(),
+            &Declarations::default(),
         );
         active = next;
         let counts = ["a", "b", "c"].map(|name| expansion.address_entries_of(name).len());

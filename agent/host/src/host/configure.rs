@@ -1,0 +1,246 @@
+//! Applies changes of the configured origins and of the declared pools, first to the table and then to the
+//! POP core.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use watchfire_core::io::{CheckMeta, Input};
+use watchfire_probe_core::Tenant;
+use watchfire_probe_core::policy::Denial;
+use watchfire_table::Storage;
+use watchfire_wire::{CheckId, Time};
+
+use super::Host;
+use crate::limits::CHANGES_PER_TURN;
+use crate::origins::addresses::AnnouncedCheck;
+use crate::origins::catalogue;
+use crate::origins::change::{OriginChange, Refusal};
+use crate::origins::declared::{DeclaredPool, Effects};
+use crate::view::trigger_quota::TriggerQuota;
+
+impl<H: Storage> Host<H> {
+    /// Applies a change of the configured origins.
+    ///
+    /// A check that the address policy denies is never passed to the core. A check that this server
+    /// is merely unable to probe is passed on, so that the table can show other members' verdicts
+    /// for it.
+    ///
+    /// Returns the checks that were removed, including the per-address checks of origins with
+    /// `addresses = "each"`.
+    pub fn configure_origins(&mut self, now: Time, change: &OriginChange) -> Vec<CheckId> {
+        if change.first {
+            self.publisher.adopt_declared(now);
+        }
+        let catalogue = &mut self.publisher.catalogue;
+        let expanded = catalogue.expand_templates(change);
+        let mut change = expanded.map_or(Cow::Borrowed(change), Cow::Owned);
+        let declared = match catalogue.declared.is_empty() {
+            true => Effects::default(),
+            false => catalogue.add_declarations(&[], &[], change.to_mut()),
+        };
+        self.apply_change(now, &change, &declared)
+    }
+
+    /// Replaces the `pools` that the local proxy has declared, whose names must differ. Returns the checks that
+    /// were removed.
+    pub fn declare_pools(&mut self, now: Time, pools: &[DeclaredPool]) -> Vec<CheckId> {
+        let mut change = self.catalogue().empty_change();
+        let declared = (self.publisher.catalogue).add_declarations(pools, &[], &mut change);
+        let prompt = pools.iter().filter(|pool| pool.is_prompt);
+        let servers = prompt.flat_map(|pool| &pool.servers);
+        (self.node).prioritize(servers.flat_map(|server| server.checks.ids()).copied());
+        let removed = self.apply_change(now, &change, &declared);
+        self.node.prioritize([]);
+        removed
+    }
+
+    /// Sets the quota of `tenant` for the probes that failure reports trigger, unless its origins have one.
+    pub fn set_declared_trigger_quota(&mut self, tenant: Tenant, quota: Option<TriggerQuota>) {
+        (self.publisher.view.admission.tenants).set_declared_quota(tenant, quota);
+    }
+
+    /// Removes the entries whose declarations have ended long enough ago.
+    pub(super) fn expire_remembered(&mut self, now: Time) {
+        let remembered = &mut self.publisher.catalogue.declared.remembered;
+        let expired = remembered.take_expired(now, CHANGES_PER_TURN);
+        for name in &expired {
+            self.publisher.forget_declared(name);
+        }
+        let mut change = self.catalogue().empty_change();
+        let declared = (self.publisher.catalogue).add_declarations(&[], &expired, &mut change);
+        if !change.is_empty() {
+            self.apply_change(now, &change, &declared);
+        }
+    }
+
+    /// Applies the expanded `change`, and tells the core which checks other members may lack.
+    fn apply_change(
+        &mut self,
+        now: Time,
+        change: &OriginChange,
+        declared: &Effects,
+    ) -> Vec<CheckId> {
+        let updates = self.publisher.catalogue.expansion_mut().take_updates();
+        let affected = || updates.keys().chain(&declared.checks).copied();
+        for check in affected() {
+            if self.catalogue().is_from_proxy(check) {
+                self.node.set_announced(now, check, true);
+            }
+        }
+        for &check in updates.keys() {
+            if self.publisher.view.findings(check).is_unroutable {
+                self.set_unroutable(now, check, false);
+            }
+        }
+        self.unlist_own_addresses(now, change);
+        self.apply_expanded_change(now, change, declared);
+        self.list_own_addresses(now, change);
+        for check in affected() {
+            if !self.catalogue().is_from_proxy(check) {
+                self.node.set_announced(now, check, false);
+            }
+        }
+        for (check, state) in updates {
+            if state == AnnouncedCheck::Unroutable {
+                self.set_unroutable(now, check, true);
+            }
+        }
+        change.checks_removed.clone()
+    }
+
+    /// Applies `change`, in which checks with `addresses = "each"` have already been expanded into
+    /// one check per address. The POP core never receives the unexpanded checks.
+    fn apply_expanded_change(&mut self, now: Time, change: &OriginChange, declared: &Effects) {
+        let wall_ms = self.wall_ms(now);
+        let catalogue = self.catalogue();
+        let accepts_verdicts = |id: &CheckId| {
+            catalogue
+                .refusal(*id)
+                .is_none_or(Refusal::accepts_peer_verdicts)
+        };
+        let is_in_core = |id: &CheckId| catalogue.is_probeable(*id) && accepts_verdicts(id);
+        let refused = change.refused.iter().map(|(id, _)| id);
+        let leaving = change.checks_removed.iter().chain(refused);
+        // A check that is no longer refused is removed and added again, to reset its state.
+        let leaving = leaving.chain(&change.accepted);
+        let remove: Vec<_> = leaving.filter(|id| is_in_core(id)).copied().collect();
+        // An adopted verdict may predate the first address of its host name.
+        let view = &self.publisher.view;
+        let moved = change.retargeted.iter().map(|(id, _)| *id);
+        let moved = moved.filter(|id| {
+            view.local_check(*id)
+                .is_some_and(|local| !local.is_adopted())
+        });
+        for check in Vec::from_iter(remove.iter().copied().chain(moved)) {
+            self.cancel_local_check(now, check);
+        }
+        self.publisher.prepare_declared(now, declared, wall_ms);
+        self.publisher.apply_origin_change(change, wall_ms);
+        self.publisher.finish_declared(declared);
+        self.publisher.view.forget_verification(&remove);
+        self.update_name_tracking(now, change);
+        let added = change.checks_added.iter().map(|(id, _)| id);
+        let add: Vec<_> = added
+            .chain(&change.accepted)
+            .chain(change.refused.iter().map(|(id, _)| id))
+            .chain(change.retargeted.iter().filter_map(|(id, spec)| {
+                // The core needs to know whether there is an address, but not which.
+                let meta = self.node.check_meta(*id)?;
+                (meta.unresolved == spec.has_address()).then_some(id)
+            }))
+            .filter(|id| self.catalogue().is_probeable(**id))
+            .filter_map(|id| {
+                let spec = &self.catalogue().unpack_spec(*id)?;
+                let refusal = self.catalogue().refusal(*id);
+                let able = refusal.is_none();
+                let carried = self.publisher.oldest_carried_verdict(*id);
+                let reference = change.references.contains(id);
+                let meta = CheckMeta {
+                    interval: self.probe_interval(*id, spec),
+                    ..catalogue::build_check_meta(spec, carried, reference, able)
+                };
+                refusal
+                    .is_none_or(Refusal::accepts_peer_verdicts)
+                    .then_some((*id, meta))
+            })
+            .collect();
+        for (check, meta) in &add {
+            if meta.able && meta.carried.is_some() {
+                self.adopt_local_verdict(now, *check);
+            }
+        }
+        let (add, remove, more) = (&add, &remove, change.more);
+        self.handle(now, Input::Checks { add, remove, more });
+        for (check, _) in &change.refused {
+            // The core has registered the check again, and publishes only if it has a slot.
+            if self.node.published_verdict(*check).is_none() {
+                let output = self.publish_verdict(*check, None, wall_ms);
+                // A template can only retain a verdict that was already reported, so it emits no
+                // output.
+                if !self.catalogue().awaits_expansion(*check) {
+                    self.out.push_back(output);
+                }
+            }
+        }
+        let retargeted = change.retargeted.iter().map(|(check, _)| *check);
+        let alternates = change.alternates.iter().map(|(check, _)| *check);
+        let refused = change.refused.iter().map(|(check, _)| *check);
+        for check in retargeted
+            .chain(alternates)
+            .chain(refused)
+            .collect::<BTreeSet<_>>()
+        {
+            self.retarget_probes(now, check);
+        }
+        self.emit_publisher_outputs();
+    }
+
+    /// Starts or stops tracking the host names of the checks that `change` adds or removes, and
+    /// updates the failover addresses of each check.
+    fn update_name_tracking(&mut self, now: Time, change: &OriginChange) {
+        // Every member resolves the name of a template, regardless of demand.
+        for (check, spec) in change.added_probeable_checks() {
+            if spec.name.is_some() {
+                self.demands.track_check(now, *check);
+            }
+        }
+        for (check, alternates) in &change.alternates {
+            self.probes
+                .failovers
+                .set_alternates(*check, Arc::clone(alternates));
+        }
+        for check in &change.checks_removed {
+            self.demands.untrack_check(*check);
+            self.probes.failovers.set_alternates(*check, Arc::default());
+        }
+    }
+
+    /// Removes the checks that `change` affects from the [`OwnAddresses`](super::OwnAddresses).
+    fn unlist_own_addresses(&mut self, now: Time, change: &OriginChange) {
+        let refused = change.refused.iter().map(|(check, _)| check);
+        for check in refused
+            .chain(&change.checks_removed)
+            .chain(&change.accepted)
+        {
+            if self.own_addresses.listed.remove(check) {
+                self.node.set_listed(now, *check, false);
+            }
+        }
+    }
+
+    /// Adds the checks that the applied `change` refuses to the [`OwnAddresses`](super::OwnAddresses), if they belong there.
+    fn list_own_addresses(&mut self, now: Time, change: &OriginChange) {
+        for &(check, _) in &change.refused {
+            let record = self.catalogue().check_record(check);
+            let permission =
+                record.map(|record| self.own_addresses.policy.verify(record.spec().target()));
+            if let Some(Err(Denial::Member(_))) = permission
+                && !self.catalogue().is_from_proxy(check)
+            {
+                self.own_addresses.listed.insert(check);
+                self.node.set_listed(now, check, true);
+            }
+        }
+    }
+}
