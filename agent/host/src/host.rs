@@ -72,6 +72,8 @@ pub struct Host<H: Storage> {
     demands: NameDemands,
     own_addresses: OwnAddresses,
     causes: causes::CauseCounts,
+    /// The checks that a timer has removed, which the next change returns.
+    removed_checks: Vec<CheckId>,
     out: VecDeque<Output>,
 }
 
@@ -96,6 +98,7 @@ impl<H: Storage> Host<H> {
             demands: NameDemands::default(),
             own_addresses: OwnAddresses::default(),
             causes: causes::CauseCounts::default(),
+            removed_checks: Vec::new(),
             out: VecDeque::new(),
         };
         host.process_core_outputs(Time::ZERO);
@@ -108,8 +111,8 @@ impl<H: Storage> Host<H> {
         let is_tick = matches!(input, Input::Tick);
         self.feed_core(now, input);
         self.run_timers(now);
-        if is_tick && self.catalogue().declared.remembered.next_expiry() <= now {
-            self.expire_remembered(now);
+        if is_tick && self.catalogue().declared.next_timeout() <= now {
+            self.expire_declared(now);
         }
     }
 
@@ -300,7 +303,7 @@ impl<H: Storage> Host<H> {
             .failovers
             .next_timeout()
             .min(self.publisher.view.next_timeout())
-            .min(self.catalogue().declared.remembered.next_expiry());
+            .min(self.catalogue().declared.next_timeout());
         self.node.next_timeout().min(own)
     }
 

@@ -138,3 +138,7 @@ pub const DECLARED_VERDICT_MEMORY: Duration = Duration::from_secs(60);
 
 /// Maximum number of those verdicts. At the limit, the oldest one leaves the table.
 pub const REMEMBERED_VERDICTS: usize = 500_000;
+
+/// Time for which the owner of a declared check keeps probing it after a change of its pool has replaced it,
+/// because other members may still have it.
+pub const REPLACED_CHECK_LINGER: Duration = Duration::from_secs(5);

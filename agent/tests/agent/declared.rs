@@ -93,12 +93,8 @@ fn members_share_a_declared_check_that_is_outside_the_digest() {
         count_probed().sum::<u64>() == 2
     });
     let status = pop.agents[0].status();
-    let mut members = status["members"].as_array().unwrap().iter();
-    assert!(
-        members
-            .all(|it| it["digest"] == status["members"][0]["digest"] && it["digest"].is_string()),
-        "{status}"
-    );
+    let generations = status["generations"].as_array().unwrap();
+    assert_eq!(generations.len(), 1, "{status}");
     assert_eq!(status["local"]["declared"]["pools"], 1);
     assert!(
         pop.agents[0]

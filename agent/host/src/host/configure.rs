@@ -37,17 +37,26 @@ impl<H: Storage> Host<H> {
         let mut change = expanded.map_or(Cow::Borrowed(change), Cow::Owned);
         let declared = match catalogue.declared.is_empty() {
             true => Effects::default(),
-            false => catalogue.add_declarations(&[], &[], change.to_mut()),
+            false => catalogue.add_declarations(now, &[], &[], change.to_mut()),
         };
         self.apply_change(now, &change, &declared)
     }
 
     /// Replaces the `pools` that the local proxy has declared, whose names must differ. Returns the checks that
-    /// were removed.
+    /// were removed since the last change.
     pub fn declare_pools(&mut self, now: Time, pools: &[DeclaredPool]) -> Vec<CheckId> {
-        let mut change = self.catalogue().empty_change();
-        let declared = (self.publisher.catalogue).add_declarations(pools, &[], &mut change);
         let prompt = pools.iter().filter(|pool| pool.is_prompt);
+        if self.node.live_member_count() > 1 {
+            for pool in prompt.clone() {
+                let is_probed = |check| self.node.is_probing(check);
+                self.publisher
+                    .catalogue
+                    .declared
+                    .linger(now, pool, is_probed);
+            }
+        }
+        let mut change = self.catalogue().empty_change();
+        let declared = (self.publisher.catalogue).add_declarations(now, pools, &[], &mut change);
         let servers = prompt.flat_map(|pool| &pool.servers);
         (self.node).prioritize(servers.flat_map(|server| server.checks.ids()).copied());
         let removed = self.apply_change(now, &change, &declared);
@@ -60,17 +69,17 @@ impl<H: Storage> Host<H> {
         (self.publisher.view.admission.tenants).set_declared_quota(tenant, quota);
     }
 
-    /// Removes the entries whose declarations have ended long enough ago.
-    pub(super) fn expire_remembered(&mut self, now: Time) {
+    /// Removes the entries and the checks whose declarations have ended long enough ago.
+    pub(super) fn expire_declared(&mut self, now: Time) {
         let remembered = &mut self.publisher.catalogue.declared.remembered;
         let expired = remembered.take_expired(now, CHANGES_PER_TURN);
         for name in &expired {
             self.publisher.forget_declared(name);
         }
         let mut change = self.catalogue().empty_change();
-        let declared = (self.publisher.catalogue).add_declarations(&[], &expired, &mut change);
-        if !change.is_empty() {
-            self.apply_change(now, &change, &declared);
+        let declared = (self.publisher.catalogue).add_declarations(now, &[], &expired, &mut change);
+        if !change.is_empty() || !declared.checks.is_empty() {
+            self.removed_checks = self.apply_change(now, &change, &declared);
         }
     }
 
@@ -106,7 +115,10 @@ impl<H: Storage> Host<H> {
                 self.set_unroutable(now, check, true);
             }
         }
-        change.checks_removed.clone()
+        // A check may have returned since it expired.
+        let mut removed = std::mem::take(&mut self.removed_checks);
+        removed.retain(|check| self.catalogue().check_record(*check).is_none());
+        [removed, change.checks_removed.clone()].concat()
     }
 
     /// Applies `change`, in which checks with `addresses = "each"` have already been expanded into

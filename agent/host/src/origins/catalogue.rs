@@ -9,7 +9,7 @@ use watchfire_core::compact::Interner;
 use watchfire_core::io::{Carried, CheckMeta, Published};
 use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
 use watchfire_table::ProbedAddress;
-use watchfire_wire::{CheckId, NodeId, Verdict};
+use watchfire_wire::{CheckId, NodeId, Time, Verdict};
 
 use super::addresses::Expansion;
 use super::addresses::per_address::is_template;
@@ -294,11 +294,13 @@ impl Catalogue {
     /// Extends the expanded `change` with the declared `pools`; see [`Declarations::apply`].
     pub(crate) fn add_declarations(
         &mut self,
+        now: Time,
         pools: &[DeclaredPool],
         expired: &[Arc<str>],
         change: &mut OriginChange,
     ) -> Effects {
-        self.declared.apply(pools, expired, change, &self.records)
+        self.declared
+            .apply(now, pools, expired, change, &self.records)
     }
 
     /// Returns a change that has no effect.

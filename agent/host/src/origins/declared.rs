@@ -8,19 +8,20 @@ mod remembered;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
 use watchfire_table::EntryName;
-use watchfire_wire::CheckId;
+use watchfire_wire::{CheckId, Time};
 
 use self::remembered::Remembered;
 use super::change::{OriginChange, Refusal};
 use super::combine::OriginChecks;
 use super::records::Records;
+use crate::limits::REPLACED_CHECK_LINGER;
 
 /// The servers of a pool in all workers of the proxy.
 #[derive(Clone, Debug)]
@@ -108,6 +109,8 @@ pub(crate) struct Declarations {
     definitions: HashMap<CheckId, Definition>,
     packer: CheckPacker,
     pub(crate) remembered: Remembered,
+    /// The replaced checks that count as used until their time, in its order.
+    lingering: VecDeque<(Time, CheckId)>,
 }
 
 /// The arguments that all steps of one change share.
@@ -121,7 +124,37 @@ struct Step<'a> {
 
 impl Declarations {
     pub(crate) fn is_empty(&self) -> bool {
-        self.pools.is_empty() && self.remembered.is_empty()
+        self.definitions.is_empty() && self.remembered.is_empty()
+    }
+
+    /// Returns the time at which [`apply`](Self::apply) must be called, even without a change.
+    pub(crate) fn next_timeout(&self) -> Time {
+        let first = self.lingering.front().map_or(Time::NEVER, |(at, _)| *at);
+        first.min(self.remembered.next_expiry())
+    }
+
+    /// Keeps the checks that `pool` is about to lose for a while, if `is_probed` accepts them.
+    ///
+    /// The same change is probably on its way to the other members. If the owner released a check at once, several
+    /// of them would take it over in turn, and each handover would be gossiped to all.
+    pub(crate) fn linger(
+        &mut self,
+        now: Time,
+        pool: &DeclaredPool,
+        is_probed: impl Fn(CheckId) -> bool,
+    ) {
+        let kept = BTreeSet::from_iter(pool.servers.iter().flat_map(|it| it.checks.ids()));
+        let before = self.pools.get(&pool.name).into_iter().flatten();
+        for id in before.flat_map(|server| server.checks.ids()) {
+            if !kept.contains(id)
+                && is_probed(*id)
+                && let Some(definition) = self.definitions.get_mut(id)
+            {
+                definition.servers += 1;
+                definition.entries += 1;
+                self.lingering.push_back((now + REPLACED_CHECK_LINGER, *id));
+            }
+        }
     }
 
     pub(crate) fn contains_pool(&self, name: &str) -> bool {
@@ -158,6 +191,7 @@ impl Declarations {
     /// left the table.
     pub(super) fn apply(
         &mut self,
+        now: Time,
         pools: &[DeclaredPool],
         expired: &[Arc<str>],
         change: &mut OriginChange,
@@ -186,6 +220,13 @@ impl Declarations {
             let mut servers = Vec::from_iter(servers);
             servers.sort_by_key(|server| server.address);
             self.replace_servers(&pool.name, servers, &mut step);
+        }
+        while let Some((_, id)) = self.lingering.pop_front_if(|(at, _)| *at <= now) {
+            if let Some(definition) = self.definitions.get_mut(&id) {
+                definition.servers -= 1;
+                definition.entries -= 1;
+                step.effects.checks.insert(id);
+            }
         }
         self.withhold_shared_checks(&mut step);
         for &id in &step.effects.checks {
@@ -350,6 +391,14 @@ impl Declarations {
 
     /// Records the configuration's requests for the checks that are declared too, and removes them from the change.
     fn withhold_shared_checks(&mut self, step: &mut Step<'_>) {
+        // The configuration's definition shows the owner of its file.
+        for (id, spec) in &step.change.checks_added {
+            if let Some(definition) = self.definitions.get_mut(id) {
+                definition.spec = self.packer.pack(spec);
+                let existing = step.records.get(*id).map(|_| (*id, Arc::clone(spec)));
+                step.change.retargeted.extend(existing);
+            }
+        }
         let mut request = |id: &CheckId, state: Option<Presence>| {
             let Some(definition) = self.definitions.get_mut(id) else {
                 return true;

@@ -8,7 +8,7 @@ use watchfire_wire::{NodeId, Time, Verdict};
 
 use super::assignments::{Assignments, StartTiming};
 use super::hrw;
-use super::roster::{NEW_ADDRESS_STEP, RELEASED_ADDRESS_STEP, Roster};
+use super::roster::{LARGE_POP, NEW_ADDRESS_STEP, RELEASED_ADDRESS_STEP, Roster};
 use super::rules::{Announced, Evidence, Facts};
 use super::slot_view::SlotView;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;
@@ -141,7 +141,9 @@ impl<'a> CheckView<'a> {
         Announced::StartsAfter(match &self.slots.winner {
             _ if tier == 0 => Duration::ZERO,
             _ if self.slots.lone_down.is_some() => NEW_ADDRESS_STEP * tier,
-            None if self.check.presence == Presence::Urgent => NEW_ADDRESS_STEP * tier,
+            None if self.check.presence == Presence::Urgent => {
+                NEW_ADDRESS_STEP * tier * (1 + u32::from(members.live_count() > LARGE_POP))
+            }
             Some(last) if is_prompt && is_handed_over(last) => RELEASED_ADDRESS_STEP * tier,
             _ => self.staggered_start(tier),
         })

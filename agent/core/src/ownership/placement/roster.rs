@@ -22,6 +22,10 @@ use crate::replica::Store;
 /// of its result.
 pub(super) const NEW_ADDRESS_STEP: Duration = Duration::from_millis(100);
 
+/// The number of members above which the first probe of a new address waits twice as long per tier. The batch that
+/// carries a result can then take a whole step, in which further members would start.
+pub(super) const LARGE_POP: usize = 32;
+
 pub(super) const RELEASED_ADDRESS_STEP: Duration = Duration::from_millis(400);
 
 /// The longest time for which a drain waits for the result of a successor's first probe. The successor

@@ -162,6 +162,27 @@ fn a_restart_without_some_checks_leaves_none_unprobed() {
     pop.assert_probe_gaps_within(&all, from, INTERVAL + Duration::from_secs(1));
 }
 
+/// An overload extends the time for which all members are assumed to have a new check.
+#[test]
+fn a_restart_without_new_checks_leaves_none_unprobed_in_an_overloaded_pop() {
+    for downtime_ms in [300, 1_000, 1_500] {
+        let mut pop = Pop::new(3, 6);
+        let all = check_ids(300);
+        pop.start_all_hosts(&all);
+        for _ in 0..6 {
+            pop.run_for(Duration::from_secs(1));
+            (0..3).for_each(|host| pop.feed_input(host, Input::Late(Duration::from_millis(80))));
+        }
+        pop.run_for(Duration::from_secs(2));
+        let from = pop.now();
+        pop.kill_host(1);
+        pop.run_for(Duration::from_millis(downtime_ms));
+        pop.start_host(1, &all[..150]);
+        pop.run_for(Duration::from_secs(12));
+        pop.assert_probe_gaps_within(&all, from, INTERVAL + Duration::from_secs(2));
+    }
+}
+
 #[test]
 fn a_drained_member_hands_over_before_it_stops() {
     let mut pop = Pop::new_converged(4, 80, 7);
