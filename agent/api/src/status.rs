@@ -192,6 +192,9 @@ pub struct IntegrationStatus {
     pub servers: usize,
     /// The number of those servers to which an origin's verdict applies.
     pub matched: usize,
+    /// Up to 10 servers of your own proxy that match no origin.
+    #[serde(default)]
+    pub unmatched: Vec<String>,
     /// The reason why the integration does not work, such as a stale table, or null.
     pub problem: Option<String>,
     /// The servers whose own check contradicts their verdict.

@@ -76,7 +76,7 @@ pub use origins::{
     expand, generated, is_origins_file, merge, parse,
 };
 pub use probe::{USER_AGENT, user_agent};
-pub use quota::{QuotaUsage, Quotas};
+pub use quota::{Charge, QuotaUsage, Quotas};
 pub use redacted::Redacted;
 pub use remote::*;
 pub use reports::{REPORTS_SOCKET, ReportsConfig};

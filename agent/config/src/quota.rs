@@ -1,6 +1,8 @@
 //! Parses and enforces tenant quotas. `[tenants."NAME"]` sets the quota of one tenant, and
 //! `[tenants.default]` applies to all others.
 
+mod listed;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +11,13 @@ use serde::Deserialize;
 use toml::Spanned;
 use watchfire_host::TriggerQuota;
 use watchfire_host::dns::check_addresses::PROBED_ADDRESSES;
-use watchfire_host::per_address::max_check_count;
+use watchfire_host::per_address::{ENTRIES, max_check_count};
 use watchfire_probe_core::limits::{
     BODY_READ_BYTES, BODY_READ_KEPT_BYTES, INTERVAL_MIN, TIMEOUT_MAX,
 };
 use watchfire_probe_core::{CheckSpec, Tenant};
 
+pub use self::listed::Charge;
 use super::duration::Span;
 use super::limits::TENANT_QUOTAS;
 use super::origins::FileOrigin;
@@ -46,7 +49,8 @@ pub(super) type RawQuotas = BTreeMap<Spanned<String>, RawQuota>;
 #[serde(deny_unknown_fields)]
 pub(super) struct RawQuota {
     /// The maximum number of checks that the tenant may define. A check with `addresses = "each"`
-    /// counts as 64, the most addresses that it can have. If the key is not set, the number is not limited.
+    /// counts as 64, the most addresses that it can have, or as its actual addresses if it comes from
+    /// `[origins.remote]`. If the key is not set, the number is not limited.
     ///
     /// - Type: integer
     /// - Range: at least 1
@@ -185,7 +189,8 @@ impl Quotas {
     /// limit, if there is one. The origin is added even then.
     pub fn add_usage(&self, usage: &mut QuotaUsage, entry: &FileOrigin) -> Option<String> {
         let specs = entry.specs().iter();
-        let over = specs.map(|spec| self.count_check(usage, &entry.tenant, spec));
+        let over =
+            specs.map(|spec| self.count_check(usage, &entry.tenant, spec, max_check_count(spec)));
         over.fold(None, Option::or)
     }
 
@@ -205,31 +210,26 @@ impl Quotas {
 
     /// Subtracts the origin `entry` from its tenant's `usage`.
     pub fn subtract_usage(usage: &mut QuotaUsage, entry: &FileOrigin) {
-        for spec in entry.specs() {
-            let used = usage.0.entry(entry.tenant.clone()).or_default();
-            used.checks = used.checks.saturating_sub(max_check_count(spec) as u64);
-            used.probes_per_s -= max_probes_per_s(spec);
-            if used.checks == 0 {
-                usage.0.remove(&entry.tenant);
-            }
-        }
+        usage.subtract(&Charge::new(entry, ENTRIES));
     }
 
+    /// Adds `spec`, which stands for `count` checks, to the `usage` of `tenant`.
     fn count_check(
         &self,
         usage: &mut QuotaUsage,
         tenant: &Arc<str>,
         spec: &CheckSpec,
+        count: usize,
     ) -> Option<String> {
         let used = usage.0.entry(tenant.clone()).or_default();
         let quota = self.quota_for(tenant);
-        used.checks += max_check_count(spec) as u64;
-        used.probes_per_s += max_probes_per_s(spec);
+        used.checks += count as u64;
+        used.probes_per_s += max_probes_per_s(spec, count);
         let fastest = [spec.fast_interval, spec.down_interval]
             .into_iter()
             .flatten()
             .fold(spec.interval, Duration::min);
-        let note = || match max_check_count(spec) {
+        let note = || match count {
             1 => String::new(),
             count => format!("; a check with addresses = \"each\" counts as {count} checks"),
         };
@@ -271,12 +271,12 @@ impl Quotas {
 }
 
 /// Returns the highest probe rate that `spec` can cause at its regular interval, in probes per
-/// second.
-fn max_probes_per_s(spec: &CheckSpec) -> f64 {
+/// second, if it stands for `count` checks.
+fn max_probes_per_s(spec: &CheckSpec, count: usize) -> f64 {
     // The tenant controls how many addresses a name resolves to, so the maximum is assumed.
     let addresses = match spec.addresses.several() {
         Some(_) => PROBED_ADDRESSES as f64,
-        None => max_check_count(spec) as f64,
+        None => count as f64,
     };
     addresses / spec.interval.as_secs_f64()
 }

@@ -456,6 +456,20 @@ pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// response would exceed its own limit, so the agent keeps the previous list.
 pub(crate) const DISCOVERY_RESPONSE_BYTES: u64 = 32 << 20;
 
+/// Maximum size of the labels of one target group, in bytes. A group with larger labels is skipped.
+pub(crate) const DISCOVERY_LABELS_BYTES: usize = 1 << 20;
+
+/// Maximum share of `ORIGINS` or `FILE_BYTES` for one pool, in a list that exceeds either. A larger pool
+/// keeps its last valid definition. If the other pools still exceed a limit, the agent keeps the previous list.
+pub(crate) const DISCOVERY_POOL_PERCENT: u64 = 5;
+
+/// Time for which a target stays probed if it leaves a polled list while it is Down, and does not pass.
+pub(crate) const DEPARTED_DOWN_RETENTION: Duration = Duration::from_secs(600);
+
+/// Maximum number of targets that keep their entries after they have left a polled list. Those with an
+/// override have priority, and then those that left first.
+pub(crate) const DEPARTED_TARGETS: usize = 10_000;
+
 /// Timeout for reading the hosts of Envoy. At the timeout, the agent keeps the previous list.
 pub(crate) const ENVOY_TIMEOUT: Duration = Duration::from_secs(10);
 

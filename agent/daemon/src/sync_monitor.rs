@@ -91,6 +91,7 @@ impl SyncMonitor {
             status.dry_run = status.name.starts_with(DRY_RUN);
             status.problem.clone_from(&heartbeat.problem);
             (status.servers, status.matched) = (heartbeat.servers, heartbeat.matched);
+            status.unmatched.clone_from(&heartbeat.unmatched);
             status.returned = heartbeat.returns.iter().map(describe_return).collect();
             status
         };

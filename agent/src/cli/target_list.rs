@@ -54,9 +54,9 @@ impl Flags {
         if self.pool_name.is_some() {
             return self.pool_name.as_deref();
         }
-        let has_names = list.find_label("name").any(|is_set| is_set)
-            && !self.ignore_label.iter().any(|label| label == "name");
-        if !has_names && list.find_label("job").any(|is_set| is_set) {
+        let has_names =
+            list.has_label("name") && !self.ignore_label.iter().any(|label| label == "name");
+        if !has_names && list.has_label("job") {
             Some("{job}")
         } else {
             None

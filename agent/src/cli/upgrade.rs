@@ -10,7 +10,7 @@ use watchfire_convert::Checks;
 use watchfire_daemon::sources::briefing::Briefing;
 use watchfire_daemon::sources::files::Read;
 use watchfire_daemon::sources::follow::conversion::convert;
-use watchfire_daemon::sources::remote::target::name_url;
+use watchfire_daemon::sources::remote::target::{name_target, url_address};
 
 /// The release from which a POP upgrades.
 const LAST_RELEASE: &str = "0.7.0";
@@ -140,21 +140,26 @@ fn find_verified_servers(followed: &Followed) -> Option<Change> {
     })
 }
 
-/// Finds the discovered targets whose saved names have the values of a query.
+/// Finds the discovered targets whose saved names have the values of a query, or are not canonical.
 fn find_renamed_targets(read: &Read) -> impl Iterator<Item = Change> {
-    let is_renamed = |name: &&str| {
-        name.contains("://")
-            && Redacted(name).has_query()
-            && !name.contains("***")
-            && read.generated.is_from("remote", name)
-    };
+    let is_old = read.generated.has_list_of_last_release();
     let names = read.origins.origins.names.keys().map(|name| &**name);
-    names.filter(is_renamed).map(|name| Change {
+    let renamed = names
+        .filter(move |name| is_old && !read.origins.is_group(name))
+        .filter_map(|name| {
+            let head = name.split_once("://").map_or(name, |(head, _)| head);
+            let (pool, target) = name.split_at(head.rfind('/').map_or(0, |slash| slash + 1));
+            let target = match url_address(target) {
+                Some(address) if !pool.is_empty() => address,
+                _ if target.contains("***") => return None,
+                _ => name_target(target),
+            };
+            let new = format!("{pool}{target}");
+            (new != name && read.generated.is_from("remote", name)).then_some(new)
+        });
+    renamed.map(|name| Change {
         key: "target_name",
-        message: format!(
-            "a discovered URL with a query is renamed to {:?}",
-            name_url(name)
-        ),
+        message: format!("a discovered target is renamed to {name:?}"),
         help: "if the origin has an override, set it for the new name too",
     })
 }

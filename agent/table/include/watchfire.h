@@ -125,8 +125,8 @@ void watchfire_client_tick(const watchfire_client *client);
  * after any fork. Returns 0 or a negative errno. */
 int watchfire_client_tick_in_background(const watchfire_client *client);
 
-/* Returns 1 and fills *problem if the proxy gets no verdicts, or if the agent gets
- * no reports. Otherwise, returns 0. */
+/* Returns 1 and fills *problem if the proxy gets no verdicts, if the agent gets no
+ * reports, or if some servers match no origin. Otherwise, returns 0. */
 int watchfire_client_problem(const watchfire_client *client, watchfire_error *problem);
 
 /* Replaces a pool's servers. Those that keep their address keep their history.

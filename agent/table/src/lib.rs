@@ -104,6 +104,7 @@ pub use self::{
     connection::heartbeat::{PoolReturn, ReaderHeartbeat},
     connection::{link, outcome_table, outcomes::Strain, outcomes::TimedTry},
     control::{arbiter, controller, reserve::Reserve, trial},
+    routing::spelling::{canonical_target, split_host_name},
     routing::strain::{Removals, ReturnReason, ReturningDowns, TryState},
     routing::{answer, avoidance, host_index::HostIndex, last_resort, missing_path, ranking},
     storage::backend::{HeapReader, HeapStorage, Storage},

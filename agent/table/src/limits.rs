@@ -98,6 +98,10 @@ pub(crate) const MAINTENANCE_GRACE_MS: u32 = 10_000;
 /// omit the others.
 pub(crate) const RETURNS_PER_HEARTBEAT: usize = 200;
 
+/// Maximum number of a client's servers without an origin that it and `watchfire doctor` name. The others
+/// are only counted.
+pub(crate) const UNMATCHED_PER_HEARTBEAT: usize = 10;
+
 /// Time for which the heartbeats list a pool after it has last used a returned server, in nanoseconds.
 pub(crate) const RETURN_MEMORY_NS: u64 = 10_000_000_000;
 

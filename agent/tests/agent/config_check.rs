@@ -404,9 +404,12 @@ fn check_lists_what_an_upgrade_changes_until_this_release_runs() {
     let remote = "[origins.remote]\nurl = \"https://127.0.0.1:9/?token=a\"\n[table]";
     agent.edit("[table]", remote);
     let saved = "# Written by the agent\n[[origin]]\nname = \"http://127.0.0.1:9/?b=c\"\nurl = \"http://127.0.0.1:9/?b=c\"\ntimeout = \"1s\"\n";
+    let file = agent.home.join("state/node-0.remote.toml");
     std::fs::create_dir(agent.home.join("state")).unwrap();
-    std::fs::write(agent.home.join("state/node-0.remote.toml"), saved).unwrap();
+    std::fs::write(&file, saved.replace("name = \"", "name = \"pool/")).unwrap();
     let text = String::from_utf8(check(agent).stdout).unwrap();
+    assert!(text.contains("renamed to \"pool/127.0.0.1:9\""), "{text}");
+    std::fs::write(&file, saved).unwrap();
     let expected = "timeout_max, for origin \"shop\" and 1 more;";
     assert!(text.contains(expected), "{text}");
     let keys = |agent: &Agent| {

@@ -286,6 +286,7 @@ fn a_target_that_no_proxy_can_find_is_not_covered() {
         "web.test:80",
         "[2001:DB8::1]:80",
         "http://203.0.113.2/",
+        "http://web.test/",
         "127.0.0.1:80",
     ];
     let (address, _) = serve(json!([{"targets": targets, "labels": {"zone": "a"}}]));
@@ -296,10 +297,29 @@ fn a_target_that_no_proxy_can_find_is_not_covered() {
     let uncovered = report["coverage"]["uncovered"].as_array().unwrap().iter();
     assert_eq!(
         Vec::from_iter(uncovered.map(|server| &server["server"])),
-        [
-            "pool-a/127.0.0.1:80",
-            "pool-a/[2001:DB8::1]:80",
-            "pool-a/http://203.0.113.2/"
-        ]
+        ["pool-a/127.0.0.1:80", "pool-a/http://web.test/"]
     );
+}
+
+#[test]
+fn the_proxy_announces_the_addresses_of_listed_host_names() {
+    let home = tempfile::tempdir().unwrap();
+    let (address, _) = serve(json!([{"targets": ["web.test:80"], "labels": {"name": "shop"}}]));
+    let command = format!("init --dir etc --from http://{address}/ --proxy-user edge");
+    let (_, text) = run(home.path(), &command);
+    assert!(
+        text.contains("`host=HOST`") && text.contains("covers 1 of 1"),
+        "{text}"
+    );
+
+    let path = home.path().join("etc/agent.toml");
+    let mut written = fs::read_to_string(&path).unwrap();
+    let lines = ["addresses = \"announced\"", "announcer = \"edge\""];
+    for line in lines {
+        assert!(written.contains(line), "{written}");
+        written = written.replace(line, "");
+    }
+    fs::write(&path, written).unwrap();
+    let (_, text) = run(home.path(), &command);
+    assert!(lines.iter().all(|line| text.contains(line)), "{text}");
 }

@@ -45,6 +45,7 @@ mod hysteresis;
 mod init;
 mod init_discovery;
 mod join_by_name;
+mod list_isolation;
 mod mass;
 mod membership;
 mod memory;

@@ -41,6 +41,8 @@ fn serve(listener: TcpListener, plane: Arc<Mutex<Plane>>) {
             let tag = format!("\"{}\"", plane.body.len());
             let answer = if !request.contains("x-pop: ams1") {
                 "HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n".to_owned()
+            } else if !request.contains("accept: application/json\r\n") {
+                "HTTP/1.1 406 Not Acceptable\r\nContent-Length: 0\r\n\r\n".to_owned()
             } else if request.contains(&format!("if-none-match: {tag}")) {
                 plane.unchanged += 1;
                 "HTTP/1.1 304 Not Modified\r\n\r\n".to_owned()

@@ -26,7 +26,7 @@ pub(crate) fn wait_for_table(agent: &Agent, expected: &[(&str, TableVerdict)]) {
 }
 
 /// Makes `agent` poll a control plane that responds with `body`. Returns a handle to the body.
-fn control_plane(agent: &Agent, body: Value) -> Arc<Mutex<Value>> {
+pub(crate) fn control_plane(agent: &Agent, body: Value) -> Arc<Mutex<Value>> {
     let (address, body) = serve(body);
     let section = format!(
         "[defaults]\ninterval = \"100ms\"\ntimeout = \"5s\"\n\
@@ -119,7 +119,9 @@ fn a_group_keeps_its_names_when_it_grows_and_shrinks() {
     wait_for_table(agent, &[("shop", Up), (&a, Down), (&b, Up)]);
     assert_eq!(agent.status()["checks"], 2);
 
+    // A target that leaves keeps its entry until it passes.
     *body.lock().unwrap() = group(json!([second.addr]));
+    is_failing.store(false, Ordering::Relaxed);
     wait_for_table(agent, &[("shop", Up), (&b, Up)]);
 
     // Proxies look up the target first, so the target must show the override of its group.

@@ -53,6 +53,15 @@ class LuaClient(unittest.TestCase):
             status = json.loads(pop.command("status", "--json", check=False).stdout)
             self.assertEqual([(entry["name"], entry["matched"]) for entry in status["integrations"]], [("edge", 1)])
 
+    def test_doctor_names_an_unmatched_server_and_needs_no_announcer_for_a_name(self):
+        if not has_other_users():
+            self.skipTest("the sandbox has no other users")
+        pool = f'{{ "{self.origin.address} name=shop.test:8080", "127.0.1.9:8080" }}'
+        with Pop.run(self.origins, agents=1, config=REPORTS) as pop, configure(pop, pool, 1, "nobody").run():
+            wait_for_doctor(pop, "no origin matches shop/127.0.1.9:8080")
+            wait_until("the link", lambda: f'"untrusted_user":{NOBODY}' in pop.command("status", "--json", check=False).stdout.replace(" ", ""), 0.5)
+            self.assertNotIn("announcer", pop.command("doctor", check=False).stdout)
+
     def test_only_the_configured_user_can_announce(self):
         if not has_other_users():
             self.skipTest("the sandbox has no other users")

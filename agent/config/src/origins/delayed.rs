@@ -38,12 +38,14 @@ pub fn delay_removals(
     kept: &HashSet<&str>,
     size: usize,
 ) -> Option<String> {
+    // A departed origin is still in the new text.
+    let defined: HashSet<_> = new.origins.origins.iter().map(|it| &*it.name).collect();
     let mut removed: Table = old.text.parse().ok()?;
     removed.retain(|key, tables| match (key, tables) {
         ("origin" | "reference", Value::Array(tables)) => {
             let is_kept = |key: Option<&Value>| {
                 key.and_then(Value::as_str)
-                    .is_some_and(|it| kept.contains(it))
+                    .is_some_and(|it| kept.contains(it) && !defined.contains(it))
             };
             tables.retain(|it| is_kept(it.get("name").or_else(|| it.get("url"))));
             !tables.is_empty()
@@ -55,6 +57,9 @@ pub fn delay_removals(
         if kept.contains(&**group) || members.iter().all(|it| kept.contains(&**it)) {
             (annotations.groups.entry(group.clone())).or_insert_with(|| members.clone());
         }
+    }
+    if let Some(departed) = &mut annotations.departed {
+        departed.retain(|name, _| old.origins.has_departed(name));
     }
     if let Some(pools) = &mut annotations.pools {
         pools.extend(
@@ -89,7 +94,11 @@ impl FileOrigins {
         let groups = self.annotations.groups.iter().filter(|(name, members)| {
             let members: HashSet<_> = members.iter().collect();
             let now = new.annotations.groups.get(*name);
-            now.is_some_and(|now| now.iter().any(|it| !members.contains(it)))
+            let has_returned = |name: &str| self.has_departed(name) && !new.has_departed(name);
+            now.is_some_and(|now| {
+                now.iter()
+                    .any(|it| !members.contains(it) || has_returned(it))
+            })
         });
         groups.flat_map(|(_, members)| members).map(String::as_str)
     }

@@ -25,12 +25,13 @@ pub struct ShadowedName {
     pub name: Arc<str>,
 }
 
-/// Finds the origins that were generated from a proxy's server list and must be omitted, because
-/// another file reserves the same name or defines it with different checks. Returns the index in
+/// Finds the origins that were generated from a proxy's server list or a polled list and must be
+/// omitted, because another file reserves the same name or defines it with different checks.
+/// Returns the index in
 /// `files` and the name of each such origin.
 pub(super) fn shadowed_servers<'a>(files: &[&'a FileOrigins]) -> HashSet<(usize, &'a str)> {
-    let (followed, explicit): (Vec<_>, Vec<_>) =
-        (files.iter().enumerate()).partition(|(_, file)| file.pools().is_some());
+    let (followed, explicit): (Vec<_>, Vec<_>) = (files.iter().enumerate())
+        .partition(|(_, file)| file.pools().is_some() || file.departed().is_some());
     let mut shadowed = HashSet::new();
     if followed.is_empty() {
         return shadowed;
@@ -39,10 +40,16 @@ pub(super) fn shadowed_servers<'a>(files: &[&'a FileOrigins]) -> HashSet<(usize,
     // A tenant's definition conflicts with the generated one instead, and its file is rejected.
     let explicit = explicit.filter(|origin| !origin.is_in_tenant_file());
     let mut known: HashMap<&str, &FileOrigin> = explicit.map(|it| (&*it.name, it)).collect();
+    let with_entries: HashSet<_> = (known.keys().copied())
+        .filter_map(|name| Some(split_entry_name(name)?.0))
+        .collect();
     for (index, file) in followed {
         for origin in &file.origins {
             let parent = split_entry_name(&origin.name).and_then(|(name, _)| known.get(name));
             if parent.is_some_and(|it| it.is_per_address())
+                || origin.is_per_address()
+                    && with_entries.contains(&*origin.name)
+                    && !known.contains_key(&*origin.name)
                 || known.entry(&origin.name).or_insert(origin).checks != origin.checks
             {
                 shadowed.insert((index, &*origin.name));
@@ -61,7 +68,9 @@ pub(super) fn add_groups(
     let mut added = BTreeSet::new();
     let mut shadowed = Vec::new();
     for file in files.iter().filter(|it| !it.annotations.groups.is_empty()) {
-        let own: HashMap<_, _> = file.origins.iter().map(|it| (&*it.name, it)).collect();
+        let is_merged = |it: &&FileOrigin| origins.names.get(&it.name) == Some(&it.checks);
+        let own = file.origins.iter().filter(is_merged);
+        let own: HashMap<_, _> = own.map(|it| (&*it.name, it)).collect();
         for (name, members) in &file.annotations.groups {
             let result = match (own.get(name.as_str()), members.as_slice()) {
                 (Some(origin), [alias]) => add_alias(origins, origin, alias),

@@ -15,14 +15,17 @@ use std::sync::Arc;
 use toml::Table;
 use watchfire_host::OriginChecks;
 use watchfire_host::per_address::SUFFIX_BYTES;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use super::file::ORIGIN_NAME_BYTES;
 pub use super::parsed::CONVERTED_FROM;
-use super::parsed::{ANNOTATIONS, Annotations, HEADER};
+use super::parsed::{ANNOTATIONS, Annotations, FileOrigin, HEADER};
 use super::stored::parse;
 use crate::keys::OriginDefaults;
 use crate::source::{Source, is_terminal_control_char};
+
+/// The text before an origin's keys, when the origin is parsed alone.
+const START: &str = "[[origin]]\nname = \"-\"\n";
 
 /// The keys of a valid origin, without its name.
 #[derive(Clone, Debug)]
@@ -33,6 +36,8 @@ pub struct ValidOrigin {
     reads_files: bool,
     /// The kind of the origin's first check, such as `https`.
     pub kind: &'static str,
+    /// The origin's [`fingerprint`].
+    pub fingerprint: u64,
 }
 
 impl ValidOrigin {
@@ -160,15 +165,26 @@ impl<'a> GeneratedFile<'a> {
         self.defaults
     }
 
+    /// Returns `origin` as the reader of this file will load it, except for its name. Returns `None` if
+    /// a file that it names has become invalid.
+    pub fn load(&self, origin: &ValidOrigin) -> Option<FileOrigin> {
+        let file = parse(&self.source_of(&origin.text), self.defaults);
+        file.ok()?.origins.pop()
+    }
+
+    fn source_of(&self, keys: &str) -> Source {
+        let source = Source::from_text(self.path, format!("{START}{keys}"));
+        source.share_ownership(&self.tenant_uid);
+        source
+    }
+
     /// Parses `text`, which holds `keys`. Also returns whether the result depends on no other file.
     fn parse_origin(
         &self,
         text: &str,
         keys: &Table,
     ) -> (Result<ValidOrigin, Arc<InvalidOrigin>>, bool) {
-        const START: &str = "[[origin]]\nname = \"-\"\n";
-        let source = Source::from_text(self.path, format!("{START}{text}"));
-        source.share_ownership(&self.tenant_uid);
+        let source = self.source_of(text);
         let result = parse(&source, self.defaults).map_err(|mut errors| {
             let (error, mut text) = (errors.swap_remove(0), START.to_owned());
             let line = error.line.filter(|line| *line > START.lines().count());
@@ -191,6 +207,7 @@ impl<'a> GeneratedFile<'a> {
             is_per_address: file.origins[0].is_per_address(),
             reads_files: !source.referenced_files().is_empty(),
             kind: file.origins[0].specs[0].kind_key(),
+            fingerprint: fingerprint(&file.origins[0]),
         });
         (result, source.referenced_files().is_empty())
     }
@@ -227,6 +244,12 @@ impl<'a> GeneratedFile<'a> {
         self.annotations.pools = Some(pools);
     }
 
+    /// Marks the file as generated from a polled list, with these
+    /// [`departed`](super::FileOrigins::departed) names.
+    pub fn set_departed(&mut self, departed: BTreeMap<String, u64>) {
+        self.annotations.departed = Some(departed);
+    }
+
     /// Returns the text of the file. `source` names the provider of the origins.
     pub fn render(&self, source: &str) -> String {
         let source = source.replace(char::is_control, "?");
@@ -238,6 +261,14 @@ impl<'a> GeneratedFile<'a> {
         }
         text
     }
+}
+
+/// Returns a hash of the checks and the tenant of `origin`, which decide whether it fits a quota.
+pub fn fingerprint(origin: &FileOrigin) -> u64 {
+    let ids = origin.checks.ids().iter();
+    ids.fold(xxh3_64(origin.tenant.as_bytes()), |hash, id| {
+        xxh3_64_with_seed(&id.0, hash)
+    })
 }
 
 /// Appends the TOML line for `key` to `text`.

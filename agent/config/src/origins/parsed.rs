@@ -32,6 +32,9 @@ pub(super) struct Annotations {
     /// generated from a proxy's server list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) pools: Option<BTreeSet<String>>,
+    /// See [`FileOrigins::departed`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) departed: Option<BTreeMap<String, u64>>,
 }
 
 impl Annotations {
@@ -67,6 +70,19 @@ impl FileOrigins {
     pub const fn pools(&self) -> Option<&BTreeSet<String>> {
         self.annotations.pools.as_ref()
     }
+
+    /// Returns the names that this file keeps although their control plane no longer lists them, each
+    /// with the time at which it left, in Unix milliseconds. Returns `None` unless the file was generated
+    /// from a polled list, to whose pools the quotas have already been applied.
+    pub const fn departed(&self) -> Option<&BTreeMap<String, u64>> {
+        self.annotations.departed.as_ref()
+    }
+
+    /// Returns whether `name` is one of the [departed](Self::departed) names.
+    pub fn has_departed(&self, name: &str) -> bool {
+        self.departed()
+            .is_some_and(|names| names.contains_key(name))
+    }
 }
 
 /// One parsed origin or reference address of an origins file.
@@ -101,7 +117,7 @@ impl FileOrigin {
     }
 
     /// Returns whether the origin has `addresses = "each"`.
-    pub(crate) fn is_per_address(&self) -> bool {
+    pub fn is_per_address(&self) -> bool {
         self.specs.iter().any(|spec| is_template(spec))
     }
 

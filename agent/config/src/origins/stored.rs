@@ -5,12 +5,13 @@
 //! `[[origin]]` blocks. The content of a block decides whether a segment ends with it, so an edit does
 //! not move the other boundaries. A file with any other layout is a single segment.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::num::NonZeroU32;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use toml::{Table, Value};
 use watchfire_probe_core::check::CheckPacker;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128, xxh3_128_with_seed};
 
@@ -53,6 +54,7 @@ pub struct StoredOrigins {
     /// would otherwise miss the CPU's cache for each segment.
     pub(super) keys: KeyList,
     pools: Option<BTreeSet<String>>,
+    departed: Option<BTreeMap<String, u64>>,
     converted_from: Option<Box<str>>,
     referenced: ReferencedFiles,
     pub(super) size: Size,
@@ -114,7 +116,11 @@ impl StoredOrigins {
     }
 
     fn from_segments(source: &Source, context: Option<u128>, segments: Vec<Arc<Segment>>) -> Self {
-        let Annotations { groups, pools } = Annotations::from_source(source);
+        let Annotations {
+            groups,
+            pools,
+            departed,
+        } = Annotations::from_source(source);
         let sum = |of: fn(Size) -> usize| segments.iter().map(|it| of(it.size)).sum::<usize>();
         let size = Size {
             origins: sum(|it| it.origins),
@@ -146,6 +152,7 @@ impl StoredOrigins {
             segments: segments.into(),
             groups,
             pools,
+            departed,
             converted_from: (source.text().lines().take(HEAD_LINES))
                 .find_map(|line| line.strip_prefix(CONVERTED_FROM))
                 .filter(|_| source.is_owned_by_operator())
@@ -167,10 +174,10 @@ impl StoredOrigins {
         self.converted_from.as_deref()
     }
 
-    /// Returns whether the file was generated from a proxy's servers.
+    /// Returns whether the file was generated from a proxy's servers or from a polled list.
     #[must_use]
     pub const fn lists_pools(&self) -> bool {
-        self.pools.is_some()
+        self.pools.is_some() || self.departed.is_some()
     }
 
     /// Returns the text of the file.
@@ -276,6 +283,7 @@ impl StoredOrigins {
         }
         let mut annotations = Annotations {
             pools: self.pools.clone(),
+            departed: self.departed.clone(),
             ..Annotations::default()
         };
         if let Some(groups) = self.groups.as_ref().filter(|it| scope.touches(&it.keys)) {
@@ -340,6 +348,9 @@ impl StoredOrigins {
             let segment: &Arc<Segment> = &old.segments[index];
             scope.add_list(&segment.keys);
         }
+        // A departure counts towards the limit on removals, although the origin stays.
+        let departed = self.departed.iter().flat_map(BTreeMap::keys);
+        departed.for_each(|name| scope.add_name(name));
         let groups = [old, self].map(|it| it.groups.as_ref().map(|it| (it, it.lines.decompress())));
         let [before, after] = (groups.each_ref()).map(|it| {
             it.iter()
@@ -352,6 +363,48 @@ impl StoredOrigins {
     pub(super) fn key_lists(&self) -> impl Iterator<Item = &KeyList> {
         let groups = self.groups.iter().map(|it| &it.keys);
         self.segments.iter().map(|it| &it.keys).chain(groups)
+    }
+}
+
+/// Reads back the parts on which the next version of a polled list depends.
+impl StoredOrigins {
+    /// Returns the departed entries of a polled list. See [`FileOrigins::departed`].
+    #[must_use]
+    pub const fn departed(&self) -> Option<&BTreeMap<String, u64>> {
+        self.departed.as_ref()
+    }
+
+    /// Returns the members of each group.
+    #[must_use]
+    pub fn list_groups(&self) -> BTreeMap<String, Vec<String>> {
+        let Some(groups) = &self.groups else {
+            return BTreeMap::new();
+        };
+        let text = groups.lines.decompress();
+        groups
+            .items(&text)
+            .map(|(line, _)| parse_group(line))
+            .collect()
+    }
+
+    /// Returns the name and the other keys of at least the origins called `names`.
+    pub fn read_definitions<'a, I: Iterator<Item = &'a str>>(
+        &self,
+        names: I,
+    ) -> impl Iterator<Item = (String, Table)> + use<'_, I> {
+        let hashes: HashSet<_> = names.map(|name| xxh3_64(name.as_bytes())).collect();
+        let segments = self.segments.iter();
+        let segments = segments.filter(move |it| it.names.iter().any(|name| hashes.contains(name)));
+        let lists = segments.filter_map(|segment| {
+            let mut file: Table = toml::from_slice(&segment.text.decompress()).ok()?;
+            file.remove("origin")?.try_into::<Vec<Table>>().ok()
+        });
+        lists
+            .flatten()
+            .filter_map(|mut keys| match keys.remove("name")? {
+                Value::String(name) => Some((name, keys)),
+                _ => None,
+            })
     }
 }
 

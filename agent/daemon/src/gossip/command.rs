@@ -35,6 +35,8 @@ pub(crate) enum Command {
     Adjusted(BTreeSet<Arc<str>>),
     /// Sets the servers whose checks stay with their proxy.
     Unprobed(BTreeSet<Arc<str>>),
+    /// Sets the origins that have left a polled list but keep their entries, which raise no alert.
+    Departed(BTreeSet<Arc<str>>),
     /// Sets the connect timeout that the proxy has for each pool.
     ConnectTimeouts(BTreeMap<String, Duration>),
     /// Requests whether an origin accepts a connection from this server.

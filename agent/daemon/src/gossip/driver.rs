@@ -54,6 +54,8 @@ pub(super) struct GossipDriver {
     pub(super) sources: SourceAddresses,
     pub(super) avoidance_log: LogLimiter,
     pub(super) rejected_senders: super::conditions::RejectedSenders,
+    /// The origins that have left a polled list, but keep their entries.
+    pub(super) departed: std::collections::BTreeSet<Arc<str>>,
     pub(super) unmeasured_log: LogLimiter,
     pub(super) epoch: watch::Sender<u64>,
     pub(super) departures: watch::Sender<()>,

@@ -169,6 +169,7 @@ impl Gossip {
                         10 * AVOIDANCE_LINES_PER_S,
                     ),
                     rejected_senders: conditions::RejectedSenders::default(),
+                    departed: std::collections::BTreeSet::new(),
                     unmeasured_log: LogLimiter::new(
                         UNMEASURED_LINES_PER_S,
                         20 * UNMEASURED_LINES_PER_S,

@@ -27,8 +27,10 @@ pub(crate) struct Snapshot {
     pub(crate) counters: Vec<Counter>,
     /// The local entry and the POP's entry of each origin that is Down on this server alone.
     pub(crate) local_entries: BTreeMap<Vec<u8>, (Entry, Entry)>,
-    /// The table entries of the groups of service discovery, which `status` does not count.
+    /// The table entries that `status` does not count: the groups of service discovery, and `departed`.
     pub(crate) groups: BTreeSet<Arc<str>>,
+    /// The entries of the origins that have left a polled list. They have no metrics.
+    pub(crate) departed: BTreeSet<Arc<str>>,
     pub(crate) group_counts: VerdictCounts,
 }
 
@@ -47,12 +49,14 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         host.catalogue(),
         host.publisher().verdict_counts(),
     );
-    let groups = catalogue.group_entries();
-    let group_counts = host
-        .publisher()
-        .verdict_counts_of(groups.iter().map(|name| &**name));
+    let departed = list_departed_entries(driver);
+    let mut groups = catalogue.group_entries();
+    let listed_groups = groups.difference(&departed).map(|name| &**name);
+    let group_counts = host.publisher().verdict_counts_of(listed_groups);
+    groups.extend(departed.iter().cloned());
+    let uncounted = (host.publisher()).verdict_counts_of(groups.iter().map(|name| &**name));
     let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
-    let mut local = local::describe(driver, ORIGIN_SERIES, |_| true);
+    let mut local = local::describe(driver, ORIGIN_SERIES, |name| !departed.contains(name));
     local.scheduled_probes_per_hour = Some(catalogue.scheduled_probes_per_hour());
     local.foreign_probes_per_hour = Some(host.foreign_probes_per_hour());
     local.measured_probes_per_hour = node.measured_probes_per_hour();
@@ -72,14 +76,14 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         checks: catalogue.check_count(),
         checks_refused: catalogue.refused_check_count(),
         checks_probed: node.probed_checks().count(),
-        up: tally.up.saturating_sub(group_counts.up),
-        down: tally.down.saturating_sub(group_counts.down),
-        unknown: tally.unknown.saturating_sub(group_counts.unknown),
-        origins_draining: tally.draining.saturating_sub(group_counts.draining),
-        origins_forced: tally.forced.saturating_sub(group_counts.forced),
+        up: tally.up.saturating_sub(uncounted.up),
+        down: tally.down.saturating_sub(uncounted.down),
+        unknown: tally.unknown.saturating_sub(uncounted.unknown),
+        origins_draining: tally.draining.saturating_sub(uncounted.draining),
+        origins_forced: tally.forced.saturating_sub(uncounted.forced),
         origins_forced_over_down: tally
             .forced_over_down
-            .saturating_sub(group_counts.forced_over_down),
+            .saturating_sub(uncounted.forced_over_down),
         joins_others: driver.expects_peers,
         references: catalogue
             .reference_names()
@@ -117,8 +121,17 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         counters,
         local_entries: local_entries.collect(),
         groups,
+        departed,
         group_counts,
     }
+}
+
+/// Returns the departed origins that the table has, with their address entries.
+fn list_departed_entries(driver: &GossipDriver) -> BTreeSet<Arc<str>> {
+    let catalogue = driver.host.catalogue();
+    let origins = (driver.departed.iter()).filter(|name| catalogue.checks_of(name).is_some());
+    let entries = origins.flat_map(|name| catalogue.address_entries_of(name).chain([name]));
+    entries.cloned().collect()
 }
 
 /// Returns the counters of the core, the gossip sockets and the table writer.

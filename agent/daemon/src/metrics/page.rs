@@ -52,6 +52,7 @@ impl Page {
             status,
             counters,
             local_entries,
+            departed,
             group_counts,
             ..
         } = snapshot;
@@ -66,6 +67,7 @@ impl Page {
             origins: ExportedOrigins::from_table(
                 &inspector.table,
                 &local_entries,
+                &departed,
                 &ExportSelector::new(inspector.node_id, &status),
                 &inspector.metrics_origins,
             ),

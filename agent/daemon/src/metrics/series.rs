@@ -5,7 +5,8 @@
 //! one that decided the verdict. If no member can measure the origin, a hash of its name selects
 //! one.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
 
 use watchfire_api::Status;
 use watchfire_config::MetricsOrigins;
@@ -48,14 +49,16 @@ pub(super) struct ExportSelector<'a> {
 
 impl ExportedOrigins {
     /// Reads the origins that this member exports from the table. `local_entries` replaces each
-    /// local Down with the POP's verdict.
+    /// local Down with the POP's verdict. The `departed` entries may be retired, and must raise no alert.
     pub(super) fn from_table(
         reader: &Reader,
         local_entries: &BTreeMap<Vec<u8>, (Entry, Entry)>,
+        departed: &BTreeSet<Arc<str>>,
         selector: &ExportSelector<'_>,
         chosen: &MetricsOrigins,
     ) -> Self {
         let mut entries = reader.entries();
+        entries.retain(|(name, _)| !str::from_utf8(name).is_ok_and(|name| departed.contains(name)));
         for (name, entry) in &mut entries {
             let is_local = |it: &&(Entry, Entry)| {
                 (it.0.verdict, it.0.since_ms) == (entry.verdict, entry.since_ms)

@@ -30,6 +30,21 @@ impl Notices {
         );
     }
 
+    /// Records that the change of `pool`, which has that many `targets`, was refused because of `cause`.
+    pub(super) fn record_refused_pool(
+        &mut self,
+        pool: &str,
+        targets: usize,
+        cause: &str,
+        remedy: &str,
+    ) {
+        self.skipped_count += targets;
+        let message = format!(
+            "refused the pool {pool:?}, which keeps any last valid definition: {cause}; {remedy}"
+        );
+        insert_notice(&mut self.skipped, &message);
+    }
+
     pub(super) fn record_warning(&mut self, message: &str) {
         insert_notice(&mut self.warnings, message);
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use watchfire_api::{SourceStatus, Status};
 use watchfire_config::generated::GeneratedFile;
+use watchfire_config::limits::FILE_BYTES;
 use watchfire_config::{ConfigError, ConfigErrors, OriginDefaults};
 
 use super::files::HeldFile;
@@ -220,6 +221,12 @@ impl<F: Fetcher> Poller<F> {
             return Ok(None);
         }
         let text = file.render(&F::kind_and_address(settings).1);
+        if text.len() as u64 > FILE_BYTES {
+            fetcher.invalidate_cache();
+            let message = format!("its origins need more than {} MiB", FILE_BYTES >> 20);
+            let hint = "list fewer servers, or move long values to [defaults] in agent.toml";
+            return Err(FetchError::new(message, hint));
+        }
         // Rewriting an unchanged file would cause a reload.
         if !std::fs::read_to_string(path).is_ok_and(|old| old == text) {
             write_promptly(path, &text).map_err(|error| {

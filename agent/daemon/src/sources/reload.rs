@@ -213,6 +213,8 @@ impl Configuration {
     pub(crate) async fn start_watching(&mut self, gossip: &CommandSender) {
         self.update_rate_limits(gossip).await;
         self.send_trigger_quotas(gossip).await;
+        let departed = self.state.borrow().generated.list_departed();
+        gossip.send(Command::Departed(departed)).await;
         self.confirm_checks(self.publish_checks(), gossip).await;
         self.release_free_memory();
         self.readings.start_next_read(&self.agent);
@@ -371,6 +373,7 @@ impl Configuration {
         self.names.subscribe(self.briefing.subscriptions());
         if let Some(read) = reading.read {
             waiting = read.waiting;
+            (gossip.send(Command::Departed(read.generated.list_departed()))).await;
             generated = Some(read.generated);
             self.held_origins = read.held;
             self.usage = read.usage;

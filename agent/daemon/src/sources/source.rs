@@ -1,12 +1,12 @@
 //! The interface of a source of origins.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use watchfire_api::{Diff, Status};
-use watchfire_config::{AgentConfig, ConfigError, OriginSet, Skipped, StoredOrigins};
+use watchfire_config::{AgentConfig, ConfigError, OriginSet, QuotaUsage, Skipped, StoredOrigins};
 use watchfire_table::Reader;
 
 use super::briefing::ConvertedFile;
@@ -52,6 +52,10 @@ pub(crate) trait OriginSource: Send + Sync {
     fn configure(&self, _agent: &AgentConfig) -> io::Result<()> {
         Ok(())
     }
+
+    /// Receives the `content` of a generated file that has become active, and the `usage` of the quotas
+    /// by all active origins.
+    fn set_active(&self, _content: Option<&Arc<StoredOrigins>>, _usage: &QuotaUsage) {}
 
     /// Returns the label that `watchfire why` shows as the source of the origins in the generated
     /// `file`.
@@ -232,6 +236,24 @@ impl ActiveFile {
 pub struct Generated(Vec<(Arc<ActiveFile>, Arc<dyn OriginSource>)>);
 
 impl Generated {
+    /// Notifies each source that its files are active. `usage` covers all active origins.
+    pub(super) fn notify_sources(&self, usage: &QuotaUsage) {
+        for (file, source) in &self.0 {
+            source.set_active(file.content.as_ref(), usage);
+        }
+    }
+
+    /// Returns the origins that are kept only because they were Down or had an override when they left
+    /// a polled list.
+    pub(super) fn list_departed(&self) -> BTreeSet<Arc<str>> {
+        let names = self.0.iter().flat_map(|(file, _)| {
+            let departed = file.content.iter().filter_map(|content| content.departed());
+            let names = departed.flatten().map(|(name, _)| Arc::from(&**name));
+            names.filter(|name| !file.shadowed.contains(name))
+        });
+        names.collect()
+    }
+
     /// Returns the label of the source that generated `origin`, or `None` if no generated file
     /// provides that origin.
     pub(crate) fn source_label_for(&self, origin: &str) -> Option<String> {
@@ -240,6 +262,16 @@ impl Generated {
             file.provides_origin(origin)
                 .then(|| source.source_label(&file.path))?
         })
+    }
+
+    /// Returns whether the last release has written the saved response of the control plane.
+    pub fn has_list_of_last_release(&self) -> bool {
+        let lists = self
+            .0
+            .iter()
+            .filter(|(_, source)| source.kind_key() == "remote");
+        let mut contents = lists.filter_map(|(file, _)| file.content.as_ref());
+        contents.any(|content| content.departed().is_none())
     }
 
     /// Returns whether a source of the kind `kind_key` provides `origin`.

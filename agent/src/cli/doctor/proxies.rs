@@ -128,11 +128,7 @@ pub(super) fn diagnose_integrations(status: &Status) -> Vec<Finding> {
         if let Some(user) = integration.untrusted_user
             && integration.kind.as_deref() == Some(ProxyKind::Own.key())
         {
-            findings.push(Finding::problem(
-                "proxy",
-                format!("{name} runs as user {user}, whose announcements the agent does not accept"),
-                format!("if you trust that user, set `announcer = \"{user}\"` in [reports], and restart the agent"),
-            ));
+            findings.extend(diagnose_refused_announcer(status, integration, user));
         } else if let Some(user) = integration.untrusted_user {
             let found =
                 format!("{name} runs as user {user}, whose reports the agent does not accept");
@@ -150,6 +146,28 @@ pub(super) fn diagnose_integrations(status: &Status) -> Vec<Finding> {
     findings
 }
 
+/// Returns a finding if an origin could use the announcements of the untrusted `user`. A client announces
+/// every host name, including those of origins that the agent resolves itself.
+fn diagnose_refused_announcer(
+    status: &Status,
+    client: &IntegrationStatus,
+    user: u32,
+) -> Option<Finding> {
+    if status.local.checks_announced == 0 && status.names.without_address == 0 {
+        return None;
+    }
+    let name = escape_for_terminal(client.name.as_bytes());
+    let found =
+        format!("{name} runs as user {user}, whose announcements the agent does not accept");
+    let next = format!(
+        "if you trust that user, set `announcer = \"{user}\"` in [reports], and restart the agent"
+    );
+    Some(match client.matched < client.servers {
+        true => Finding::problem("proxy", found, next),
+        false => Finding::advice("proxy", found, next),
+    })
+}
+
 fn diagnose_integration(status: &Status, integration: &IntegrationStatus) -> Finding {
     let name = escape_for_terminal(integration.name.as_bytes());
     if let Some(problem) = &integration.problem {
@@ -165,6 +183,20 @@ fn diagnose_integration(status: &Status, integration: &IntegrationStatus) -> Fin
     let found = format!("{name} reads the table, and matches {matched} of {total}");
     if matched >= servers {
         return Finding::ok("proxy", found);
+    }
+    if !integration.unmatched.is_empty() {
+        let names = escape_for_terminal(integration.unmatched.join(", ").as_bytes());
+        let is_partial = integration.unmatched.len() < servers - matched;
+        let more = if is_partial { " and others" } else { "" };
+        let next = format!(
+            "list those servers under the names of their pools, and give a server of a host name \
+             `host=HOST`; see {MANUAL_DIR}/proxies/own-proxy.md"
+        );
+        return Finding::advice(
+            "proxy",
+            format!("{found}; no origin matches {names}{more}"),
+            next,
+        );
     }
     let next = format!(
         "no verdict applies to the other servers; see the integration's log and \

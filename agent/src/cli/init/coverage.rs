@@ -94,7 +94,7 @@ impl Coverage {
         }
     }
 
-    /// Matches each of `origins` to the `loaded` ones, as a proxy does that knows its pool and its address.
+    /// Matches each of `origins` to the `loaded` ones, as a proxy does that knows its pool and its target.
     /// Appends a warning if one is not covered.
     pub(super) fn of_targets(
         origins: &[ListedOrigin],
@@ -107,16 +107,7 @@ impl Coverage {
             };
             if origin.target.contains("://") {
                 return Some(
-                    "a proxy cannot find a URL; list HOST:PORT, with the labels `kind` and `path`",
-                );
-            }
-            let address = origin
-                .target
-                .parse::<SocketAddr>()
-                .map(|address| address.to_string());
-            if address.is_ok_and(|address| address != origin.target) {
-                return Some(
-                    "a proxy spells the address differently; use its shortest form, in lower case",
+                    "a proxy finds a URL only in a named pool in which no other target has its address",
                 );
             }
             let pool = origin.pool.as_deref().unwrap_or_default();

@@ -205,7 +205,7 @@ fn finish(
     let warnings = &mut report.warnings;
     warnings.extend(describe_notices(listed));
     if let Ok(agent) = AgentConfig::load(&config) {
-        let missing = list_missing_settings(options, &agent);
+        let missing = list_missing_settings(options, &agent, listed);
         if !missing.is_empty() {
             warnings.push(format!(
                 "{} already exists, and lacks settings for your own proxy\n  help: set {}",
@@ -225,10 +225,14 @@ fn finish(
 }
 
 /// Returns the settings that a new `agent.toml` would have, and that `agent` lacks.
-fn list_missing_settings(options: &Options, agent: &AgentConfig) -> Vec<String> {
+fn list_missing_settings(
+    options: &Options,
+    agent: &AgentConfig,
+    listed: &ListedOrigins,
+) -> Vec<String> {
     let file = GeneratedFile::new(&agent.file, &agent.defaults);
     let has_default = |key: &str, value: Value| {
-        let mut keys = toml::Table::from_iter([("address".to_owned(), "192.0.2.1:80".into())]);
+        let mut keys = toml::Table::from_iter([("address".to_owned(), "origin.example:80".into())]);
         let inherited = file.validate(&keys).ok();
         keys.insert(key.to_owned(), value);
         let both = inherited.zip(file.validate(&keys).ok());
@@ -242,6 +246,26 @@ fn list_missing_settings(options: &Options, agent: &AgentConfig) -> Vec<String> 
         && !has_default("path", path.clone())
     {
         missing.push(format!("path = {path} in [defaults]"));
+    }
+    let mut named = listed
+        .origins
+        .iter()
+        .filter(|origin| origin.has_host_name());
+    if named
+        .clone()
+        .any(|origin| origin.definition.templates().is_none())
+        && !has_default("addresses", "announced".into())
+    {
+        missing.push("addresses = \"announced\" in [defaults]".to_owned());
+    }
+    if let Some(user) = options.setup.proxy_user.as_deref().map(Value::from)
+        && named.next().is_some()
+        && agent
+            .reports
+            .as_ref()
+            .is_none_or(|it| it.announcer.is_none())
+    {
+        missing.push(format!("announcer = {user} in [reports]"));
     }
     if agent.reports.is_none() {
         missing.push(format!(
@@ -267,7 +291,16 @@ fn reject_proxy_options(options: &Options) -> Result<(), &'static str> {
 
 /// Returns `agent.toml` without `[origins.remote]`.
 fn render_head(options: &Options) -> String {
-    render_agent_toml(options, true, options.health_path.as_deref()) + ADMIN_SECTION
+    let mut text = render_agent_toml(options, true, options.health_path.as_deref());
+    let mut add_key = |section: &str, line: &str| {
+        let header = format!("\n[{section}]\n");
+        text = text.replacen(&header, &format!("{header}{line}\n"), 1);
+    };
+    add_key("defaults", "addresses = \"announced\"");
+    if let Some(user) = options.setup.proxy_user.as_deref().map(Value::from) {
+        add_key("reports", &format!("announcer = {user}"));
+    }
+    text + ADMIN_SECTION
 }
 
 /// Returns the line for `--headers-file`, or an empty string.

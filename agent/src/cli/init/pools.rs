@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::Serialize;
 use watchfire_config::{ConfigErrors, OriginDefaults, Redacted, Source};
-use watchfire_daemon::sources::remote::list::ListedOrigins;
+use watchfire_daemon::sources::remote::list::{ListedOrigin, ListedOrigins};
 
 use super::coverage::NAMES_SHOWN;
 use crate::cli::text::count_with_noun;
@@ -22,6 +22,8 @@ pub(super) struct Summary {
     /// The number of invalid targets.
     skipped: usize,
     pools: Vec<Pool>,
+    #[serde(skip)]
+    has_host_names: bool,
 }
 
 #[derive(Serialize)]
@@ -70,6 +72,7 @@ impl Summary {
             is_polled: false,
             skipped: listed.skipped,
             pools,
+            has_host_names: listed.origins.iter().any(ListedOrigin::has_host_name),
         })
     }
 
@@ -113,6 +116,12 @@ impl Summary {
         }
         if let Some(more @ 1..) = self.pools.len().checked_sub(NAMES_SHOWN) {
             outln!("    and {more} more; --json lists all");
+        }
+        if self.has_host_names {
+            outln!(
+                "Give each server of a host name `host=HOST` or `name=HOST:PORT`, or it may match no origin.\n\
+                 The proxy then announces its addresses, if it runs as root or as the user in reports.announcer."
+            );
         }
     }
 }

@@ -29,7 +29,8 @@ impl Announcer {
     /// Replaces the servers of `pool`.
     pub(super) fn update(&mut self, pool: &PoolState, members: &[Member]) {
         let servers = members.iter().map(|member| &member.server);
-        let hosts = servers.filter_map(|server| Some((server.host.clone()?, server.address)));
+        let hosts =
+            servers.filter_map(|server| Some((server.announced_host()?.into(), server.address)));
         let hosts = Hosts::from_iter(hosts);
         let key = (pool.name.clone(), pool.id);
         if !hosts.is_empty() {

@@ -9,6 +9,7 @@ mod server;
 mod shared;
 mod test_agent;
 mod tried;
+mod unmatched;
 
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -150,10 +151,13 @@ impl Client {
     }
 
     /// Returns the reason why the proxy does not get the agent's verdicts, or why the agent does not get
-    /// its reports. `watchfire doctor` shows the same text.
+    /// its reports. `watchfire doctor` shows the same text. Otherwise, names any servers that match no origin.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        self.0.find_problem(&self.0.lock_registry(), monotonic_ns())
+        let (client, now_ns) = (&*self.0, monotonic_ns());
+        let registry = client.lock_registry();
+        (client.find_problem(&registry, now_ns))
+            .or_else(|| client.describe_unmatched(&registry, now_ns))
     }
 }
 
@@ -188,8 +192,14 @@ impl ClientState {
 
     fn send_heartbeat(&self, registry: &Registry, now_ns: u64) {
         let problem = self.find_problem(registry, now_ns).unwrap_or_default();
-        self.table
-            .send_state(&self.name, registry.servers, registry.matched, &problem);
+        let unmatched = self.list_unmatched(registry, now_ns);
+        self.table.send_state(
+            &self.name,
+            registry.servers,
+            registry.matched,
+            &problem,
+            &unmatched,
+        );
     }
 
     fn find_problem(&self, registry: &Registry, now_ns: u64) -> Option<String> {

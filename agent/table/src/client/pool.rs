@@ -86,7 +86,7 @@ impl Pool {
         &self.state.name
     }
 
-    /// Replaces the pool's servers. Those that keep their address keep the history of their tries.
+    /// Replaces the pool's servers. Those that keep their address and names keep the history of their tries.
     /// Running requests continue, and this call may wait briefly for a lock.
     pub fn set_servers(&self, servers: impl IntoIterator<Item: Into<PoolServer>>) {
         let members = servers

@@ -86,7 +86,7 @@ impl Registry {
         );
         let names = members
             .zip(&addresses)
-            .map(|(member, text)| member.describe(&pool.name, text));
+            .flat_map(|(member, text)| member.describe(&pool.name, text));
         self.tracker.watch(pool.id, names);
         self.ranked.clear();
         self.ranked.reserve(servers.members.len());
@@ -201,6 +201,18 @@ impl Registry {
     ) -> Option<Evaluation> {
         let servers = self.entries[id].as_ref()?.pool.servers.load();
         self.evaluate(client, id, &servers, now_ns)
+    }
+
+    /// Returns the pools in which a server matched no origin at the last evaluation.
+    pub(super) fn incomplete_pools(&self) -> impl Iterator<Item = &PoolState> {
+        let entries = self
+            .entries
+            .iter()
+            .flatten()
+            .take_while(|_| self.matched < self.servers);
+        entries
+            .filter(|entry| entry.matched < entry.servers)
+            .map(|entry| &*entry.pool)
     }
 
     /// Returns the origin name that one server looks for, if the pools have servers and none matches.

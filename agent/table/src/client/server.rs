@@ -7,10 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use super::options::{InvalidSetting, parse};
+use crate::routing::spelling::{
+    canonical_address, canonical_target, is_host_name, split_host_name,
+};
 use crate::storage::layout::hash_name;
-use crate::{Lookup, Rank, Reader, Server, ServerMatch, TryState};
+use crate::{Flags, Lookup, Rank, Reader, Server, ServerMatch, TryState};
 
-/// One server of a [`Pool`](super::Pool). Its address identifies it.
+/// One server of a [`Pool`](super::Pool). Its address, name and host identify it.
 ///
 /// It can be created from an address, or parsed from text like nginx's `server` directive:
 /// `192.0.2.10:80 weight=2 backup name=web1 host=shop.example`.
@@ -23,11 +26,59 @@ pub struct PoolServer {
     pub weight: u32,
     /// Whether the server is used only if no primary one is left.
     pub is_backup: bool,
-    /// The name with which the server also matches the origin `POOL/NAME`.
+    /// The name with which the server also matches the origin `POOL/NAME`. A name of the form
+    /// `HOST:PORT` implies `host`.
     pub name: Option<Box<str>>,
     /// The host name from which the proxy has resolved the address. The client announces it to the agent,
-    /// which then checks the address for an origin with `addresses = "announced"`.
+    /// which then checks the address for an origin with `addresses = "announced"`. The server also matches
+    /// the origin `POOL/HOST:PORT`.
     pub host: Option<Box<str>>,
+}
+
+impl PoolServer {
+    /// Returns the host name under which the client announces the server's address.
+    pub(super) fn announced_host(&self) -> Option<&str> {
+        let in_name = || Some(split_host_name(self.name.as_deref()?)?.0);
+        self.host.as_deref().or_else(in_name)
+    }
+
+    /// Returns the other descriptions under which a polled list can have this server.
+    fn list_aliases(&self) -> Box<[Alias]> {
+        let address = canonical_address(self.address);
+        if address == self.address && self.name.is_none() && self.host.is_none() {
+            return Box::default();
+        }
+        let alias = |has_pool, name: &str| Alias {
+            has_pool,
+            name: name.into(),
+            address: address.to_string().into(),
+        };
+        let name = self.name.as_deref().unwrap_or_default();
+        let of_host = self
+            .host
+            .as_ref()
+            .map(|host| format!("{host}:{}", address.port()));
+        let targets = [Some(name), of_host.as_deref()].into_iter().flatten();
+        let mut targets = Vec::from_iter(targets.filter_map(canonical_target));
+        targets.dedup();
+        let mut aliases = Vec::from_iter(targets.iter().map(|target| alias(true, target)));
+        // A pool's only target also has the entries `POOL/ADDRESS`.
+        if !targets.is_empty() || address != self.address {
+            aliases.push(alias(true, ""));
+        }
+        aliases.retain(|alias| *alias.name != *name || address != self.address);
+        aliases.extend(targets.iter().map(|target| alias(false, target)));
+        aliases.into()
+    }
+}
+
+/// A further description of a server, in the canonical spelling.
+#[derive(Debug)]
+struct Alias {
+    /// Whether the origin's name starts with that of the pool. A list may name no pools.
+    has_pool: bool,
+    name: Box<str>,
+    address: Box<str>,
 }
 
 impl From<SocketAddr> for PoolServer {
@@ -64,11 +115,6 @@ impl FromStr for PoolServer {
         }
         Ok(server)
     }
-}
-
-fn is_host_name(text: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 /// The state of a server, for a proxy's status page or log.
@@ -108,7 +154,8 @@ impl AddressText {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) server: PoolServer,
-    /// Identifies the pool's name and the address in every process. It is never zero.
+    aliases: Box<[Alias]>,
+    /// Identifies the pool's name and the server in every process. It is never zero.
     pub(super) key: u64,
     rank: AtomicU8,
     try_state: AtomicU8,
@@ -120,7 +167,10 @@ impl Member {
     pub(super) fn new(pool: &str, server: PoolServer) -> Self {
         let text = AddressText::new(server.address);
         let key = hash_name(hash_name(0, pool.as_bytes()), &text.bytes[..text.length]);
+        let names = [&server.name, &server.host].into_iter().flatten();
+        let key = names.fold(key, |key, name| hash_name(key, name.as_bytes()));
         Self {
+            aliases: server.list_aliases(),
             server,
             key: key.max(1),
             rank: AtomicU8::new(Rank::Unused as u8),
@@ -144,17 +194,31 @@ impl Member {
         self.try_state.store(try_state as u8, Relaxed);
     }
 
-    /// Returns the names by which the server matches an origin. `address` is the text of its address.
-    pub(super) fn describe<'a>(&'a self, pool: &'a str, address: &'a AddressText) -> Server<'a> {
+    /// Returns the descriptions by which the server matches an origin, in order of precedence. `address`
+    /// is the text of its address.
+    pub(super) fn describe<'a>(
+        &'a self,
+        pool: &'a str,
+        address: &'a AddressText,
+    ) -> impl Iterator<Item = Server<'a>> {
         let name = self.server.name.as_deref().unwrap_or_default();
-        Server::new(
+        let own = Server::new(
             pool.as_bytes(),
             name.as_bytes(),
             &address.bytes[..address.length],
-        )
+        );
+        std::iter::once(own).chain(self.aliases.iter().map(move |alias| {
+            let pool = if alias.has_pool { pool } else { "" };
+            Server::new(
+                pool.as_bytes(),
+                alias.name.as_bytes(),
+                alias.address.as_bytes(),
+            )
+        }))
     }
 
-    /// Returns the origin whose verdict applies to the server.
+    /// Returns the origin whose verdict applies to the server. If several entries of its pool describe
+    /// it, one with an override has precedence.
     pub(super) fn find_origin(
         &self,
         pool: &str,
@@ -162,6 +226,18 @@ impl Member {
         now_ns: u64,
     ) -> Option<ServerMatch> {
         let address = AddressText::new(self.server.address);
-        table?.find_match(&self.describe(pool, &address), now_ns)
+        let (table, mut first) = (table?, None);
+        for server in self.describe(pool, &address) {
+            if first.is_some() && server.pool.is_empty() {
+                break;
+            }
+            let found = table.find_match(&server, now_ns);
+            let entry = found.as_ref().and_then(|found| found.lookup.entry());
+            if self.aliases.is_empty() || entry.is_some_and(|it| it.flags.contains(Flags::FORCED)) {
+                return found;
+            }
+            first = first.or(found);
+        }
+        first
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! Its lines are `reader`, the integration's name, the number of servers, the number of matched
 //! servers, and the problem, which may be empty. Each further line describes a pool that has taken servers
-//! back: the reason, their number and the pool's name. Agents ignore datagrams of an unknown kind.
+//! back: the reason, their number and the pool's name. The last lines start with `unmatched`, and name a
+//! server without an origin. Agents ignore datagrams and lines of an unknown kind.
 
 use std::fmt::Write as _;
 use std::os::unix::net::UnixDatagram;
 
 use crate::ReturnReason;
-use crate::limits::{RETURN_MEMORY_NS, RETURNS_PER_HEARTBEAT};
+use crate::limits::{RETURN_MEMORY_NS, RETURNS_PER_HEARTBEAT, UNMATCHED_PER_HEARTBEAT};
 use crate::routing::lazy::LazyReader;
 
 /// A pool that has recently used servers which it would otherwise remove.
@@ -48,6 +49,8 @@ pub struct ReaderHeartbeat {
     pub problem: Option<String>,
     /// The pools that have recently taken servers back.
     pub returns: Vec<PoolReturn>,
+    /// Some of the servers that match no origin.
+    pub unmatched: Vec<String>,
 }
 
 impl ReaderHeartbeat {
@@ -61,6 +64,10 @@ impl ReaderHeartbeat {
             servers: lines.next()?.parse().ok()?,
             matched: lines.next()?.parse().ok()?,
             problem: Some(lines.next()?.to_owned()).filter(|it| !it.is_empty()),
+            unmatched: (lines.clone())
+                .filter_map(|line| Some(line.strip_prefix("unmatched ")?.to_owned()))
+                .take(UNMATCHED_PER_HEARTBEAT)
+                .collect(),
             returns: lines
                 .take(RETURNS_PER_HEARTBEAT)
                 .filter_map(PoolReturn::parse)
@@ -77,7 +84,7 @@ impl LazyReader {
     /// This method does not block. It ignores a failure, because the agent may not be running.
     pub fn send_heartbeat(&self, name: &str, servers: usize, matched: usize, now_ns: u64) {
         let problem = self.find_problem(now_ns).unwrap_or_default();
-        self.send_state(name, servers, matched, &problem);
+        self.send_state(name, servers, matched, &problem, &[]);
     }
 
     /// Makes the next heartbeats say that `pool` has taken `servers` back, unless that number is 0. Call it
@@ -106,10 +113,17 @@ impl LazyReader {
     /// Notifies the table's agent that the integration `name` cannot work because of `problem`. Call
     /// it instead of [`send_heartbeat`](Self::send_heartbeat).
     pub fn send_problem(&self, name: &str, problem: &str) {
-        self.send_state(name, 0, 0, problem);
+        self.send_state(name, 0, 0, problem, &[]);
     }
 
-    pub(crate) fn send_state(&self, name: &str, servers: usize, matched: usize, problem: &str) {
+    pub(crate) fn send_state(
+        &self,
+        name: &str,
+        servers: usize,
+        matched: usize,
+        problem: &str,
+        unmatched: &[String],
+    ) {
         let name = name.replace('\n', " ");
         let problem = problem.lines().next().unwrap_or_default();
         let mut datagram = format!("reader\n{name:.256}\n{servers}\n{matched}\n{problem}");
@@ -122,6 +136,13 @@ impl LazyReader {
                 }
                 is_recent
             });
+        for server in unmatched {
+            let _ = write!(
+                datagram,
+                "\nunmatched {:.400}",
+                server.replace(char::is_control, " ")
+            );
+        }
         let mut path = self.path().as_os_str().to_owned();
         path.push(".sync");
         let _ = UnixDatagram::unbound().and_then(|socket| {

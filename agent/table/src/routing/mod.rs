@@ -15,5 +15,6 @@ pub mod ranking;
 pub(crate) mod reader;
 pub mod rule;
 pub mod server;
+pub(crate) mod spelling;
 pub(crate) mod strain;
 pub(crate) mod tracker;

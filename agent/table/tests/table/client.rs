@@ -16,6 +16,7 @@ use watchfire_wire::Reason;
 
 use crate::common::{temp_table, tmpfs_dir, writer_options};
 
+mod matching;
 mod strain;
 
 thread_local!(static ALLOCATIONS: Cell<u64> = const { Cell::new(0) });
@@ -281,10 +282,8 @@ fn a_client_works_before_its_agent_and_follows_the_table_to_a_new_file() {
         watchfire_table::limits::OPEN_RETRY_NS,
     ));
     client.tick();
-    assert_eq!(
-        (count_first_tries(&pool, 4), client.problem()),
-        ([0, 4], None)
-    );
+    assert_eq!(count_first_tries(&pool, 4), [0, 4]);
+    assert!(client.problem().unwrap().ends_with(&origin_of(1)));
 
     for number in 0..200 {
         writer
@@ -377,6 +376,8 @@ fn the_heartbeat_counts_the_servers_of_the_pools_that_exist() {
         ("edge", 2, 3)
     );
     assert_eq!((heartbeat.problem, receive()), (None, None));
+    assert_eq!(heartbeat.unmatched, [origin_of(2)]);
+    assert!(site.client.problem().unwrap().ends_with(&origin_of(2)));
 }
 
 #[test]

@@ -179,19 +179,15 @@ fn the_agent_checks_the_addresses_that_a_client_announces() {
 
         let client = Client::open("edge").unwrap();
         client.tick_in_background().unwrap();
-        let at = |address| {
-            [format!("{address} host=shop.test")
-                .parse::<PoolServer>()
-                .unwrap()]
-        };
-        let pool = client.pool("shop", at(SERVERS[0]));
+        let at = |address, host| [format!("{address} {host}").parse::<PoolServer>().unwrap()];
+        let pool = client.pool("shop", at(SERVERS[0], "host=shop.test"));
         shell.wait_for(
             "watchfire table get shop/192.0.2.10:7001 --json",
             r#""verdict":"up""#,
         );
 
         shell.succeed("ip address add 192.0.2.11/32 dev lo");
-        pool.set_servers(at("192.0.2.11:7001"));
+        pool.set_servers(at("192.0.2.11:7001", "name=shop.test:7001"));
         shell.wait_for(
             "watchfire table get shop/192.0.2.11:7001 --json",
             r#""verdict":"down""#,

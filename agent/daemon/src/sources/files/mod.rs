@@ -265,8 +265,12 @@ impl OriginsFileReader {
         } else {
             self.commit_selection(&selection, agent);
         }
+        let generated = self.active_generated_files(agent, &selection.set);
+        if mode != ReadMode::DryRun {
+            generated.notify_sources(&selection.totals.usage);
+        }
         Ok(Some(Read {
-            generated: self.active_generated_files(agent, &selection.set),
+            generated,
             files: self.examined_files(&selection, is_complete),
             origins: selection.set,
             scope,

@@ -1,7 +1,8 @@
 //! Rejects new file content that would put a tenant over its quota. Active content is never
-//! withdrawn, so a lowered quota applies only to later changes.
+//! withdrawn, so a lowered quota applies only to later changes. A polled list is only counted, because
+//! its source applies the quotas to each pool.
 
-use watchfire_config::{ConfigError, QuotaUsage, Quotas};
+use watchfire_config::{Charge, ConfigError, QuotaUsage, Quotas};
 
 use super::candidate::Candidate;
 use super::content::ValidContent;
@@ -39,8 +40,9 @@ pub(super) fn reject_over_quota(
 }
 
 pub(super) fn subtract_usage(usage: &mut QuotaUsage, content: Option<&ValidContent>) {
-    for entry in content.iter().flat_map(|it| &it.origins.origins) {
-        Quotas::subtract_usage(usage, entry);
+    let Some(content) = content else { return };
+    for entry in &content.origins.origins {
+        usage.subtract(&Charge::in_file(&content.stored, entry));
     }
 }
 
@@ -51,7 +53,11 @@ pub(super) fn add_usage(
     content: Option<&ValidContent>,
     quotas: &Quotas,
 ) -> Option<ConfigError> {
-    let origins = &content?.origins;
+    let ValidContent { stored, origins } = content?;
+    if stored.departed().is_some() {
+        (origins.origins.iter()).for_each(|entry| usage.add(&Charge::in_file(stored, entry)));
+        return None;
+    }
     let mut over = None;
     for entry in &origins.origins {
         let message = quotas.add_usage(usage, entry);

@@ -244,7 +244,11 @@ fn delay_origin_removals(
             .flat_map(|new| old.replaced_members(&new.origins))
             .collect();
         let is_lost = |name: &&Arc<str>| {
-            !set.origins.names.contains_key(*name) && !replaced.contains(&***name)
+            // A departed origin counts when it leaves its list, and not when it leaves the table.
+            let departs = (candidate.new.iter()).any(|new| new.origins.has_departed(name));
+            (departs || !set.origins.names.contains_key(*name))
+                && !old.has_departed(name)
+                && !replaced.contains(&***name)
         };
         old.origins
             .iter()

@@ -1,17 +1,32 @@
 //! Fetches the service discovery response from a control plane.
 
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Response, header};
 use watchfire_config::generated::{GeneratedFile, Validations};
-use watchfire_config::{HttpUrl, Remote, read_headers_file, to_sensitive_headers};
+use watchfire_config::{HttpUrl, Quotas, Remote, read_headers_file, to_sensitive_headers};
 
-use super::groups;
-use super::response::CORRECT_RESPONSE;
+use super::departed::Departed;
+use super::entries::Entries;
+use super::labels::Rules;
+use super::previous::ActiveList;
+use super::update::Update;
+use crate::clock;
 use crate::http_client::{HttpError, HttpRequest, retry_after};
 use crate::limits::{DISCOVERY_RESPONSE_BYTES, DISCOVERY_TIMEOUT};
 use crate::sources::notices::Notices;
 use crate::sources::poller::{FetchError, Fetcher};
+
+/// The settings of the polling thread, and its access to the agent's state.
+#[derive(Clone)]
+pub(super) struct ListSettings {
+    pub(super) remote: Remote,
+    pub(super) quotas: Arc<Quotas>,
+    pub(super) table: PathBuf,
+    pub(super) active: Arc<Mutex<ActiveList>>,
+}
 
 /// A client that fetches origins from the control plane. It remembers the last response to detect
 /// changes, and honours `Retry-After`.
@@ -22,24 +37,26 @@ pub(super) struct RemoteFetcher {
     /// The hash of the response body from which the current origins file was generated.
     body_hash: Option<u128>,
     validations: Validations,
+    /// The targets that the current origins file has in addition to those of the response.
+    departed: Departed,
     /// The URL whose server requested a delay with `Retry-After`, and the end of that delay.
     not_before: Option<(HttpUrl, Instant)>,
 }
 
 impl Fetcher for RemoteFetcher {
-    type Settings = Remote;
+    type Settings = ListSettings;
     const THREAD: &'static str = "origins-url";
     const PROVIDER: &'static str = "the control plane";
 
-    fn kind_and_address(remote: &Remote) -> (&'static str, String) {
+    fn kind_and_address(ListSettings { remote, .. }: &ListSettings) -> (&'static str, String) {
         ("remote", remote.url.to_string())
     }
 
-    fn poll_interval(remote: &Remote) -> Duration {
+    fn poll_interval(ListSettings { remote, .. }: &ListSettings) -> Duration {
         remote.every
     }
 
-    fn remaining_retry_delay(&self, remote: &Remote) -> Duration {
+    fn remaining_retry_delay(&self, ListSettings { remote, .. }: &ListSettings) -> Duration {
         match &self.not_before {
             Some((url, until)) if *url == remote.url => {
                 until.saturating_duration_since(Instant::now())
@@ -55,10 +72,16 @@ impl Fetcher for RemoteFetcher {
 
     fn fetch(
         &mut self,
-        remote: &Remote,
+        settings: &ListSettings,
         file: &mut GeneratedFile<'_>,
     ) -> Result<Option<Notices>, FetchError> {
+        let remote = &settings.remote;
         self.not_before = None;
+        if !self.departed.is_empty()
+            && (self.departed).has_expired_target(&Entries::open(&settings.table), clock::wall_ms())
+        {
+            (self.tag, self.body_hash) = (None, None);
+        }
         let mut response = self.send_request(remote)?;
         match response.status().as_u16() {
             200 => {}
@@ -72,11 +95,24 @@ impl Fetcher for RemoteFetcher {
         let tag = response.headers().get(header::ETAG).cloned();
         let body = read_body(&mut response)?;
         let body_hash = Some(xxhash_rust::xxh3::xxh3_128(&body));
-        let convert = |file: &mut GeneratedFile<'_>| groups::convert_response(&body, remote, file);
-        let is_new = self.body_hash != body_hash;
-        let notices = is_new.then(|| file.reusing(&mut self.validations, convert));
-        let notices = notices.transpose();
-        let notices = notices.map_err(|message| FetchError::new(message, CORRECT_RESPONSE))?;
+        let mut notices = None;
+        if self.body_hash != body_hash {
+            let active = settings
+                .active
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone();
+            let update = Update {
+                rules: Rules::of(remote),
+                quotas: &settings.quotas,
+                active,
+                entries: &Entries::open(&settings.table),
+                now_ms: clock::wall_ms(),
+            };
+            let (found, departed) =
+                file.reusing(&mut self.validations, |file| update.apply(&body, file))?;
+            (notices, self.departed) = (Some(found), departed);
+        }
         (self.tag, self.body_hash) = (tag, body_hash);
         Ok(notices)
     }
@@ -97,10 +133,11 @@ impl RemoteFetcher {
         let secrets = secrets
             .map_err(|message| FetchError::new(message, "write one \"Name: value\" per line"))?;
         let tag = self.tag.clone().map(|tag| (header::IF_NONE_MATCH, tag));
+        let accept = (header::ACCEPT, HeaderValue::from_static("application/json"));
         let request = HttpRequest {
             url: &remote.url,
             secret_headers: &secrets,
-            headers: HeaderMap::from_iter(tag),
+            headers: HeaderMap::from_iter(tag.into_iter().chain([accept])),
             body: None,
             roots: roots.certificates().collect(),
             timeout: DISCOVERY_TIMEOUT,

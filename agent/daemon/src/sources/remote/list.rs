@@ -9,9 +9,10 @@ use watchfire_config::generated::{GeneratedFile, ValidOrigin};
 use watchfire_config::{ConfigError, OriginDefaults, Remote};
 use watchfire_convert::{Input, yaml_to_json};
 
-pub use super::groups::Rules;
-use super::groups::{RENAME_GROUP, convert_groups, name_target};
-use super::response::{self, EXAMPLE, TargetGroup};
+use super::groups::{Pools, RENAME_GROUP, name_entry};
+pub use super::labels::Rules;
+use super::response::{Document, EXAMPLE};
+use super::size::SHRINK_LIST;
 use crate::sources::notices::Notices;
 
 /// The remedy for a document of another format.
@@ -20,10 +21,7 @@ const USE_FORMAT: &str = "provide the format of Prometheus service discovery; fo
 
 /// Target groups that have been parsed, but not validated.
 #[derive(Default)]
-pub struct TargetList {
-    groups: Vec<TargetGroup>,
-    notices: Notices,
-}
+pub struct TargetList(Vec<Document<'static>>);
 
 /// The origins that a [`TargetList`] defines.
 pub struct ListedOrigins {
@@ -51,23 +49,22 @@ impl TargetList {
         let url = Path::new(&url);
         let body = super::fetch::fetch_once(remote)
             .map_err(|error| ConfigError::for_file(url, error.message, error.hint))?;
-        let mut notices = Notices::default();
-        let groups = response::parse_target_groups(&body, &mut notices)
+        let document = Document::from_response(&body)
             .map_err(|message| ConfigError::for_file(url, message, USE_FORMAT))?;
-        Ok(Self { groups, notices })
+        Ok(Self(vec![document.into_owned()]))
     }
 
     /// Parses each file of `input` as JSON or YAML, and joins their groups.
     pub fn parse(input: &Input) -> Result<Self, ConfigError> {
         let mut list = Self::default();
         for (path, text) in input.files() {
-            let groups =
-                response::extract_target_groups(parse_file(path, text)?, &mut list.notices);
-            list.groups.extend(groups.map_err(|cause| {
+            let document = parse_file(path, text)?;
+            document.validate_shape().map_err(|cause| {
                 let message =
                     format!("the file is not a list of target groups such as {EXAMPLE}: {cause}");
                 ConfigError::for_file(path, message, USE_FORMAT)
-            })?);
+            })?;
+            list.0.push(document.into_owned());
         }
         Ok(list)
     }
@@ -77,17 +74,20 @@ impl TargetList {
         input.files().into_iter().any(|(path, text)| {
             // This test spares a proxy's configuration a second parse.
             text.to_ascii_lowercase().contains("targets")
-                && parse_file(path, text).is_ok_and(|document| response::has_targets(&document))
+                && parse_file(path, text).is_ok_and(|document| document.has_targets())
         })
     }
 
-    /// Returns, for each group that has targets, whether it has a value for `label`.
-    pub fn find_label(&self, label: &str) -> impl Iterator<Item = bool> {
-        let groups = self.groups.iter().filter(|group| !group.targets.is_empty());
-        groups.map(move |group| {
-            let value = group.labels.get(label).and_then(Json::as_str);
-            value.is_some_and(|value| !value.is_empty())
-        })
+    /// Returns whether a group that has targets has a value for `label`.
+    pub fn has_label(&self, label: &str) -> bool {
+        let mut is_found = false;
+        for document in &self.0 {
+            document.for_each_group(|group| {
+                let value = group.labels.get(label).and_then(Json::as_str);
+                is_found |= group.has_targets() && value.is_some_and(|value| !value.is_empty());
+            });
+        }
+        is_found
     }
 
     /// Validates the targets as the origins of a file at `path` that inherits `defaults`.
@@ -97,19 +97,20 @@ impl TargetList {
         path: &Path,
         defaults: &OriginDefaults,
     ) -> ListedOrigins {
-        let Self {
-            groups,
-            mut notices,
-        } = self;
+        let mut notices = Notices::default();
         let mut file = GeneratedFile::new(path, defaults);
         let mut origins = Vec::new();
-        for (pool, targets) in convert_groups(groups, rules, &file, &mut notices) {
+        let pools = Pools::convert(&self.0, rules, &file, &mut notices).unwrap_or_else(|cause| {
+            notices.record_skipped_target("all targets", &cause, SHRINK_LIST);
+            Pools::default()
+        });
+        for (pool, targets) in pools.by_id {
             for (target, definition) in targets {
-                let name = name_target(pool.as_deref(), &target);
+                let name = name_entry(pool.group(), &target);
                 match file.insert(&name, definition.clone()) {
                     Ok(()) => origins.push(ListedOrigin {
                         name,
-                        pool: pool.clone(),
+                        pool: pool.group().map(str::to_owned),
                         target,
                         definition,
                     }),
@@ -126,11 +127,19 @@ impl TargetList {
 }
 
 /// Parses `text` like a control plane's response, or else as YAML.
-fn parse_file(path: &Path, text: &str) -> Result<Json, ConfigError> {
-    if text.trim().is_empty() {
-        return Ok(Json::Null);
+fn parse_file<'a>(path: &Path, text: &'a str) -> Result<Document<'a>, ConfigError> {
+    let text = if text.trim().is_empty() { "null" } else { text };
+    Document::new(text.into()).or_else(|_| {
+        let json = yaml_to_json(path, text)?.to_string();
+        Ok(Document::new(json.into()).expect("a serialized value is valid JSON"))
+    })
+}
+
+impl ListedOrigin {
+    /// Returns whether the target is a host name with a port.
+    pub fn has_host_name(&self) -> bool {
+        watchfire_table::split_host_name(&self.target).is_some()
     }
-    response::parse_json(text).or_else(|_| yaml_to_json(path, text))
 }
 
 impl ListedOrigins {

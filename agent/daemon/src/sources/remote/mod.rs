@@ -1,30 +1,50 @@
 //! Fetches origins from a control plane (`[origins.remote]`).
 
+mod admission;
+mod departed;
+mod entries;
 mod fetch;
 mod groups;
+mod labels;
 pub mod list;
+mod previous;
 mod response;
+mod size;
 pub mod target;
 #[cfg(test)]
 mod tests;
+mod update;
+#[cfg(test)]
+mod update_tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use watchfire_api::{RemoteStatus, Status};
-use watchfire_config::AgentConfig;
+use watchfire_config::{AgentConfig, QuotaUsage, StoredOrigins};
 
-use self::fetch::RemoteFetcher;
+use self::fetch::{ListSettings, RemoteFetcher};
+use self::previous::ActiveList;
 use super::poller::Poller;
 use super::source::{ActiveFile, OriginSource};
 
 /// The origins that `[origins.remote]` provides.
-pub(super) struct RemoteSource(Poller<RemoteFetcher>);
+pub(super) struct RemoteSource {
+    poller: Poller<RemoteFetcher>,
+    /// The path of the table, which a reload does not change.
+    table: PathBuf,
+    active: Arc<Mutex<ActiveList>>,
+}
 
 impl RemoteSource {
     pub(super) fn new(agent: &AgentConfig) -> Self {
         let file = agent.state_dir.join(format!("{}.remote.toml", agent.name));
-        Self(Poller::new(file))
+        Self {
+            poller: Poller::new(file),
+            table: agent.table.path.clone(),
+            active: Arc::default(),
+        }
     }
 }
 
@@ -38,7 +58,7 @@ impl OriginSource for RemoteSource {
             agent
                 .remote
                 .as_ref()
-                .map(|_| self.0.output_path().to_owned()),
+                .map(|_| self.poller.output_path().to_owned()),
         )
     }
 
@@ -47,18 +67,32 @@ impl OriginSource for RemoteSource {
     }
 
     fn configure(&self, agent: &AgentConfig) -> io::Result<()> {
-        self.0.configure(agent.remote.as_ref(), &agent.defaults)
+        let settings = agent.remote.clone().map(|remote| ListSettings {
+            remote,
+            quotas: Arc::new(agent.quotas.clone()),
+            table: self.table.clone(),
+            active: Arc::clone(&self.active),
+        });
+        self.poller.configure(settings.as_ref(), &agent.defaults)
+    }
+
+    fn set_active(&self, content: Option<&Arc<StoredOrigins>>, usage: &QuotaUsage) {
+        let (content, usage) = (content.cloned(), usage.clone());
+        *self.active.lock().unwrap_or_else(PoisonError::into_inner) = ActiveList { content, usage };
     }
 
     fn source_label(&self, _file: &Path) -> Option<String> {
-        self.0.provider_address()
+        self.poller.provider_address()
     }
 
     fn add_to_status(&self, active: &ActiveFile, status: &mut Status) {
-        status.origins_remote = self.0.add_to_status(active, status).map(|it| RemoteStatus {
-            url: it.source.clone(),
-            origins: it.origins,
-            answered_ms: it.answered_ms,
-        });
+        status.origins_remote = self
+            .poller
+            .add_to_status(active, status)
+            .map(|it| RemoteStatus {
+                url: it.source.clone(),
+                origins: it.origins,
+                answered_ms: it.answered_ms,
+            });
     }
 }

@@ -1,9 +1,18 @@
 //! Parses a response in the format of Prometheus HTTP service discovery: a JSON list of groups,
 //! each with targets and labels. The parser accepts every response that Prometheus accepts.
+//!
+//! A tree of JSON values can be 80 times as large as its text, so only the labels of one group are
+//! ever held in that form.
 
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::Deserializer as _;
+use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use crate::sources::notices::Notices;
+use crate::limits::DISCOVERY_LABELS_BYTES;
 
 /// The remedy that error messages suggest if the control plane's response is invalid.
 pub(super) const CORRECT_RESPONSE: &str = "correct the control plane's response";
@@ -11,128 +20,196 @@ pub(super) const CORRECT_RESPONSE: &str = "correct the control plane's response"
 /// The smallest useful list, for error messages.
 pub(super) const EXAMPLE: &str = r#"[{"targets": ["192.0.2.10:80"], "labels": {"name": "shop"}}]"#;
 
+/// The number of an object's fields that a message names.
+const FIELDS_SHOWN: usize = 4;
+
+/// A valid JSON text.
+pub(super) struct Document<'a>(Cow<'a, str>);
+
 /// A group of targets that share a set of labels, as in Prometheus HTTP service discovery.
 #[derive(Default)]
-pub(super) struct TargetGroup {
-    pub(super) targets: Vec<String>,
+pub(super) struct TargetGroup<'a> {
+    /// The group's position in the list, counted from 1.
+    pub(super) number: usize,
+    targets: &'a str,
     pub(super) labels: Map<String, Value>,
+    /// The reason why the group is malformed, if it is.
+    pub(super) defect: Option<&'static str>,
+    /// The first fields that are neither `targets` nor `labels`.
+    pub(super) unknown_fields: Vec<String>,
 }
 
-/// Returns the groups in `body`. Malformed groups and targets are recorded in `notices`.
-///
-/// # Errors
-///
-/// Fails if `body` is neither a JSON list of target groups nor `null`.
-pub(super) fn parse_target_groups(
-    body: &[u8],
-    notices: &mut Notices,
-) -> Result<Vec<TargetGroup>, String> {
-    let document =
-        parse_json(&watchfire_config::decode_text(body).0).map_err(|error| error.to_string());
-    let groups = document.and_then(|document| extract_target_groups(document, notices));
-    groups.map_err(|cause| {
-        format!("the response is not a JSON list of target groups such as {EXAMPLE}: {cause}")
-    })
-}
-
-pub(super) fn parse_json(text: &str) -> serde_json::Result<Value> {
-    serde_json::from_str(text).or_else(|_| serde_json::from_str(&replace_lone_surrogates(text)))
-}
-
-/// Returns whether `document` is a list in which at least one item has the field `targets`.
-pub(super) fn has_targets(document: &Value) -> bool {
-    let groups = document.as_array().into_iter().flatten();
-    let mut fields = groups.filter_map(Value::as_object).flat_map(Map::keys);
-    fields.any(|field| field.eq_ignore_ascii_case("targets"))
-}
-
-/// Returns the groups in `document`. Malformed groups and targets are recorded in `notices`.
-///
-/// # Errors
-///
-/// Describes a `document` of another format, which must not pass for a list without targets.
-pub(super) fn extract_target_groups(
-    document: Value,
-    notices: &mut Notices,
-) -> Result<Vec<TargetGroup>, String> {
-    let has_targets = has_targets(&document);
-    let items = match document {
-        Value::Null => Vec::new(),
-        Value::Array(items) => items,
-        other => return Err(format!("its top level is {}", describe_value(&other))),
-    };
-    let is_empty_group = |item: &Value| {
-        let is_labels = |field: &String| field.eq_ignore_ascii_case("labels");
-        item.as_object()
-            .is_some_and(|fields| fields.keys().all(is_labels))
-    };
-    if !has_targets && let Some(index) = items.iter().position(|item| !is_empty_group(item)) {
-        return Err(format!(
-            "no item has the field \"targets\", and item {} is {}",
-            index + 1,
-            describe_value(&items[index])
-        ));
+impl<'a> Document<'a> {
+    /// Parses the `body` of a response.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `body` is neither a JSON list of target groups nor `null`.
+    pub(super) fn from_response(body: &'a [u8]) -> Result<Self, String> {
+        let document = Self::new(watchfire_config::decode_text(body).0);
+        let document = document.map_err(|error| error.to_string());
+        let document = document.and_then(|it| it.validate_shape().map(|()| it));
+        document.map_err(|cause| {
+            format!("the response is not a JSON list of target groups such as {EXAMPLE}: {cause}")
+        })
     }
-    let groups = items.into_iter().zip(1..);
-    let groups = groups.filter_map(|(group, number)| parse_group(group, number, notices));
-    Ok(groups.collect())
-}
 
-/// Returns the type of `value` for an error message, with the first fields of an object.
-fn describe_value(value: &Value) -> String {
-    const FIELDS_SHOWN: usize = 4;
-    match value {
-        Value::Object(fields) if fields.is_empty() => "an empty object".to_owned(),
-        Value::Object(fields) => {
-            let names = fields.keys().take(FIELDS_SHOWN);
-            let names = Vec::from_iter(names.map(|name| format!("{:?}", format!("{name:.40}"))));
-            let more = if fields.len() > FIELDS_SHOWN {
-                " and more"
-            } else {
-                ""
-            };
-            format!("an object with {}{more}", names.join(", "))
-        }
-        Value::Array(_) => "a list".to_owned(),
-        Value::Null => "null".to_owned(),
-        Value::Bool(_) | Value::Number(_) | Value::String(_) => "a single value".to_owned(),
+    pub(super) fn new(text: Cow<'a, str>) -> serde_json::Result<Self> {
+        serde_json::from_str::<IgnoredAny>(&text)?;
+        Ok(Self(match text.contains("\\u") {
+            true => replace_lone_surrogates(&text).into(),
+            false => text,
+        }))
     }
-}
 
-fn parse_group(value: Value, number: usize, notices: &mut Notices) -> Option<TargetGroup> {
-    let position = format!("group {number}");
-    let Value::Object(fields) = value else {
-        notices.record_skipped_target(&position, "it is not a JSON object", CORRECT_RESPONSE);
-        return None;
-    };
-    let mut group = TargetGroup::default();
-    for (field, value) in fields {
-        match (field.to_lowercase().as_str(), value) {
-            ("targets" | "labels", Value::Null) => {}
-            ("labels", Value::Object(labels)) => group.labels.extend(labels),
-            ("targets", Value::Array(targets)) => {
-                for target in targets {
-                    match target {
-                        Value::String(text) => group.targets.push(text.trim().to_owned()),
-                        _ => notices.record_skipped_target(
-                            &format!("a target of {position}"),
-                            "it is not a string",
-                            CORRECT_RESPONSE,
-                        ),
-                    }
-                }
+    pub(super) fn into_owned(self) -> Document<'static> {
+        Document(self.0.into_owned().into())
+    }
+
+    /// Returns whether this is a list in which at least one item has the field `targets`.
+    pub(super) fn has_targets(&self) -> bool {
+        let mut is_found = false;
+        for_each_item(&self.0, |item| {
+            if !is_found {
+                for_each_field(item, |field, _| {
+                    is_found |= field.eq_ignore_ascii_case("targets");
+                });
             }
-            ("targets" | "labels", _) => {
-                let cause = "\"targets\" must be a list, and \"labels\" must be an object";
-                notices.record_skipped_target(&position, cause, CORRECT_RESPONSE);
-                return None;
-            }
-            _ => notices.record_warning(&format!(
-                "ignored the field {field:?}; a group has only \"targets\" and \"labels\""
-            )),
-        }
+        });
+        is_found
     }
-    Some(group)
+
+    /// Describes a document of another format, which must not pass for a list without targets.
+    pub(super) fn validate_shape(&self) -> Result<(), String> {
+        let text = self.0.trim();
+        if text != "null" && !text.starts_with('[') {
+            return Err(format!("its top level is {}", describe_value(text)));
+        }
+        if self.has_targets() {
+            return Ok(());
+        }
+        let (mut result, mut number) = (Ok(()), 0);
+        for_each_item(text, |item| {
+            number += 1;
+            let mut is_empty_group = item.starts_with('{');
+            if result.is_ok() {
+                for_each_field(item, |field, _| {
+                    is_empty_group &= field.eq_ignore_ascii_case("labels");
+                });
+            }
+            if result.is_ok() && !is_empty_group {
+                result = Err(format!(
+                    "no item has the field \"targets\", and item {number} is {}",
+                    describe_value(item)
+                ));
+            }
+        });
+        result
+    }
+
+    /// Calls `visit` with each item of the list.
+    pub(super) fn for_each_group(&self, mut visit: impl FnMut(TargetGroup<'_>)) {
+        let mut number = 0;
+        for_each_item(&self.0, |item| {
+            number += 1;
+            visit(TargetGroup::parse(item, number));
+        });
+    }
+}
+
+impl<'a> TargetGroup<'a> {
+    fn parse(text: &'a str, number: usize) -> Self {
+        let mut group = Self {
+            number,
+            defect: (!text.starts_with('{')).then_some("it is not a JSON object"),
+            ..Self::default()
+        };
+        for_each_field(text, |field, value| match &*field.to_lowercase() {
+            "targets" | "labels" if value == "null" => {}
+            "targets" if value.starts_with('[') => group.targets = value,
+            "targets" => group.defect = Some("\"targets\" must be a list"),
+            "labels" if value.len() > DISCOVERY_LABELS_BYTES => {
+                group.defect = Some("its labels exceed 1 MiB");
+            }
+            "labels" => match serde_json::from_str(value) {
+                Ok(labels) => group.labels = labels,
+                Err(_) => group.defect = Some("\"labels\" must be an object"),
+            },
+            _ if group.unknown_fields.len() < FIELDS_SHOWN => group.unknown_fields.push(field),
+            _ => {}
+        });
+        group
+    }
+
+    pub(super) fn has_targets(&self) -> bool {
+        let items = self.targets.strip_prefix('[');
+        items.is_some_and(|items| !items.trim_start().starts_with(']'))
+    }
+
+    /// Calls `visit` with each target, or with `None` for one that is not a string.
+    pub(super) fn for_each_target(&self, mut visit: impl FnMut(Option<&str>)) {
+        for_each_item(self.targets, |item| {
+            let target = item.starts_with('"').then(|| serde_json::from_str(item));
+            let target: Option<String> = target.and_then(Result::ok);
+            visit(target.as_deref().map(str::trim));
+        });
+    }
+}
+
+/// Calls `visit` with the text of each item, if the valid JSON `text` is a list.
+fn for_each_item<'a>(text: &'a str, mut visit: impl FnMut(&'a str)) {
+    if text.trim_start().starts_with('[') {
+        let children = Children(|_, item| visit(item));
+        let _ = serde_json::Deserializer::from_str(text).deserialize_seq(children);
+    }
+}
+
+/// Calls `visit` with the name and the text of each field, if the valid JSON `text` is an object.
+fn for_each_field<'a>(text: &'a str, visit: impl FnMut(String, &'a str)) {
+    if text.starts_with('{') {
+        let _ = serde_json::Deserializer::from_str(text).deserialize_map(Children(visit));
+    }
+}
+
+/// Passes the unparsed children of a list or an object to a function. An item has an empty name.
+struct Children<F>(F);
+
+impl<'a, F: FnMut(String, &'a str)> Visitor<'a> for Children<F> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a list or an object")
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(mut self, mut items: A) -> Result<(), A::Error> {
+        while let Some(item) = items.next_element::<&RawValue>()? {
+            self.0(String::new(), item.get());
+        }
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut fields: A) -> Result<(), A::Error> {
+        while let Some((name, value)) = fields.next_entry::<_, &RawValue>()? {
+            self.0(name, value.get());
+        }
+        Ok(())
+    }
+}
+
+/// Returns the type of the JSON value `text` for an error message, with the first fields of an object.
+fn describe_value(text: &str) -> String {
+    let (mut names, mut more) = (Vec::new(), "");
+    for_each_field(text, |name, _| match names.len() < FIELDS_SHOWN {
+        true => names.push(format!("{:?}", format!("{name:.40}"))),
+        false => more = " and more",
+    });
+    match text.chars().next() {
+        Some('{') if names.is_empty() => "an empty object".to_owned(),
+        Some('{') => format!("an object with {}{more}", names.join(", ")),
+        Some('[') => "a list".to_owned(),
+        Some('n') => "null".to_owned(),
+        _ => "a single value".to_owned(),
+    }
 }
 
 /// Replaces each `\uXXXX` escape of an unpaired surrogate with that of U+FFFD, as Prometheus does.

@@ -6,6 +6,7 @@ use toml::{Table, Value};
 use watchfire_config::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
 use watchfire_config::{HttpUrl, Redacted};
 use watchfire_probe_core::kind::default_port;
+use watchfire_table::canonical_target;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::response::CORRECT_RESPONSE;
@@ -48,7 +49,8 @@ impl Converter<'_> {
             self.notices
                 .record_skipped_target(&display_target(target), &cause, &remedy)
         };
-        result.map_err(report).ok()
+        let (address, origin) = result.map_err(report).ok()?;
+        Some((name_target(&address), origin))
     }
 
     /// Converts a URL target, which provides the address and the path. The URL's scheme is the
@@ -70,7 +72,7 @@ impl Converter<'_> {
         }
         let address = format!("{}:{}", url.uri().host().unwrap_or_default(), url.port());
         let (_, origin) = self.build_origin(address, keys)?;
-        Ok((name_url(text), origin))
+        Ok((text.to_owned(), origin))
     }
 
     /// Converts a target without a port, using `default_port` or else the standard port of the
@@ -132,9 +134,25 @@ impl Converter<'_> {
     }
 }
 
+/// Returns the name of `target`, which does not depend on the spelling of its address.
+pub fn name_target(target: &str) -> String {
+    if target.contains("://") {
+        return name_url(target);
+    }
+    canonical_target(target).unwrap_or_else(|| target.to_owned())
+}
+
+/// Returns the canonical `HOST:PORT` of `target`, if that is a URL.
+pub fn url_address(target: &str) -> Option<String> {
+    let (scheme, rest) = target.split_once("://")?;
+    let authority = rest.split(['/', '?', '#']).next()?;
+    let url = HttpUrl::parse(&format!("{scheme}://{authority}")).ok()?;
+    canonical_target(&format!("{}:{}", url.uri().host()?, url.port()))
+}
+
 /// Returns the name of the target `url`. A name appears in the table, the log and the metrics, so it
 /// has a hash in place of the values of a query.
-pub fn name_url(url: &str) -> String {
+fn name_url(url: &str) -> String {
     match url.split_once('?') {
         Some((_, query)) if Redacted(url).has_query() => {
             format!("{}#{:08x}", Redacted(url), xxh3_64(query.as_bytes()) as u32)

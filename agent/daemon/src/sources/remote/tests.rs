@@ -8,7 +8,10 @@ use watchfire_config::generated::{GeneratedFile, Validations};
 use watchfire_config::{AgentConfig, FileOrigins, OriginSet, Source, merge, parse};
 use watchfire_wire::CheckId;
 
-use super::groups::convert_response;
+use super::entries::Entries;
+use super::labels::Rules;
+use super::previous::ActiveList;
+use super::update::Update;
 
 struct Converted {
     set: OriginSet,
@@ -37,8 +40,19 @@ fn convert_and_merge(body: &[u8], settings: &str, own: &str) -> Result<Converted
     fs::write(&path, text).unwrap();
     let agent = AgentConfig::load(&path).unwrap();
     let mut file = GeneratedFile::new(&path, &agent.defaults);
-    let convert =
-        |file: &mut GeneratedFile<'_>| convert_response(body, agent.remote.as_ref().unwrap(), file);
+    let convert = |file: &mut GeneratedFile<'_>| {
+        let update = Update {
+            rules: Rules::of(agent.remote.as_ref().unwrap()),
+            quotas: &agent.quotas,
+            active: ActiveList::default(),
+            entries: &Entries::open(&dir.path().join("table")),
+            now_ms: 0,
+        };
+        let result = update.apply(body, file);
+        result
+            .map(|(notices, _)| notices)
+            .map_err(|error| error.message)
+    };
     // The second conversion reuses the validations of the first.
     let (mut first, mut validations) = (
         GeneratedFile::new(&path, &agent.defaults),
@@ -278,4 +292,18 @@ fn an_unknown_scheme_causes_a_warning() {
     let converted = convert_json(&body, "");
     assert_eq!(converted.names(), ["a:1"]);
     assert!(converted.notices.contains("ignored the value \"HTTPS\""));
+}
+
+#[test]
+fn a_list_that_is_too_large_without_any_large_pool_is_refused() {
+    let targets = Vec::from_iter((0..1_000).map(|number| format!("h{number}:1")));
+    let group =
+        |number| json!({"targets": targets, "labels": {"name": number, "path": "a".repeat(2_000)}});
+    let body = json!(Vec::from_iter(
+        (0..40).map(|number| group(number.to_string()))
+    ));
+    let error = convert_and_merge(body.to_string().as_bytes(), "", "")
+        .err()
+        .unwrap();
+    assert!(error.contains("more than 64 MiB"), "{error}");
 }
