@@ -77,7 +77,7 @@ pub use origins::{
     delayed, expand, generated, is_origins_file, merge, parse,
 };
 pub use probe::{USER_AGENT, user_agent};
-pub use quota::{QuotaUsage, Quotas, TenantUsage};
+pub use quota::{Charge, QuotaUsage, Quotas, TenantUsage};
 pub use redacted::Redacted;
 pub use remote::*;
 pub use reports::{REPORTS_SOCKET, ReportsConfig};

@@ -166,6 +166,20 @@ fn diagnose_integration(status: &Status, integration: &IntegrationStatus) -> Fin
     if matched >= servers {
         return Finding::ok("proxy", found);
     }
+    if !integration.unmatched.is_empty() {
+        let names = escape_for_terminal(integration.unmatched.join(", ").as_bytes());
+        let is_partial = integration.unmatched.len() < servers - matched;
+        let more = if is_partial { " and others" } else { "" };
+        let next = format!(
+            "list those servers under the names of their pools, and give a server of a host name \
+             `host=HOST`; see {MANUAL_DIR}/proxies/own-proxy.md"
+        );
+        return Finding::advice(
+            "proxy",
+            format!("{found}; no origin matches {names}{more}"),
+            next,
+        );
+    }
     let next = format!(
         "no verdict applies to the other servers; see the integration's log and \
          {MANUAL_DIR}/proxies/proxies.md"

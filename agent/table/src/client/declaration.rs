@@ -84,6 +84,9 @@ fn write_keys(
 pub(super) struct Record {
     pub(super) head: Arc<Head>,
     pub(super) servers: Box<str>,
+    /// Whether the pool has no check, and its host names come only from `name=HOST:PORT`. Such a pool also
+    /// works if the agent resolves the names itself, so a refusal is no problem.
+    pub(super) is_optional: bool,
 }
 
 impl Record {
@@ -91,9 +94,12 @@ impl Record {
     pub(super) fn new(head: &Arc<Head>, members: &[Member]) -> Option<Self> {
         let has_check = head.check_hash.is_some();
         let servers = members.iter().map(|member| &member.server);
-        let servers = servers.filter(|server| has_check || server.host.is_some());
+        let is_optional = !has_check && servers.clone().all(|server| server.host.is_none());
+        let mut servers = Vec::from_iter(servers.filter_map(|server| match has_check {
+            true => Some((server.address, server.host.as_deref())),
+            false => Some((server.address, Some(server.announced_host()?))),
+        }));
         // Workers that have resolved a name can have its addresses in different orders.
-        let mut servers = Vec::from_iter(servers.map(|it| (it.address, it.host.as_deref())));
         if has_check {
             servers.sort_unstable();
             servers.dedup();
@@ -117,6 +123,7 @@ impl Record {
         Some(Self {
             head: Arc::clone(head),
             servers: fields.into(),
+            is_optional,
         })
     }
 

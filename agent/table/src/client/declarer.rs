@@ -76,13 +76,25 @@ impl Declarer {
 
     /// Returns the reason why the agent does not apply the record `key` completely.
     pub(super) fn find_refusal(&self, key: RecordKey) -> Option<String> {
-        let has_check = self.records.get(&key)?.0.head.check_hash.is_some();
+        let (record, _) = self.records.get(&key).filter(|it| !it.0.is_optional)?;
         let own = self.refusals.get(&key.1).map(ToString::to_string);
-        self.describe_missing_right(has_check).or(own)
+        self.describe_missing_right(record.head.check_hash.is_some())
+            .or(own)
+    }
+
+    /// Returns the reason why the agent accepts none of the pools' checks, or none of their announcements.
+    pub(super) fn find_missing_right(&self) -> Option<String> {
+        [true, false].into_iter().find_map(|has_check| {
+            let text = self.describe_missing_right(has_check)?;
+            let mut records = self.records.values().map(|(record, _)| record);
+            records
+                .any(|it| !it.is_optional && it.head.check_hash.is_some() == has_check)
+                .then_some(text)
+        })
     }
 
     /// Returns the reason why the agent accepts no checks, or else no announcements, from this process.
-    pub(super) fn describe_missing_right(&self, has_check: bool) -> Option<String> {
+    fn describe_missing_right(&self, has_check: bool) -> Option<String> {
         let user = nix::unistd::geteuid();
         match self.answer {
             Answer::Unsupported if has_check => {
@@ -246,7 +258,7 @@ impl Declarer {
     /// Sends the announcements in the records of a stock proxy's integration, which every agent supports.
     fn announce(&mut self, table: &Path, name: &str, has_changes: bool, now_ns: u64) {
         if has_changes || self.announcements.is_none() {
-            let records = self.records.values();
+            let records = self.records.values().filter(|(it, _)| !it.is_optional);
             let texts = records.map(|(it, _)| format!("{}{}", it.head.fields, it.servers));
             let texts = Vec::from_iter(texts);
             let mut hosts = BTreeMap::<_, Vec<_>>::new();

@@ -106,21 +106,6 @@ impl Registry {
             .find_refusal(self.entries[id].as_ref()?.record?)
     }
 
-    /// Returns the reason why the agent accepts none of the pools' checks, or none of their announcements.
-    pub(super) fn find_missing_right(&self) -> Option<String> {
-        [true, false].into_iter().find_map(|has_check| {
-            let text = self.declarer.describe_missing_right(has_check)?;
-            let mut declared = self
-                .entries
-                .iter()
-                .flatten()
-                .filter(|it| it.record.is_some());
-            declared
-                .any(|entry| entry.head.check_hash.is_some() == has_check)
-                .then_some(text)
-        })
-    }
-
     /// Declares `servers`, which are about to become those of `pool`, and prepares their evaluations.
     pub(super) fn watch(&mut self, pool: &PoolState, servers: &mut Servers) {
         if let Some(entry) = &mut self.entries[pool.id] {
@@ -142,7 +127,7 @@ impl Registry {
         );
         let names = members
             .zip(&addresses)
-            .map(|(member, text)| member.describe(&pool.name, text));
+            .flat_map(|(member, text)| member.describe(&pool.name, text));
         self.tracker.watch(pool.id, names);
         self.ranked.clear();
         self.ranked.reserve(servers.members.len());
@@ -263,6 +248,19 @@ impl Registry {
     ) -> Option<Evaluation> {
         let servers = self.entries[id].as_ref()?.pool.servers.load();
         self.evaluate(client, id, &servers, now_ns)
+    }
+
+    /// Returns the pools without a check in which a server matched no origin at the last evaluation. A pool
+    /// with a check has its own [problem](Self::find_refusal).
+    pub(super) fn incomplete_pools(&self) -> impl Iterator<Item = &PoolState> {
+        let entries = self
+            .entries
+            .iter()
+            .flatten()
+            .take_while(|_| self.matched < self.servers);
+        entries
+            .filter(|entry| entry.matched < entry.servers && entry.head.check_hash.is_none())
+            .map(|entry| &*entry.pool)
     }
 
     /// Returns the origin name that one server looks for, if the pools have servers and none matches.
