@@ -226,7 +226,8 @@ impl Quotas {
         specs: impl Iterator<Item = &'a CheckSpec>,
     ) -> (TenantUsage, Option<String>) {
         let mut usage = QuotaUsage([(Arc::clone(tenant), used)].into());
-        let over = specs.map(|spec| self.count_check(&mut usage, tenant, spec));
+        let over =
+            specs.map(|spec| self.count_check(&mut usage, tenant, spec, max_check_count(spec)));
         let over = over.fold(None, Option::or);
         let added = TenantUsage {
             checks: usage.0[tenant].checks - used.checks,

@@ -404,6 +404,10 @@ impl<H: Storage> Host<H> {
             io::Output::Expedite { check } => Output::Probe(ProbeCommand::Expedite(check)),
             io::Output::Publish {
                 check,
+                verdict: Some(published),
+            } if self.publisher.outlasts_delay(check, published) => return None,
+            io::Output::Publish {
+                check,
                 verdict: published,
             } => {
                 // The table must not show Up between a local Down and a shared one.

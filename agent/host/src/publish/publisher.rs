@@ -226,6 +226,23 @@ impl<H: Storage> Publisher<H> {
         }
     }
 
+    /// Returns whether `published` only reports a late probe of the check `id`, while the table has a verdict
+    /// from a previous run or definition. A delay is no evidence about the origin, so that verdict stays.
+    pub(crate) fn outlasts_delay(&self, id: CheckId, published: Published) -> bool {
+        let is_carried = |name: &Arc<str>| {
+            let entry = self.writer.table.get(name.as_bytes());
+            self.writer.carried_entry(name).is_some()
+                || entry.is_some_and(|it| it.is_down_while_draining())
+        };
+        published.verdict == Verdict::Unknown
+            && published.reason == Unmeasured::Late.cause()
+            && self.catalogue.check_record(id).is_some_and(|record| {
+                let names = record.single_check_origins().iter();
+                record.published.is_none_or(|it| it.is_undecided())
+                    && names.chain(record.multi_check_origins()).any(is_carried)
+            })
+    }
+
     /// Returns the verdict to keep in the table while no member has an address for the check `id`.
     ///
     /// Down is kept, because Unknown would send requests to an origin that was last seen failing.

@@ -205,7 +205,7 @@ fn the_agent_checks_the_addresses_that_a_client_announces() {
         // A new worker announces its address while the old one runs, and until its pool is closed.
         let successor = Client::open("edge").unwrap();
         successor.tick_in_background().unwrap();
-        let next = successor.pool("shop", at(SERVERS[0]));
+        let next = successor.pool("shop", at(SERVERS[0], "host=shop.test"));
         let count = "watchfire table dump | grep -c shop/192.0.2.1";
         shell.wait_for(count, "2");
         drop(next);

@@ -221,6 +221,38 @@ fn a_verdict_is_carried_from_and_to_an_undecided_check() {
 }
 
 #[test]
+fn a_late_probe_replaces_only_a_verdict_of_this_run() {
+    let mut fixture = Fixture::new();
+    let origins = [("down", 80), ("drained", 81), ("new", 82)];
+    let outlasts = |fixture: &Fixture, name, reason: Unmeasured| {
+        let id = fixture.publisher.catalogue.checks_of(name).unwrap().ids()[0];
+        let published = Published {
+            verdict: Verdict::Unknown,
+            reason: reason.cause(),
+            since_ms: 5,
+            latency_us: 0,
+            owner: OTHER,
+            frozen: false,
+        };
+        fixture.publisher.outlasts_delay(id, published)
+    };
+    fixture.configure_tcp_origins(&origins);
+    for name in ["down", "drained"] {
+        fixture.publish_check_with_reason(name, 0, Verdict::Down, 5, Reason::ConnectTimeout);
+    }
+    let drain = Some(override_with_op(Op::Drain));
+    (fixture.publisher).apply_override(&"drained".into(), drain, 9);
+    assert!(!outlasts(&fixture, "down", Unmeasured::Late));
+
+    fixture.restart();
+    fixture.configure_tcp_origins(&origins);
+    assert!(outlasts(&fixture, "down", Unmeasured::Late));
+    assert!(outlasts(&fixture, "drained", Unmeasured::Late));
+    assert!(!outlasts(&fixture, "new", Unmeasured::Late));
+    assert!(!outlasts(&fixture, "down", Unmeasured::Nobody));
+}
+
+#[test]
 fn a_new_address_inherits_no_verdict() {
     for restarts in [false, true] {
         let mut fixture = Fixture::new();
