@@ -1550,8 +1550,8 @@ impl<H: Storage> Host<H> {
         template: CheckId,
         unroutable: Option<Box<[IpAddr]>>,
     ) {
-        self.node
-            .set_announced_template(now, template, unroutable.is_some());
+        let is_listed = unroutable.is_some() && !self.catalogue().departed.contains(&template);
+        self.node.set_announced_template(now, template, is_listed);
         self.publisher
             .catalogue
             .expansion_mut()

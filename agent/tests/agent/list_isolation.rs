@@ -103,3 +103,25 @@ fn a_departed_origin_keeps_its_entry_without_an_alert() {
     wait_for_table(agent, &[("c", Up), (&format!("c/{}", healthy.addr), Up)]);
     assert_eq!(agent.status()["files_held"], json!([]));
 }
+
+#[test]
+fn a_member_that_never_had_a_departed_origin_has_the_same_configuration() {
+    let [failing, healthy] =
+        [503, 200].map(|status| Origin::new("127.0.0.1", move |_| Reply::Status(status)));
+    let remaining = ["b", "c"].map(|name| pool(name, &healthy));
+    let all = json!([pool("a", &failing), remaining[0], remaining[1]]);
+    let mut pop = Pop::new(2);
+    let body = control_plane(&pop.agents[0], all);
+    control_plane(&pop.agents[1], json!(remaining));
+    pop.agents.iter_mut().for_each(|agent| _ = agent.start());
+    let agent = &pop.agents[0];
+    let generations = || agent.status()["generations"].as_array().unwrap().clone();
+    agent.wait("two configurations", TIMEOUT, || {
+        agent.count(Down) == 2 && generations().len() == 2
+    });
+
+    *body.lock().unwrap() = json!(remaining);
+    agent.wait("one configuration", TIMEOUT, || generations().len() == 1);
+    assert_eq!(generations()[0]["members"].as_array().unwrap().len(), 2);
+    assert_eq!(agent.count(Down), 2);
+}

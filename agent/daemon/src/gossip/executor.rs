@@ -221,7 +221,10 @@ impl Executor {
                 let _ = reply.send(());
             }
             Command::Adjusted(origins) => driver.host.set_adjusted_origins(origins),
-            Command::Departed(origins) => driver.departed = origins,
+            Command::Departed(origins) => {
+                driver.host.set_departed_origins(now, &origins);
+                driver.departed = origins;
+            }
             Command::ConnectTimeouts(timeouts) => driver.host.set_connect_timeouts(timeouts),
             Command::Unprobed(names) => driver.host.set_unprobed_servers(now, names),
             Command::TestConnection(name, reply) => {

@@ -64,6 +64,22 @@ impl<H: Storage> Host<H> {
         removed
     }
 
+    /// Sets the `origins` that have left a polled list but keep their entries. A member that has joined since
+    /// lacks them, so their checks are outside the configuration digest.
+    pub fn set_departed_origins(&mut self, now: Time, origins: &BTreeSet<Arc<str>>) {
+        let catalogue = &mut self.publisher.catalogue;
+        let departed = catalogue.list_exclusive_checks(origins);
+        let before = std::mem::replace(&mut catalogue.departed, departed);
+        for &check in before.symmetric_difference(&catalogue.departed.clone()) {
+            let is_unlisted = catalogue.is_unlisted(check);
+            if catalogue.expansion_mut().is_announced_template(check) {
+                self.node.set_announced_template(now, check, !is_unlisted);
+            } else {
+                self.node.set_announced(now, check, is_unlisted);
+            }
+        }
+    }
+
     /// Sets the quota of `tenant` for the probes that failure reports trigger, unless its origins have one.
     pub fn set_declared_trigger_quota(&mut self, tenant: Tenant, quota: Option<TriggerQuota>) {
         (self.publisher.view.admission.tenants).set_declared_quota(tenant, quota);
@@ -93,7 +109,7 @@ impl<H: Storage> Host<H> {
         let updates = self.publisher.catalogue.expansion_mut().take_updates();
         let affected = || updates.keys().chain(&declared.checks).copied();
         for check in affected() {
-            if self.catalogue().is_from_proxy(check) {
+            if self.catalogue().is_unlisted(check) {
                 self.node.set_announced(now, check, true);
             }
         }
@@ -106,7 +122,7 @@ impl<H: Storage> Host<H> {
         self.apply_expanded_change(now, change, declared);
         self.list_own_addresses(now, change);
         for check in affected() {
-            if !self.catalogue().is_from_proxy(check) {
+            if !self.catalogue().is_unlisted(check) {
                 self.node.set_announced(now, check, false);
             }
         }
@@ -248,7 +264,7 @@ impl<H: Storage> Host<H> {
             let permission =
                 record.map(|record| self.own_addresses.policy.verify(record.spec().target()));
             if let Some(Err(Denial::Member(_))) = permission
-                && !self.catalogue().is_from_proxy(check)
+                && !self.catalogue().is_unlisted(check)
             {
                 self.own_addresses.listed.insert(check);
                 self.node.set_listed(now, check, true);

@@ -33,6 +33,8 @@ pub struct Catalogue {
     followed_pools: Arc<BTreeSet<String>>,
     expansion: Expansion,
     pub(crate) declared: Declarations,
+    /// The checks and the templates that only origins have which have left a polled list.
+    pub(crate) departed: BTreeSet<CheckId>,
     /// Maps the name of each origin that belongs to a [`group`] to the name of that group.
     groups: BTreeMap<Arc<str>, Arc<str>>,
 }
@@ -311,9 +313,30 @@ impl Catalogue {
         }
     }
 
-    /// Returns whether other members may lack the check `id`, because it comes from the local proxy.
-    pub(crate) fn is_from_proxy(&self, id: CheckId) -> bool {
-        self.declared.is_only_declared(id) || self.expansion.is_announced(id)
+    /// Returns whether other members may lack the check `id`, because it comes from the local proxy or its
+    /// origin has left a polled list.
+    pub(crate) fn is_unlisted(&self, id: CheckId) -> bool {
+        self.declared.is_only_declared(id)
+            || self.expansion.is_announced(id)
+            || self.departed.contains(&id)
+    }
+
+    /// Returns the checks and the templates of `origins`, except for those that another origin has too.
+    pub(crate) fn list_exclusive_checks(&self, origins: &BTreeSet<Arc<str>>) -> BTreeSet<CheckId> {
+        let is_included = |name: &Arc<str>| {
+            origins.contains(self.origin_of_entry(name).unwrap_or(name))
+                || self.group_checks(name).is_some()
+        };
+        let names = origins.iter();
+        let names = names.flat_map(|name| self.address_entries_of(name).chain([name]));
+        let checks = names.flat_map(|name| [self.checks_of(name), self.templates_of(name)]);
+        let ids = checks.flatten().flat_map(OriginChecks::ids).copied();
+        BTreeSet::from_iter(ids.filter(|id| {
+            self.check_record(*id).is_none_or(|record| {
+                let names = record.single_check_origins().iter();
+                names.chain(record.multi_check_origins()).all(is_included)
+            })
+        }))
     }
 
     pub(crate) const fn expansion_mut(&mut self) -> &mut Expansion {

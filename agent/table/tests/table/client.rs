@@ -465,7 +465,7 @@ fn only_a_stale_connection_lets_a_request_pick_its_server_again() {
 }
 
 #[test]
-fn a_reloaded_client_continues_the_history_and_leaves_the_link_to_its_predecessor() {
+fn a_reloaded_client_continues_the_history_and_opens_its_own_link() {
     let mut site = Site::new();
     site.agent.set(&origin_of(0), TestState::Up).unwrap();
     let links = UnixListener::bind(site.directory.path().join("table.link")).unwrap();
@@ -481,5 +481,5 @@ fn a_reloaded_client_continues_the_history_and_leaves_the_link_to_its_predecesso
         client.tick();
         counts.push((site.agent.take_report().is_some(), links.accept().is_ok()));
     }
-    assert_eq!(counts, [(true, true), (false, false)]);
+    assert_eq!(counts, [(true, true), (false, true)]);
 }

@@ -203,6 +203,9 @@ fn this_build_writes_a_table_like_the_last_release() {
     }
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released_written.txt");
     let recorded = fs::read_to_string(file).expect("the record exists");
+    // The last release neither writes nor reads the extension's word for the declared checks.
+    let (before, after) = written.split_once("13684 ff2f222800000000\n").unwrap();
+    let written = [before, after].concat();
     for (written, recorded) in written.lines().zip(recorded.lines()) {
         assert_eq!(written, recorded, "the offset in words, and the word");
     }

@@ -120,6 +120,10 @@ impl Expansion {
         };
     }
 
+    pub(crate) fn is_announced_template(&self, template: CheckId) -> bool {
+        self.announced.contains(&template)
+    }
+
     pub(crate) fn take_updates(&mut self) -> BTreeMap<CheckId, AnnouncedCheck> {
         std::mem::take(&mut self.updates)
     }
