@@ -166,7 +166,10 @@ impl Bench<'_> {
             if entry.is_some_and(|entry| entry.verdict == TableVerdict::Up) {
                 names = rest;
             } else if began.elapsed() > TIMEOUT {
-                return Err(self.agent.failure(&format!("{name} is not Up")).into());
+                return Err(self
+                    .agent
+                    .failure(&format!("does not find {name} Up"))
+                    .into());
             } else {
                 sleep(Duration::from_millis(5));
             }

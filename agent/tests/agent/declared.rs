@@ -214,6 +214,8 @@ fn a_refused_pool_keeps_its_last_valid_check_and_affects_no_other() {
         output.contains("the pool shop of tenant a: fall is a string"),
         "{output}"
     );
+    let output = String::from_utf8(agent.cli(&["doctor"]).stdout).unwrap();
+    assert!(output.contains("part of 1 declared pool"), "{output}");
 
     let file = agent
         .home

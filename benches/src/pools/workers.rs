@@ -40,10 +40,9 @@ impl Site {
         self.has_abuse && pool.is_multiple_of(10)
     }
 
-    /// Returns the options of `pool`. The long interval keeps the scheduled probes out of the measurement.
     fn build_options(pool: u32, path: String) -> PoolOptions {
         let host = format!("www.customer-{pool:06}.example.com");
-        let keys = [("host", host), ("path", path), ("interval", "1h".into())];
+        let keys = [("host", host), ("path", path), ("interval", "30s".into())];
         let mut options = PoolOptions::with_check(keys);
         options.tenant = Some(format!("customer-{pool:06}"));
         options

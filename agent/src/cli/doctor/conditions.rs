@@ -12,7 +12,13 @@ pub(super) fn diagnose_conditions(local: &LocalStatus) -> Vec<Finding> {
     let names = names.map(|(found, next)| Finding::problem("name", found, next));
     let disk = local.slow_write.iter().map(describe_slow_write);
     let disk = disk.map(|(found, next)| Finding::problem("disk", found, next));
-    names.chain(disk).collect()
+    let refused = local.declared.iter().filter(|it| it.pools_refused > 0);
+    let refused = refused.map(|declared| {
+        let pools = crate::cli::text::count_with_noun(declared.pools_refused, "declared pool");
+        let found = format!("the agent has refused all or part of {pools}");
+        Finding::advice("proxy", found, "`watchfire status` lists the reasons")
+    });
+    names.chain(disk).chain(refused).collect()
 }
 
 /// Returns the senders of rejected gossip as the end of a sentence, or nothing if none is known.

@@ -1,7 +1,7 @@
 //! Keeps the agent informed of this worker's checks and announcements, over a [link](crate::link::pools).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::io;
+use std::io::{self, ErrorKind::PermissionDenied};
 use std::path::Path;
 
 use super::declaration::{Record, SharedTexts};
@@ -23,6 +23,8 @@ pub(super) struct Declarer {
     changed_buckets: BTreeSet<u8>,
     connection: Option<Connection>,
     next_attempt_ns: u64,
+    /// The reason why the last attempt to connect has failed, unless the agent is merely absent or busy.
+    connect_error: Option<io::Error>,
     /// The process that has opened the connection. A forked child must not use its parent's.
     pid: u32,
     pub(super) answer: Answer,
@@ -95,6 +97,12 @@ impl Declarer {
 
     /// Returns the reason why the agent accepts no checks, or else no announcements, from this process.
     fn describe_missing_right(&self, has_check: bool) -> Option<String> {
+        if let Some(error) = self.connect_error.as_ref().filter(|_| has_check) {
+            return Some(format!(
+                "failed to send the checks to the agent: {error}; the agent's user must own the table's \
+                 directory, and this user must belong to the table's group"
+            ));
+        }
         let user = nix::unistd::geteuid();
         match self.answer {
             Answer::Unsupported if has_check => {
@@ -130,7 +138,11 @@ impl Declarer {
             connection = None;
         }
         if connection.is_none() && !self.records.is_empty() && now_ns >= self.next_attempt_ns {
-            connection = self.connect(table, name).ok();
+            (connection, self.connect_error) = match self.connect(table, name) {
+                Ok(connection) => (Some(connection), None),
+                Err(error) if error.kind() == PermissionDenied => (None, Some(error)),
+                Err(_) => (None, None),
+            };
         }
         match connection {
             // The next tick reads the agent's last message, and then notices a failure.

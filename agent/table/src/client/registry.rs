@@ -263,15 +263,18 @@ impl Registry {
             .map(|entry| &*entry.pool)
     }
 
-    /// Returns the origin name that one server looks for, if the pools have servers and none matches.
+    /// Returns the origin name that one server without a check looks for, if no server matches.
     pub(super) fn find_name_if_nothing_matches(&self) -> Option<String> {
         if self.matched > 0 || self.unvisited > 0 {
             return None;
         }
-        self.entries.iter().flatten().find_map(|entry| {
-            let address = entry.pool.servers.load().members.first()?.server.address;
-            Some(format!("{}/{address}", entry.pool.name))
-        })
+        let entries = self.entries.iter().flatten();
+        entries
+            .filter(|entry| entry.head.check_hash.is_none())
+            .find_map(|entry| {
+                let address = entry.pool.servers.load().members.first()?.server.address;
+                Some(format!("{}/{address}", entry.pool.name))
+            })
     }
 }
 

@@ -483,3 +483,12 @@ fn a_reloaded_client_continues_the_history_and_opens_its_own_link() {
     }
     assert_eq!(counts, [(true, true), (false, true)]);
 }
+
+#[test]
+fn a_declared_pool_has_no_problem_before_the_agent_has_its_check() {
+    let site = Site::new();
+    let options = PoolOptions::with_check([("path", "/health")]);
+    let pool = (site.client).pool_with_options("shop", [address_of(0)], &options);
+    site.client.tick();
+    assert_eq!((site.client.problem(), pool.problem()), (None, None));
+}
