@@ -21,7 +21,7 @@ use crate::probe::room;
 use crate::{Result, progress};
 
 const FIRST_ORIGIN: Ipv4Addr = Ipv4Addr::new(127, 16, 0, 1);
-const TIMEOUT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(400);
 
 /// The time between two changes. It is no multiple of the workers' tick, and each change has its own review of
 /// the rate limits.
@@ -30,7 +30,8 @@ const CHANGE_GAP: Duration = Duration::from_millis(10_370);
 /// The number of spare addresses, to which the changed pools move.
 const SPARE_ORIGINS: u32 = 1_000;
 
-const AGENT: &str = "node = { name = 'bench', state_dir = '.' }\ngossip.bind = '127.77.0.1:946'\n\
+const AGENT: &str = "node = { name = 'bench-INDEX', state_dir = '.' }\n\
+    gossip = { bind = '127.77.0.INDEX:946', join = ['127.77.0.1:946'] }\n\
     origins.files = []\nprobe.allow = ['127.16.0.0/12']\ntable.path = 'table'\nadmin.socket = 'socket'\n\
     tenants.default.checks_max = 20\n";
 
@@ -44,6 +45,9 @@ struct Options {
     /// The number of pools, each with two servers, its own host name and its own tenant
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1_000..=200_000))]
     pools: u32,
+    /// The number of servers in the POP. The last one is measured, and the others have one worker
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u8).range(1..=16))]
+    servers: u8,
     /// The number of worker processes
     #[arg(long, default_value_t = 192, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     workers: u16,
@@ -63,6 +67,7 @@ struct Bench<'a> {
     site: &'a Site,
     agent: AgentProcess,
     workers: Workers,
+    peers: Vec<(AgentProcess, Workers)>,
     changed: u32,
 }
 
@@ -76,15 +81,33 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     }
     let farm = FarmProcess::start_at(FIRST_ORIGIN, 2 * options.pools + SPARE_ORIGINS, 0)?;
     let directory = tempfile::tempdir_in("/dev/shm")?;
-    fs::write(directory.path().join("agent.toml"), AGENT)?;
-    let site = Site {
-        table: directory.path().join("table"),
-        first: farm.address(0),
-        pools: options.pools,
-        has_abuse: options.abuse,
+    let prepare = |index: u8| -> Result<(PathBuf, Site)> {
+        let home = directory.path().join(index.to_string());
+        fs::create_dir(&home)?;
+        fs::write(
+            home.join("agent.toml"),
+            AGENT.replace("INDEX", &index.to_string()),
+        )?;
+        let site = Site {
+            table: home.join("table"),
+            first: farm.address(0),
+            pools: options.pools,
+            has_abuse: options.abuse,
+        };
+        Ok((home, site))
     };
+    let mut servers = Vec::new();
+    for index in 1..=options.servers {
+        let (home, site) = prepare(index)?;
+        servers.push((start_agent(&binary, &home)?, home, site));
+    }
+    sleep(CHANGE_GAP);
+    let (agent, home, site) = servers.pop().ok_or("the POP has no server")?;
+    let peers = servers.into_iter();
+    let peers = peers.map(|(agent, _, site)| Ok((agent, Workers::start(&site, 1)?)));
     let mut bench = Bench {
-        agent: start_agent(&binary, directory.path())?,
+        agent,
+        peers: peers.collect::<Result<_>>()?,
         workers: Workers::start(&site, options.workers)?,
         options: &options,
         site: &site,
@@ -97,7 +120,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     results.push(bench.measure("reload")?);
     bench.agent.kill()?;
     bench.agent.wait()?;
-    bench.agent = start_agent(&binary, directory.path())?;
+    bench.agent = start_agent(&binary, &home)?;
     results.push(bench.measure("restart")?);
     if options.json {
         println!("{}", json!({ "phases": results }));
@@ -126,7 +149,8 @@ impl Bench<'_> {
         // A restarted agent has no checks until the workers have reconnected.
         sleep(CHANGE_GAP);
         self.wait_until_up(&names)?;
-        sleep(3 * CHANGE_GAP);
+        sleep(2 * CHANGE_GAP);
+        self.workers.wait_until_calm()?;
         progress::log(format_args!("{phase}: measuring"));
         let before = self.read_cpu_time()?;
         sleep(self.options.changes * CHANGE_GAP);
@@ -135,7 +159,10 @@ impl Bench<'_> {
             self.changed += 1;
             let (pool, origin) = (10 * self.changed + 1, 2 * self.site.pools + self.changed);
             let began = Instant::now();
-            self.workers.move_server(pool, origin)?;
+            let peers = self.peers.iter().map(|(_, workers)| workers);
+            for workers in peers.chain([&self.workers]) {
+                workers.move_server(pool, origin)?;
+            }
             self.wait_until_up(&[self.site.name_entry(pool, origin)])?;
             delays_ms.push(began.elapsed().as_millis());
             sleep(CHANGE_GAP.saturating_sub(began.elapsed()));
@@ -179,16 +206,30 @@ impl Bench<'_> {
 
     /// Returns the CPU time of the agent's threads, other than the probe threads, in milliseconds.
     fn read_cpu_time(&self) -> Result<f64> {
-        let mut total_ns = 0.0;
+        let mut total_ms = 0.0;
         for thread in fs::read_dir(format!("/proc/{}/task", self.agent.id()))? {
             let thread = thread?.path();
-            // A thread of the blocking pool can end at any time.
-            let read = |file| fs::read_to_string(thread.join(file)).unwrap_or_default();
-            if !read("comm").starts_with("probe") {
-                let ns = read("schedstat").split(' ').next().map(str::parse::<f64>);
-                total_ns += ns.and_then(std::result::Result::ok).unwrap_or(0.0);
+            if !fs::read_to_string(thread.join("comm")).is_ok_and(|it| it.starts_with("probe")) {
+                total_ms += read_cpu_ms(&thread);
             }
         }
-        Ok(total_ns / 1e6)
+        Ok(total_ms)
     }
+}
+
+/// Returns the CPU time of the thread whose `directory` is in `/proc`, or 0 if it has ended.
+fn read_cpu_ms(directory: &Path) -> f64 {
+    let text = fs::read_to_string(directory.join("schedstat")).unwrap_or_default();
+    let ns = text.split(' ').next().and_then(|it| it.parse::<f64>().ok());
+    ns.unwrap_or(0.0) / 1e6
+}
+
+fn wait_until(goal: &str, mut is_reached: impl FnMut() -> bool) -> Result<()> {
+    let began = Instant::now();
+    while !is_reached() {
+        if began.elapsed() > TIMEOUT {
+            return Err(format!("timed out while waiting for {goal}").into());
+        }
+    }
+    Ok(())
 }

@@ -113,7 +113,7 @@ fn a_member_that_never_had_a_departed_origin_has_the_same_configuration() {
     let mut pop = Pop::new(2);
     let body = control_plane(&pop.agents[0], all);
     control_plane(&pop.agents[1], json!(remaining));
-    pop.agents.iter_mut().for_each(|agent| _ = agent.start());
+    pop.start();
     let agent = &pop.agents[0];
     let generations = || agent.status()["generations"].as_array().unwrap().clone();
     agent.wait("two configurations", TIMEOUT, || {

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal::SIGKILL;
 use nix::unistd::Pid;
 use watchfire_floor::fork::fork_worker;
-use watchfire_table::{Client, ClientOptions, Pool, PoolOptions};
+use watchfire_table::{Client, ClientOptions, Pool, PoolOptions, TableVerdict};
 
+use super::{read_cpu_ms, wait_until};
 use crate::Result;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -99,6 +100,9 @@ impl Workers {
             let options = Site::build_options(pool, "/health".into());
             client.pool_with_options(&format!("customer-{pool:06}"), servers, &options)
         }));
+        if count > 1 {
+            evaluate_pools(&client, &pools)?;
+        }
         let mut workers = Self(Vec::new());
         for _ in 0..count {
             let (socket, master) = UnixStream::pair()?;
@@ -106,6 +110,19 @@ impl Workers {
             workers.0.push((child, socket));
         }
         Ok(workers)
+    }
+
+    /// Waits until the workers together need less than one core, because they have evaluated their pools.
+    pub(super) fn wait_until_calm(&self) -> Result<()> {
+        let read_ms = || -> f64 {
+            let directories = self.0.iter().map(|(worker, _)| format!("/proc/{worker}"));
+            directories.map(|it| read_cpu_ms(it.as_ref())).sum()
+        };
+        wait_until("idle workers", || {
+            let before = read_ms();
+            std::thread::sleep(5 * TICK);
+            read_ms() - before < 5_000.0
+        })
     }
 
     /// Makes every worker replace the second server of `pool` with `origin`.
@@ -124,4 +141,19 @@ impl Drop for Workers {
             let _ = nix::sys::wait::waitpid(*worker, None);
         }
     }
+}
+
+/// Waits for the verdicts of `pools` and evaluates them, so that the workers share that memory.
+fn evaluate_pools(client: &Client, pools: &[Pool]) -> Result<()> {
+    let is_up = |pool: &Pool, index| {
+        let entry = pool.status(index).and_then(|it| it.lookup?.entry());
+        entry.is_some_and(|entry| entry.verdict == TableVerdict::Up)
+    };
+    wait_until("the first verdicts", || {
+        client.tick();
+        std::thread::sleep(TICK);
+        pools.iter().all(|pool| is_up(pool, 0) && is_up(pool, 1))
+    })?;
+    (0..pools.len() / 1_000).for_each(|_| client.tick());
+    Ok(())
 }

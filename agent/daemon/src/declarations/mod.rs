@@ -3,6 +3,7 @@
 //! The [`server`] thread reads the [records](watchfire_table::link::pools) of all workers. [`holdings`] reduces
 //! them to the distinct versions of each pool, and [`pools`] validates the pools whose versions have changed.
 
+mod demands;
 mod holdings;
 mod last_valid;
 mod pools;
@@ -116,6 +117,6 @@ impl Declarations {
     ) -> ThrottledDestinations {
         let mut pools = self.lock();
         pools.has_new_demands = false;
-        ThrottledDestinations::from_demands(configured.chain(pools.demands()), limits)
+        ThrottledDestinations::from_demands(configured.chain(pools.demands.iter()), limits)
     }
 }

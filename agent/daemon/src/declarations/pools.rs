@@ -10,11 +10,11 @@ use smallvec::SmallVec;
 use watchfire_api::{DeclaredPools, RefusedPool};
 use watchfire_config::TenantUsage;
 use watchfire_host::limits::DECLARED_VERDICT_MEMORY;
-use watchfire_probe_core::demand::Demand;
 use watchfire_table::link::pools::{Declaration, Value, escape, unescape};
 
 pub(crate) use self::evaluation::Batch;
 pub(super) use self::evaluation::Settings;
+use super::demands::Demands;
 use super::last_valid::{self, LastValid};
 use super::queue::{Lane, Queue};
 use super::record::{Record, Rights, tenant_of};
@@ -37,6 +37,7 @@ pub(super) struct Pools {
     active_checks: u64,
     refused: BTreeMap<Arc<str>, Refused>,
     buckets_with_new_problems: BTreeSet<u8>,
+    pub(super) demands: Demands,
     pub(super) has_new_demands: bool,
     /// Whether the last valid checks of the refused pools have changed since their export.
     is_unsaved: bool,
@@ -63,11 +64,10 @@ struct Version {
     problem: Option<Arc<str>>,
 }
 
-/// The probes that a pool causes.
+/// A pool's part of its tenant's quota.
 struct Load {
     tenant: Arc<str>,
     usage: TenantUsage,
-    demands: Box<[Demand]>,
 }
 
 #[derive(PartialEq)]
@@ -255,11 +255,6 @@ impl Pools {
 
     pub(super) fn tenants(&self) -> impl Iterator<Item = &Arc<str>> {
         self.tenants.keys()
-    }
-
-    pub(super) fn demands(&self) -> impl Iterator<Item = Demand> + Clone {
-        let loads = self.pools.values().filter_map(|pool| pool.load.as_ref());
-        loads.flat_map(|load| &load.demands).copied()
     }
 
     pub(super) fn summarize(&self) -> Option<DeclaredPools> {

@@ -35,6 +35,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of pools after whose evaluation the freed memory is worth releasing.
 const HEAP_TRIM_POOLS: usize = 10_000;
 
+/// The time after which that is repeated, because the POP's verdicts on those pools have then arrived.
+const HEAP_TRIM_DELAY: Duration = Duration::from_secs(60);
+
 /// The other parts of the agent, which receive the results.
 pub(crate) trait Recipient: Send {
     /// Makes the gossip thread apply `batch`, and then notify `applied`.
@@ -124,7 +127,7 @@ impl Server {
     fn run(mut self, declarations: &Declarations) {
         let mut events = Events::with_capacity(DECLARER_LINKS);
         let (mut next_save, mut next_review) = (Instant::now(), Instant::now());
-        let mut evaluated = 0;
+        let (mut evaluated, mut next_trim) = (0, None);
         while self.read_inbox(declarations) {
             for event in events.iter().filter(|event| event.token() != WAKER) {
                 self.exchange(event.token().0, declarations);
@@ -159,7 +162,12 @@ impl Server {
             }
             if !has_work {
                 std::thread::sleep(ROUND_PAUSE);
-                if std::mem::take(&mut evaluated) >= HEAP_TRIM_POOLS {
+                let is_due = next_trim.take_if(|at| now >= *at).is_some();
+                let is_large = std::mem::take(&mut evaluated) >= HEAP_TRIM_POOLS;
+                if is_large {
+                    next_trim = Some(now + HEAP_TRIM_DELAY);
+                }
+                if is_large || is_due {
                     watchfire_probe::heap::release_free_pages();
                 }
             }

@@ -247,18 +247,7 @@ impl Executor {
             }
             Command::Keys(keys) => driver.host.handle(now, Input::Keys(keys)),
             Command::Trust(trust) => driver.prober.set_trusted_roots(&trust),
-            Command::Drain(drain) => {
-                driver.draining = drain;
-                tracing::info!(
-                    "{}",
-                    if drain {
-                        "draining: handing over all checks to other members"
-                    } else {
-                        "draining has ended; this agent can own checks again"
-                    }
-                );
-                driver.host.handle(now, Input::Drain(drain));
-            }
+            Command::Drain(drain) => set_draining(driver, drain),
             Command::Override(request, reply) => {
                 let unknown = overrides::list_unknown_names(&driver.host, &request.names);
                 let decided = driver.host.submit_override(now, request);
@@ -299,6 +288,15 @@ impl Executor {
             Command::Summary(reply) => drop(reply.send(Box::new(summary::build_summary(driver)))),
         }
     }
+}
+
+fn set_draining(driver: &mut GossipDriver, is_draining: bool) {
+    driver.draining = is_draining;
+    match is_draining {
+        true => tracing::info!("draining: handing over all checks to other members"),
+        false => tracing::info!("draining has ended; this agent can own checks again"),
+    }
+    driver.host.handle(clock::now(), Input::Drain(is_draining));
 }
 
 /// Sends the transition of `check` to the recorder thread, unless `origins` is empty.

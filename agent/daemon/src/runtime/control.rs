@@ -155,7 +155,6 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
     let decisions = OverridesFile::new(&config.state_dir, &config.name);
     let mut disk_monitor = DiskMonitor::new(config);
     let names = configuration.names_view();
-    let announcements = links.address_events;
     let mut announcement_timer = new_interval(std::time::Duration::from_secs(1));
     let mut shutdown = Shutdown::default();
     configuration.start_watching(&gossip.commands).await;
@@ -177,7 +176,7 @@ async fn run_control_loop(parts: Services, config: &AgentConfig) -> Result<Exit,
             }
             Some(changes) = gossip.name_demand.recv() => configuration.set_name_demand(&changes),
             () = names.wait_for_change() => configuration.apply_name_changes(&gossip.commands).await,
-            () = announcements.notified() => configuration.apply_announcements(&gossip.commands).await,
+            () = links.address_events.notified() => configuration.apply_announcements(&gossip.commands).await,
             _ = announcement_timer.tick(), if configuration.expects_announcements() => {
                 configuration.review_announcements(&gossip.commands).await;
             }

@@ -78,7 +78,7 @@ impl Pools {
                 .closed_at
                 .is_none_or(|at| now >= at + DECLARATION_LINGER)
             {
-                let had_checks = pool.load.as_ref().map(|load| load.demands.len());
+                let had_checks = pool.load.as_ref().map(|load| load.usage.checks as usize);
                 let servers = self.evaluate(&name, &mut pool, settings, &mut batch);
                 weight += 1 + servers.len().max(had_checks.unwrap_or(0));
                 if had_checks.is_some() || !servers.is_empty() {
@@ -107,6 +107,7 @@ impl Pools {
             self.subtract_load(load);
         }
         let (mut servers, mut hosts, mut refused) = (Vec::new(), String::new(), None);
+        let mut demands = Vec::new();
         for version in &mut pool.versions {
             let record = Arc::clone(&version.record);
             let declaration = record.parse();
@@ -140,15 +141,15 @@ impl Pools {
             }
             // The newest version stands for the pool, so a reload needs no second quota.
             if let Some(mut checked) = checked.filter(|checked| !checked.servers.is_empty()) {
-                pool.load = Some(checked.to_load());
+                let (tenant, usage) = (Arc::clone(&checked.tenant), checked.usage);
+                (pool.load, demands) = (Some(Load { tenant, usage }), checked.list_demands());
                 servers.append(&mut checked.servers);
             }
         }
         if let Some(load) = &pool.load {
             self.add_load(load);
         }
-        self.has_new_demands |=
-            previous.as_ref().map(|it| &it.demands) != pool.load.as_ref().map(|it| &it.demands);
+        self.has_new_demands |= self.demands.replace(name, &demands);
         for load in previous
             .iter()
             .chain(&pool.load)
@@ -306,7 +307,7 @@ impl Pools {
 }
 
 impl Checked {
-    fn to_load(&self) -> Load {
+    fn list_demands(&self) -> Vec<Demand> {
         let tenant = Tenant::from_name(&self.tenant);
         let specs = self.servers.iter().flat_map(|server| &server.specs);
         let permitted =
@@ -316,11 +317,7 @@ impl Checked {
             tenant,
             interval: shortest_interval(spec),
         });
-        Load {
-            tenant: Arc::clone(&self.tenant),
-            usage: self.usage,
-            demands: demands.collect(),
-        }
+        demands.collect()
     }
 
     /// Returns the reason why this agent does not probe one of the servers, and whether that can end by itself.
