@@ -39,6 +39,7 @@ MODULES = {
     "agent/daemon/src/": [
         "bridges clock file_list limits outages threads unix_socket version",
         "gossip_source member_exchange phrases state",
+        "declarations",
         "links overview",
         "credentials explanation http_client labels sync_monitor",
         "diagnosis dns history",
