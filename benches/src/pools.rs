@@ -27,6 +27,9 @@ const TIMEOUT: Duration = Duration::from_secs(400);
 /// the rate limits.
 const CHANGE_GAP: Duration = Duration::from_millis(10_370);
 
+/// The CPU time within [`CHANGE_GAP`] below which the agent is idle, in milliseconds.
+const IDLE_CPU_MS: f64 = 150.0;
+
 /// The number of spare addresses, to which the changed pools move.
 const SPARE_ORIGINS: u32 = 1_000;
 
@@ -46,7 +49,7 @@ struct Options {
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1_000..=200_000))]
     pools: u32,
     /// The number of servers in the POP. The last one is measured, and the others have one worker
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u8).range(1..=16))]
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=16))]
     servers: u8,
     /// The number of worker processes
     #[arg(long, default_value_t = 192, value_parser = clap::value_parser!(u16).range(1..=1_024))]
@@ -151,6 +154,12 @@ impl Bench<'_> {
         self.wait_until_up(&names)?;
         sleep(2 * CHANGE_GAP);
         self.workers.wait_until_calm()?;
+        // The agent may still be receiving the POP's verdicts, or taking its checks back.
+        wait_until("an idle agent", || {
+            let before = self.read_cpu_time().unwrap_or_default();
+            sleep(CHANGE_GAP);
+            self.read_cpu_time().unwrap_or_default() - before < IDLE_CPU_MS
+        })?;
         progress::log(format_args!("{phase}: measuring"));
         let before = self.read_cpu_time()?;
         sleep(self.options.changes * CHANGE_GAP);
