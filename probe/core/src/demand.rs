@@ -55,6 +55,59 @@ pub struct Demand {
     pub interval: Duration,
 }
 
+/// The total demands of groups of addresses and of prefixes. They rule out most destinations much faster than a map.
+#[derive(Clone, Debug)]
+pub struct DemandSums {
+    limits: Limits,
+    /// The probes per [`SUM_UNIT_S`], by the [bucket](bucket_of) of the address and of the prefix.
+    buckets: [Vec<u64>; 2],
+}
+
+/// The period to which the sums refer, in seconds. They are integers, so that a subtraction is exact.
+const SUM_UNIT_S: f64 = 1e6;
+
+impl DemandSums {
+    /// Creates the sums of no demands.
+    #[must_use]
+    pub fn new(limits: &Limits) -> Self {
+        Self {
+            limits: *limits,
+            buckets: std::array::repeat(vec![0; 1 << BUCKET_BITS]),
+        }
+    }
+
+    /// Returns the limits for whose prefixes the sums are kept.
+    #[must_use]
+    pub const fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// Adds `demand` to the sums.
+    pub fn add(&mut self, demand: Demand) {
+        self.update(demand, u64::wrapping_add);
+    }
+
+    /// Reverses [`add`](Self::add).
+    pub fn subtract(&mut self, demand: Demand) {
+        self.update(demand, u64::wrapping_sub);
+    }
+
+    fn update(&mut self, demand: Demand, combine: fn(u64, u64) -> u64) {
+        let probes = (probes_per_second(&demand) * SUM_UNIT_S).ceil() as u64;
+        let destinations = self.list_destinations(demand);
+        for (buckets, destination) in self.buckets.iter_mut().zip(destinations) {
+            let sum = &mut buckets[bucket_of(destination)];
+            *sum = combine(*sum, probes);
+        }
+    }
+
+    /// Returns the address and the prefix of `demand`.
+    fn list_destinations(&self, demand: Demand) -> [IpAddr; 2] {
+        let addr = demand.addr.to_canonical();
+        [addr, self.limits.prefix(addr)]
+    }
+}
+
 /// The minimum probe interval for each tenant at each destination whose demand exceeds its limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ThrottledDestinations {
@@ -75,18 +128,28 @@ impl ThrottledDestinations {
     /// Computes the minimum intervals from the demands of all configured checks.
     #[must_use]
     pub fn from_demands(demands: impl Iterator<Item = Demand> + Clone, limits: &Limits) -> Self {
-        let at = |demand: Demand| Demand {
-            addr: demand.addr.to_canonical(),
-            ..demand
-        };
-        let in_prefix = |demand: Demand| Demand {
-            addr: limits.prefix(demand.addr.to_canonical()),
-            ..demand
-        };
+        let mut sums = DemandSums::new(limits);
+        demands.clone().for_each(|demand| sums.add(demand));
+        Self::from_sums(&sums, demands)
+    }
+
+    /// Works like [`from_demands`](Self::from_demands), but reads `demands` only if their `sums` show that a
+    /// destination may exceed its limit.
+    #[must_use]
+    pub fn from_sums(sums: &DemandSums, demands: impl Iterator<Item = Demand> + Clone) -> Self {
+        let limits = sums.limits;
+        let [addresses, prefixes] =
+            [(0, limits.per_address), (1, limits.per_prefix)].map(|(level, limit)| {
+                let demands = demands.clone().map(|demand| Demand {
+                    addr: sums.list_destinations(demand)[level],
+                    ..demand
+                });
+                compute_min_intervals(demands, &sums.buckets[level], limit)
+            });
         Self {
-            limits: *limits,
-            addresses: compute_min_intervals(demands.clone().map(at), limits.per_address),
-            prefixes: compute_min_intervals(demands.map(in_prefix), limits.per_prefix),
+            limits,
+            addresses,
+            prefixes,
         }
     }
 
@@ -150,18 +213,17 @@ fn bucket_of(addr: IpAddr) -> usize {
 /// Returns the minimum interval for each tenant that exceeds its fair share of `limit`.
 fn compute_min_intervals(
     demands: impl Iterator<Item = Demand> + Clone,
+    buckets: &[u64],
     limit: Option<u32>,
 ) -> MinIntervals {
     let Some(limit) = limit.map(f64::from) else {
         return MinIntervals::new();
     };
-    // The sums of a few buckets rule out most addresses much faster than a map.
-    let mut buckets = vec![0.0; 1 << BUCKET_BITS];
-    (demands.clone()).for_each(|it| buckets[bucket_of(it.addr)] += probes_per_second(&it));
-    if buckets.iter().all(|sum| *sum <= limit) {
+    let is_crowded = |sum: &u64| *sum as f64 > limit * SUM_UNIT_S;
+    if !buckets.iter().any(is_crowded) {
         return MinIntervals::new();
     }
-    let demands = demands.filter(|it| buckets[bucket_of(it.addr)] > limit);
+    let demands = demands.filter(|it| is_crowded(&buckets[bucket_of(it.addr)]));
     let mut sums: HashMap<IpAddr, f64> = HashMap::new();
     for demand in demands.clone() {
         *sums.entry(demand.addr).or_default() += probes_per_second(&demand);

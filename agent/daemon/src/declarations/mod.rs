@@ -106,7 +106,7 @@ impl Declarations {
 
     /// Returns whether the result of [`throttle`](Self::throttle) may have changed since its last call.
     pub(crate) fn has_new_demands(&self) -> bool {
-        self.lock().has_new_demands
+        self.lock().demands.has_changed
     }
 
     /// Returns the destinations at which the declared checks and the `configured` ones exceed `limits`.
@@ -115,8 +115,6 @@ impl Declarations {
         configured: impl Iterator<Item = Demand> + Clone,
         limits: &Limits,
     ) -> ThrottledDestinations {
-        let mut pools = self.lock();
-        pools.has_new_demands = false;
-        ThrottledDestinations::from_demands(configured.chain(pools.demands.iter()), limits)
+        self.lock().demands.throttle(configured, limits)
     }
 }

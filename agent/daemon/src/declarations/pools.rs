@@ -38,7 +38,6 @@ pub(super) struct Pools {
     refused: BTreeMap<Arc<str>, Refused>,
     buckets_with_new_problems: BTreeSet<u8>,
     pub(super) demands: Demands,
-    pub(super) has_new_demands: bool,
     /// Whether the last valid checks of the refused pools have changed since their export.
     is_unsaved: bool,
 }

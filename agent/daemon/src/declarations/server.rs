@@ -28,7 +28,7 @@ use crate::threads::join_within;
 const WAKER: Token = Token(usize::MAX);
 
 /// The pause after a round that has left no work. It lets one round handle the same change of many workers.
-const ROUND_PAUSE: Duration = Duration::from_millis(20);
+const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -49,10 +49,7 @@ impl<H: Storage> Host<H> {
         if self.node.live_member_count() > 1 {
             for pool in prompt.clone() {
                 let is_probed = |check| self.node.is_probing(check);
-                self.publisher
-                    .catalogue
-                    .declared
-                    .linger(now, pool, is_probed);
+                self.publisher.catalogue.linger(now, pool, is_probed);
             }
         }
         let mut change = self.catalogue().empty_change();

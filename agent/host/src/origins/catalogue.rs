@@ -305,6 +305,16 @@ impl Catalogue {
             .apply(now, pools, expired, change, &self.records)
     }
 
+    /// See [`Declarations::linger`].
+    pub(crate) fn linger(
+        &mut self,
+        now: Time,
+        pool: &DeclaredPool,
+        is_probed: impl Fn(CheckId) -> bool,
+    ) {
+        self.declared.linger(now, pool, &self.records, is_probed);
+    }
+
     /// Returns a change that has no effect.
     pub(crate) fn empty_change(&self) -> OriginChange {
         OriginChange {

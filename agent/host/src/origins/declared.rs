@@ -4,6 +4,7 @@
 //! checks for one server, each further check has an entry with a [tag](EntryName::tagged), which its workers read
 //! first. A check that the configuration has too is added once, and stays until neither uses it.
 
+mod definitions;
 mod remembered;
 #[cfg(test)]
 mod tests;
@@ -13,10 +14,11 @@ use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use watchfire_probe_core::check::{CheckPacker, CheckSpec, PackedCheck};
+use watchfire_probe_core::check::{CheckPacker, CheckSpec};
 use watchfire_table::EntryName;
 use watchfire_wire::{CheckId, Time};
 
+use self::definitions::{Definition, Definitions, Presence};
 use self::remembered::Remembered;
 use super::change::{OriginChange, Refusal};
 use super::combine::OriginChecks;
@@ -74,21 +76,6 @@ enum Owner {
     Tenant,
 }
 
-/// The state of a check that the host has: it is probed, or has a reason why it is not.
-type Presence = Option<Box<Refusal>>;
-
-#[derive(Debug)]
-struct Definition {
-    spec: PackedCheck,
-    tenant: Arc<str>,
-    refusal: Presence,
-    /// The number of servers that have the check, and of those that have an entry.
-    servers: u32,
-    entries: u32,
-    /// The state that the configuration requests, if it has the check too.
-    configured: Option<Presence>,
-}
-
 /// The work that a change leaves to the host, besides the change itself.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
@@ -106,7 +93,7 @@ pub(crate) struct Effects {
 pub(crate) struct Declarations {
     /// The servers of each pool, sorted by address.
     pools: HashMap<Arc<str>, Box<[Server]>>,
-    definitions: HashMap<CheckId, Definition>,
+    definitions: Definitions,
     packer: CheckPacker,
     pub(crate) remembered: Remembered,
     /// The replaced checks that count as used until their time, in its order.
@@ -137,10 +124,11 @@ impl Declarations {
     ///
     /// The same change is probably on its way to the other members. If the owner released a check at once, several
     /// of them would take it over in turn, and each handover would be gossiped to all.
-    pub(crate) fn linger(
+    pub(super) fn linger(
         &mut self,
         now: Time,
         pool: &DeclaredPool,
+        records: &Records,
         is_probed: impl Fn(CheckId) -> bool,
     ) {
         let kept = BTreeSet::from_iter(pool.servers.iter().flat_map(|it| it.checks.ids()));
@@ -148,7 +136,7 @@ impl Declarations {
         for id in before.flat_map(|server| server.checks.ids()) {
             if !kept.contains(id)
                 && is_probed(*id)
-                && let Some(definition) = self.definitions.get_mut(id)
+                && let Some(definition) = self.definitions.get_mut(*id, records)
             {
                 definition.servers += 1;
                 definition.entries += 1;
@@ -163,8 +151,7 @@ impl Declarations {
 
     /// Returns whether the host has the check `id` only because it is declared.
     pub(crate) fn is_only_declared(&self, id: CheckId) -> bool {
-        let definition = self.definitions.get(&id);
-        definition.is_some_and(|it| it.entries > 0 && it.configured.is_none())
+        self.definitions.is_only_declared(id)
     }
 
     /// Returns the name whose override also applies to the entry `name`.
@@ -222,7 +209,7 @@ impl Declarations {
             self.replace_servers(&pool.name, servers, &mut step);
         }
         while let Some((_, id)) = self.lingering.pop_front_if(|(at, _)| *at <= now) {
-            if let Some(definition) = self.definitions.get_mut(&id) {
+            if let Some(definition) = self.definitions.get_mut(id, records) {
                 definition.servers -= 1;
                 definition.entries -= 1;
                 step.effects.checks.insert(id);
@@ -267,7 +254,7 @@ impl Declarations {
     /// Stores the definitions of `server`, and returns it without an entry.
     fn define(&mut self, server: &DeclaredServer, records: &Records) -> Server {
         for (&id, (spec, refusal)) in server.checks.ids().iter().zip(&server.specs) {
-            let definition = self.definitions.entry(id).or_insert_with(|| Definition {
+            let definition = self.definitions.get_or_insert(id, records, || Definition {
                 spec: self.packer.pack(spec),
                 tenant: Arc::clone(&server.tenant),
                 refusal: None,
@@ -377,7 +364,7 @@ impl Declarations {
     fn count_uses(&mut self, servers: &[Server], count: i32, step: &mut Step<'_>) {
         for server in servers {
             for id in server.checks.ids() {
-                let Some(definition) = self.definitions.get_mut(id) else {
+                let Some(definition) = self.definitions.get_mut(*id, step.records) else {
                     continue;
                 };
                 definition.servers = definition.servers.strict_add_signed(count);
@@ -393,14 +380,14 @@ impl Declarations {
     fn withhold_shared_checks(&mut self, step: &mut Step<'_>) {
         // The configuration's definition shows the owner of its file.
         for (id, spec) in &step.change.checks_added {
-            if let Some(definition) = self.definitions.get_mut(id) {
+            if let Some(definition) = self.definitions.get_mut(*id, step.records) {
                 definition.spec = self.packer.pack(spec);
                 let existing = step.records.get(*id).map(|_| (*id, Arc::clone(spec)));
                 step.change.retargeted.extend(existing);
             }
         }
         let mut request = |id: &CheckId, state: Option<Presence>| {
-            let Some(definition) = self.definitions.get_mut(id) else {
+            let Some(definition) = self.definitions.get_mut(*id, step.records) else {
                 return true;
             };
             definition.configured = state;
@@ -418,7 +405,7 @@ impl Declarations {
 
     /// Extends `change` so that the host has the check `id` in the state that its users request.
     fn reconcile_check(&mut self, id: CheckId, change: &mut OriginChange, records: &Records) {
-        let Some(definition) = self.definitions.get(&id) else {
+        let Some(definition) = self.definitions.get_mut(id, records) else {
             return;
         };
         let wanted = match &definition.configured {
@@ -445,12 +432,10 @@ impl Declarations {
         if let Some(Some(refusal)) = wanted.filter(|wanted| wanted.as_deref() != before) {
             change.refused.push((id, Refusal::clone(refusal)));
         }
-        if self.is_only_declared(id) {
+        if definition.is_only_declared() {
             change.tenants.push((id, Arc::clone(&definition.tenant)));
         }
-        if definition.servers == 0 {
-            self.definitions.remove(&id);
-        }
+        self.definitions.compact(id);
     }
 }
 

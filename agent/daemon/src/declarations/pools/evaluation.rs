@@ -149,7 +149,7 @@ impl Pools {
         if let Some(load) = &pool.load {
             self.add_load(load);
         }
-        self.has_new_demands |= self.demands.replace(name, &demands);
+        self.demands.replace(name, &demands);
         for load in previous
             .iter()
             .chain(&pool.load)
