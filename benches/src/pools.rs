@@ -23,11 +23,13 @@ use crate::{Result, progress};
 const FIRST_ORIGIN: Ipv4Addr = Ipv4Addr::new(127, 16, 0, 1);
 const TIMEOUT: Duration = Duration::from_secs(400);
 
-/// The time between two changes. It is no multiple of the workers' tick, and each change has its own review of
-/// the rate limits.
-const CHANGE_GAP: Duration = Duration::from_millis(10_370);
+/// The time between two changes. It exceeds the workers' tick, so that the agent handles each change by itself.
+const CHANGE_GAP: Duration = Duration::from_millis(2_370);
 
-/// The CPU time within [`CHANGE_GAP`] below which the agent is idle, in milliseconds.
+/// The time in which an agent finishes the work for a change, including the review of the rate limits.
+const SETTLING_TIME: Duration = Duration::from_secs(11);
+
+/// The CPU time within [`SETTLING_TIME`] below which the agent is idle, in milliseconds.
 const IDLE_CPU_MS: f64 = 150.0;
 
 /// The number of spare addresses, to which the changed pools move.
@@ -49,13 +51,13 @@ struct Options {
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1_000..=200_000))]
     pools: u32,
     /// The number of servers in the POP. The last one is measured, and the others have one worker
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=16))]
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u8).range(1..=16))]
     servers: u8,
     /// The number of worker processes
     #[arg(long, default_value_t = 192, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     workers: u16,
     /// The number of changes in each measurement
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=30))]
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=30))]
     changes: u32,
     /// Make a tenth of the tenants send invalid, oversized or changed pools once a second
     #[arg(long)]
@@ -104,7 +106,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
         let (home, site) = prepare(index)?;
         servers.push((start_agent(&binary, &home)?, home, site));
     }
-    sleep(CHANGE_GAP);
+    sleep(SETTLING_TIME);
     let (agent, home, site) = servers.pop().ok_or("the POP has no server")?;
     let peers = servers.into_iter();
     let peers = peers.map(|(agent, _, site)| Ok((agent, Workers::start(&site, 1)?)));
@@ -118,7 +120,7 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     };
     let mut results = vec![bench.measure("start")?];
     let successors = Workers::start(&site, options.workers)?;
-    sleep(CHANGE_GAP);
+    sleep(SETTLING_TIME);
     bench.workers = successors;
     results.push(bench.measure("reload")?);
     bench.agent.kill()?;
@@ -150,19 +152,22 @@ impl Bench<'_> {
         let calm = (0..self.site.pools).filter(|pool| !self.site.is_abused(*pool));
         let names = Vec::from_iter(calm.map(|pool| self.site.name_entry(pool, 2 * pool)));
         // A restarted agent has no checks until the workers have reconnected.
-        sleep(CHANGE_GAP);
+        sleep(SETTLING_TIME);
         self.wait_until_up(&names)?;
-        sleep(2 * CHANGE_GAP);
+        sleep(SETTLING_TIME);
         self.workers.wait_until_calm()?;
         // The agent may still be receiving the POP's verdicts, or taking its checks back.
         wait_until("an idle agent", || {
+            if self.site.has_abuse {
+                return true;
+            }
             let before = self.read_cpu_time().unwrap_or_default();
-            sleep(CHANGE_GAP);
+            sleep(SETTLING_TIME);
             self.read_cpu_time().unwrap_or_default() - before < IDLE_CPU_MS
         })?;
         progress::log(format_args!("{phase}: measuring"));
         let before = self.read_cpu_time()?;
-        sleep(self.options.changes * CHANGE_GAP);
+        sleep(self.options.changes * CHANGE_GAP + SETTLING_TIME);
         let (idle_end, mut delays_ms) = (self.read_cpu_time()?, Vec::new());
         for _ in 0..self.options.changes {
             self.changed += 1;
@@ -176,6 +181,7 @@ impl Bench<'_> {
             delays_ms.push(began.elapsed().as_millis());
             sleep(CHANGE_GAP.saturating_sub(began.elapsed()));
         }
+        sleep(SETTLING_TIME);
         let added_ms = (self.read_cpu_time()? - idle_end) - (idle_end - before);
         let status = fs::read_to_string(format!("/proc/{}/status", self.agent.id()))?;
         let read_mb = |key| {

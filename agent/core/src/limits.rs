@@ -304,8 +304,9 @@ pub(crate) const ACK_BURST_PER_PEER: u64 = 20;
 pub(crate) const ACK_BUCKETS: usize = 2 * MEMBERS;
 
 /// Maximum bandwidth that an agent uses to send TCP replication streams, in bytes per second. At
-/// the limit, the next frame is delayed.
-pub const BULK_BYTES_PER_SECOND: u64 = 256 << 10;
+/// the limit, the next frame is delayed. The verdicts of 100,000 checks take about 3 s at this rate, so other
+/// members' requests do not time out while one member joins.
+pub const BULK_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// Burst size of the [`BULK_BYTES_PER_SECOND`] rate limit, in bytes. A burst can exceed this size
 /// by one frame, because frames are not split.

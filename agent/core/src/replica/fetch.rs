@@ -323,9 +323,9 @@ impl Fetcher {
             return;
         };
         let (claims, cover) = self.build_claims(ctx, MIN_ACTOR, limits::LOGS);
-        // Space the rounds so that requests use at most half of the TCP bandwidth limit.
+        // Space the rounds so that requests use at most a sixteenth of the TCP bandwidth limit.
         let bytes = size_of_val(claims.as_slice()) as u64;
-        let paid_in = Duration::from_millis(2_000 * bytes / limits::BULK_BYTES_PER_SECOND);
+        let paid_in = Duration::from_millis(16_000 * bytes / limits::BULK_BYTES_PER_SECOND);
         let gap = paid_in.max(ctx.broadcast.slowdown.repair_delay());
         ctx.rounds.postpone_next_round(ctx.now + gap);
         let (id, cover) = (ctx.rng.next_u64(), Some(cover));
