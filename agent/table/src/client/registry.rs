@@ -31,7 +31,9 @@ pub(super) struct Registry {
     ranked: Vec<ranking::Member>,
     usages: Vec<Usage>,
     pub(super) declarer: Declarer,
-    /// The number of servers in all pools, and of those that match an origin.
+    /// The number of servers in all pools, and of those that match an origin. A server with a check counts only once
+    /// it has an entry, because some pool has always just changed, and a refused one has its own
+    /// [problem](Self::find_refusal).
     pub(super) servers: usize,
     pub(super) matched: usize,
 }
@@ -206,9 +208,13 @@ impl Registry {
         }
         servers.update_schedule();
 
-        self.servers = self.servers + servers.members.len() - entry.servers as usize;
+        let counted = match entry.head.check_hash {
+            Some(_) => result.matched,
+            None => servers.members.len(),
+        };
+        self.servers = self.servers + counted - entry.servers as usize;
         self.matched = self.matched + result.matched - entry.matched as usize;
-        entry.servers = servers.members.len() as u32;
+        entry.servers = counted as u32;
         entry.matched = result.matched as u32;
         if result.is_temporary || result.needs_statuses {
             entry.schedule(&mut self.pending);
@@ -250,16 +256,12 @@ impl Registry {
         self.evaluate(client, id, &servers, now_ns)
     }
 
-    /// Returns the pools without a check in which a server matched no origin at the last evaluation. A pool
-    /// with a check has its own [problem](Self::find_refusal).
+    /// Returns the pools in which a [counted](Self::servers) server matched no origin at the last evaluation.
     pub(super) fn incomplete_pools(&self) -> impl Iterator<Item = &PoolState> {
-        let entries = self
-            .entries
-            .iter()
-            .flatten()
-            .take_while(|_| self.matched < self.servers);
+        let entries = self.entries.iter().flatten();
+        let entries = entries.take_while(|_| self.matched < self.servers);
         entries
-            .filter(|entry| entry.matched < entry.servers && entry.head.check_hash.is_none())
+            .filter(|entry| entry.matched < entry.servers)
             .map(|entry| &*entry.pool)
     }
 

@@ -365,6 +365,9 @@ fn the_heartbeat_counts_the_servers_of_the_pools_that_exist() {
     };
     let _pool = site.create_pool(&[""; 3], &[]);
     drop(site.client.pool("removed", (0..9).map(address_of)));
+    // These servers would raise an alert on a server whose pools change all the time.
+    let check = PoolOptions::with_check([("path", "/health")]);
+    let _new = (site.client).pool_with_options("new", (0..5).map(address_of), &check);
     assert!(site.client.problem().unwrap().contains(&origin_of(0)));
 
     site.set("ud");
