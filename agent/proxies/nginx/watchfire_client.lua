@@ -2,6 +2,7 @@
 -- docs/proxies/own-proxy.md has a complete configuration.
 
 local ffi = require "ffi"
+local get_request = require("resty.core.base").get_request
 
 ffi.cdef [[
 typedef struct watchfire_client watchfire_client;
@@ -32,12 +33,13 @@ void watchfire_pool_free(watchfire_server_pool *);
 int watchfire_pool_pick(const watchfire_server_pool *, watchfire_tried *, watchfire_picked *);
 int watchfire_pool_pick_in_order(const watchfire_server_pool *, watchfire_tried *, const uint32_t *,
                                  size_t, watchfire_picked *);
-void watchfire_pool_record(const watchfire_server_pool *, watchfire_tried *, int);
+int watchfire_pool_record(const watchfire_server_pool *, watchfire_tried *, int);
+int watchfire_pool_can_retry(const watchfire_server_pool *, const watchfire_tried *, int);
 int watchfire_pool_status(const watchfire_server_pool *, size_t, watchfire_client_answer *);
 const char *watchfire_reason(uint8_t);
 ]]
 
-local CANCELLED, CONNECT_FAILED, CLOSED, NO_RESPONSE = 0, 2, 3, 4
+local CANCELLED, CONNECT_FAILED, CLOSED, NO_RESPONSE, STALE_CONNECTION = 0, 2, 3, 4, 5
 local RANKS = { [0] = "preferred", "try_last", "backup", "backup_try_last", "last_resort", "unused" }
 local VERDICTS = { [0] = "unknown", "up", "down", "draining", "no_origin", "unknown" }
 
@@ -96,15 +98,6 @@ local function to_settings(options, own_key)
     return to_c_list(settings)
 end
 
--- Returns the validated option `tries`.
-local function read_tries(options)
-    local tries = options and options.tries
-    if tries ~= nil and (type(tries) ~= "number" or tries < 1) then
-        error("watchfire: invalid option tries: expected a number from 1", 3)
-    end
-    return tries
-end
-
 -- Returns the host and the port of each server, as ngx.balancer needs them.
 local function list_peers(servers)
     local peers = {}
@@ -115,21 +108,24 @@ local function list_peers(servers)
     return peers
 end
 
--- Returns the value of the upstream variable `name` for the request's last try.
-local function read_last(name)
-    return tonumber((ngx.var[name] or ""):match("([^%s,:]+)[%s:]*$") or "")
+-- Returns the value of the upstream variable `name` for a last try. The variable has one group of values for each
+-- proxy_pass of the request, and `earlier` groups precede the wanted one.
+local function read_last(name, earlier)
+    local text = ngx.var[name] or ""
+    local group = text:match("^" .. ("[^:]*:"):rep(earlier) .. "([^:]*)") or ""
+    return tonumber(group) or tonumber(group:match("([^%s,]*)%s*$"))
 end
 
--- Returns the outcome of the request's last try, from nginx's variables.
-local function find_outcome()
-    local status = read_last("upstream_status")
-    if read_last("upstream_header_time") then
+-- Returns the outcome of that try, from nginx's variables.
+local function find_outcome(earlier)
+    local status = read_last("upstream_status", earlier)
+    if read_last("upstream_header_time", earlier) then
         return status or CANCELLED
     elseif status ~= 502 and status ~= 504 then
         return CANCELLED
-    elseif not read_last("upstream_connect_time") then
+    elseif not read_last("upstream_connect_time", earlier) then
         return CONNECT_FAILED
-    elseif status == 502 and read_last("upstream_bytes_received") == 0 then
+    elseif status == 502 and read_last("upstream_bytes_received", earlier) == 0 then
         return CLOSED
     end
     return NO_RESPONSE
@@ -147,6 +143,60 @@ local function pick(pool, tried, order)
     return lib.watchfire_pool_pick_in_order(pool.handle, tried, indexes, #order, picked) == 1
 end
 
+-- The tries of each request and subrequest, by its address. An internal redirect clears ngx.ctx, but nginx keeps
+-- the old table until the request ends, and with it the entry here.
+local requests = setmetatable({}, { __mode = "v" })
+
+local function find_key()
+    return tonumber(ffi.cast("uintptr_t", get_request()))
+end
+
+-- Returns the tries of the current request, or nil. An earlier request may have had the same address.
+local function find_request()
+    local request = requests[find_key()]
+    return request and request.start_time == ngx.req.start_time() and request or nil
+end
+
+-- Records the request's running try, if it has one. `is_stale` means that nginx has reused the connection.
+local function record(request, is_stale)
+    local index = request.index
+    if not index then
+        return
+    end
+    local outcome = find_outcome(request.earlier)
+    if is_stale and outcome == CLOSED then
+        outcome = STALE_CONNECTION
+    end
+    request.index = nil
+    request.has_failed = lib.watchfire_pool_record(request.pool.handle, request.tried, outcome) == 1
+    if outcome == CLOSED or outcome >= 100 then
+        request.repeatable = index
+    end
+end
+
+-- Picks the first server of one proxy_pass. After a failure, the request keeps its tries across a redirect, but each
+-- location gets at least one.
+local function pick_first(pool, request, order)
+    request.pool, request.repeatable, request.has_repeated = pool, nil, false
+    if request.has_failed and pick(pool, request.tried, order) then
+        return true
+    end
+    request.tried, request.has_repeated = Tried(), request.has_failed
+    return pick(pool, request.tried, order)
+end
+
+-- Picks the server of a retry. If none is left, nginx has either discarded a response in favour of a last resort, or
+-- added a try because an earlier connection was stale. The request then returns once to the server of that try.
+local function pick_again(pool, request, order)
+    if pick(pool, request.tried, order) then
+        return true
+    elseif not request.repeatable or request.has_repeated then
+        return false
+    end
+    request.tried, request.has_repeated = Tried(), true
+    return pick(pool, request.tried, { request.repeatable })
+end
+
 local Pool = {}
 Pool.__index = Pool
 
@@ -160,11 +210,10 @@ end
 
 -- Replaces the pool's servers and all its options in this worker. After an error, the old ones stay.
 function Pool:update(servers, options)
-    local tries = read_tries(options)
-    if lib.watchfire_pool_update(self.handle, to_c_list(servers), to_settings(options, "tries"), message) ~= 0 then
+    if lib.watchfire_pool_update(self.handle, to_c_list(servers), to_settings(options), message) ~= 0 then
         raise()
     end
-    self.peers, self.tries = list_peers(servers), tries
+    self.peers = list_peers(servers)
 end
 
 -- Removes the pool's servers and its check in this worker, so that their probes stop. Running requests get no
@@ -182,28 +231,30 @@ end
 -- pool's servers, from 1, in the order of a consistent hash or of another preference.
 function Pool:balance(order)
     local balancer = require "ngx.balancer"
-    local request = ngx.ctx.watchfire
-    local outcome = request and find_outcome()
+    local request, is_retry = find_request(), balancer.get_last_failure() ~= nil
     if request then
-        lib.watchfire_pool_record(request.pool.handle, request.tried, outcome)
+        -- nginx adds a try of its own only after a kept-alive connection has failed.
+        record(request, is_retry and not request.may_retry)
+    else
+        request = { start_time = ngx.req.start_time() }
+        requests[find_key()], ngx.ctx.watchfire = request, request
     end
-    if not request or request.pool ~= self then
-        request = { pool = self, tried = Tried() }
-        ngx.ctx.watchfire = request
-        balancer.set_more_tries(math.max(math.min(self.tries or #self.peers, #self.peers) - 1, 0))
+    if not is_retry or not request.earlier then
+        local _, separators = (ngx.var.upstream_status or ""):gsub(": %S", "")
+        request.earlier = separators
     end
-    local has_server = pick(self, request.tried, order)
-    if not has_server and outcome == CLOSED then
-        -- nginx does not reveal whether it was a kept-alive connection, after which the same server is fine.
-        -- Its own limit on tries ends this repetition.
-        request.tried = Tried()
-        has_server = pick(self, request.tried, order)
-    end
-    if not has_server then
+    local pick_next = is_retry and request.pool == self and pick_again or pick_first
+    if not pick_next(self, request, order) then
         -- nginx treats this value, NGX_BUSY, as "no live upstreams".
         return ngx.exit(-3)
     end
-    local peer = self.peers[picked.index + 1]
+    request.index = picked.index + 1
+    request.may_retry = not request.has_repeated
+        and lib.watchfire_pool_can_retry(self.handle, request.tried, CONNECT_FAILED) == 1
+    if request.may_retry then
+        balancer.set_more_tries(1)
+    end
+    local peer = self.peers[request.index]
     assert(balancer.set_current_peer(peer.host, peer.port))
 end
 
@@ -223,15 +274,14 @@ local Client = {}
 Client.__index = Client
 
 -- Creates a pool, which exists until it is closed or garbage-collected. Each of `servers` has the form
--- "192.0.2.10:80 weight=2 backup". The option `check` is a table with the keys of an origins file, `tries`
--- limits the tries of a request, and the others are those of the library.
+-- "192.0.2.10:80 weight=2 backup". The option `check` is a table with the keys of an origins file, and the
+-- others are those of the library.
 function Client:pool(name, servers, options)
-    local tries = read_tries(options)
-    local handle = lib.watchfire_pool_new(self.handle, name, to_c_list(servers), to_settings(options, "tries"), message)
+    local handle = lib.watchfire_pool_new(self.handle, name, to_c_list(servers), to_settings(options), message)
     if handle == nil then
         raise()
     end
-    local pool = { handle = ffi.gc(handle, lib.watchfire_pool_free), peers = list_peers(servers), tries = tries }
+    local pool = { handle = ffi.gc(handle, lib.watchfire_pool_free), peers = list_peers(servers) }
     return setmetatable(pool, Pool)
 end
 
@@ -265,12 +315,12 @@ function _M.open(name, options)
     return setmetatable({ handle = ffi.gc(handle, lib.watchfire_client_close) }, Client)
 end
 
--- Records the outcome of the request's last try, if a pool has selected its server. Call it in log_by_lua.
--- If responses are long or `error_page` redirects the request, also call it in header_filter_by_lua.
+-- Records the outcome of the request's last try, if a pool has selected its server. Call it in
+-- header_filter_by_lua, and in log_by_lua for the requests that end without a header.
 function _M.record()
-    local request = ngx.ctx.watchfire
+    local request = find_request()
     if request then
-        lib.watchfire_pool_record(request.pool.handle, request.tried, find_outcome())
+        record(request)
     end
 end
 

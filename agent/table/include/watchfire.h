@@ -107,6 +107,7 @@ watchfire_client *watchfire_client_open(const char *name, const char *const *opt
  *   statuses=LIST         the statuses that are failures; default 403,500,502-504
  *   return_down=BOOLEAN   Down servers return while the others are strained; default
  *                         false. Enable it unless a check selects a role.
+ *   tries=NUMBER          the tries of a request, in any pools; default and at most 15
  *   try_timeout_ms=NUMBER the proxy's timeout for a response header, if below 2500 */
 watchfire_server_pool *watchfire_pool_new(const watchfire_client *client, const char *name,
                                           const char *const *servers,
@@ -114,16 +115,17 @@ watchfire_server_pool *watchfire_pool_new(const watchfire_client *client, const 
 
 /* Writes the server of the request's next try to *server, and returns 1. It is an
  * untried one with the best rank, chosen by weighted round robin. Returns 0 if none
- * is left, or after 15 tries. Then pass on the last response, if there is one.
+ * is left, or after the pool's tries. Then pass on the last response, if any.
  * After WATCHFIRE_TRY_NO_RESPONSE, it skips the servers that are strained. */
 int watchfire_pool_pick(const watchfire_server_pool *pool, watchfire_tried *tried,
                         watchfire_picked *server);
 
 /* Records the outcome of the request's last try, which is an HTTP status or a
  * WATCHFIRE_TRY_ value. Call it as soon as the response header has arrived. Further
- * calls for the same try have no effect. */
-void watchfire_pool_record(const watchfire_server_pool *pool, watchfire_tried *tried,
-                           int outcome);
+ * calls for the same try have no effect, and neither has an interim status, such
+ * as 103. Returns 1 if the call has recorded a failure, and otherwise 0. */
+int watchfire_pool_record(const watchfire_server_pool *pool, watchfire_tried *tried,
+                          int outcome);
 
 /* Opens the table if necessary, notices that it is stale, and sends a heartbeat
  * and the changed pools. Call it once a second. It never waits for the agent or
@@ -158,6 +160,16 @@ int watchfire_pool_problem(const watchfire_server_pool *pool, watchfire_error *p
  * preference. The result is the first with the best rank. Omit a full server. */
 int watchfire_pool_pick_in_order(const watchfire_server_pool *pool, watchfire_tried *tried,
                                  const uint32_t *order, size_t count, watchfire_picked *server);
+
+/* Returns 1 if a further pick would find a server after the running try has ended
+ * with outcome, and otherwise 0. Call it before you discard a response. */
+int watchfire_pool_can_retry(const watchfire_server_pool *pool, const watchfire_tried *tried,
+                             int outcome);
+
+/* The same, but also writes such a server. The call changes nothing. To start that
+ * try later, pass the server's index to watchfire_pool_pick_in_order. */
+int watchfire_pool_peek(const watchfire_server_pool *pool, const watchfire_tried *tried,
+                        int outcome, watchfire_picked *server);
 
 /* Writes the ranks of the first count servers, and returns the number of servers. */
 size_t watchfire_pool_ranks(const watchfire_server_pool *pool, uint8_t *ranks, size_t count);

@@ -1,7 +1,7 @@
 //! Selects a Pingora proxy's upstream servers with Watchfire's verdicts, and reports their failed tries.
 //!
 //! A [`Balancer`] replaces Pingora's `LoadBalancer` and its health check. Keep a [`Tries`] in the context
-//! of each request, and call the balancer from four methods of `ProxyHttp`:
+//! of each request, and call the balancer from these methods of `ProxyHttp`:
 //!
 //! | Method of `ProxyHttp` | Call |
 //! | --- | --- |
@@ -9,6 +9,7 @@
 //! | `upstream_response_filter` | [`Balancer::record_status`] |
 //! | `fail_to_connect` | [`Balancer::fail_to_connect`] |
 //! | `error_while_proxy` | [`Balancer::error_while_proxy`] |
+//! | `should_serve_stale`, if the proxy has a cache | [`Balancer::should_serve_stale`] |
 //!
 //! `example/` is a complete proxy.
 
@@ -17,7 +18,7 @@ mod selection;
 
 use arc_swap::ArcSwap;
 use pingora_core::protocols::http::ServerSession;
-use pingora_core::{Error, ErrorType, Result};
+use pingora_core::{Error, ErrorSource, ErrorType, Result};
 use pingora_load_balancing::selection::{BackendIter, BackendSelection};
 pub use watchfire_table::{
     Client, ClientOptions, Picked, Pool, PoolOptions, PoolServer, TestAgent, TestState,
@@ -90,12 +91,13 @@ impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
     /// for `key`.
     ///
     /// # Errors
-    /// Fails with the status 502 if no server is left.
+    /// Fails with the status 502 if no server is left. A cache can serve a stale object after that error.
     pub fn select(&self, tries: &mut Tries, key: &[u8]) -> Result<Picked> {
-        let order = self.selection.load().order(key);
+        let selection = self.selection.load();
+        let order = selection.order(key);
         self.pool.pick_in_order(&mut tries.0, order).ok_or_else(|| {
             let text = format!("the pool {} has no server left", self.pool.name());
-            Error::explain(ErrorType::HTTPStatus(502), text)
+            Error::explain(ErrorType::HTTPStatus(502), text).into_up()
         })
     }
 
@@ -104,10 +106,21 @@ impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
         self.pool.record(&mut tries.0, Try::Status(status));
     }
 
-    /// Records a failed connection, and makes Pingora try another server if the limit allows that.
+    /// Records the status of a response that a stale object may replace, because Pingora then calls no other
+    /// method. Returns Pingora's default decision.
+    pub fn should_serve_stale(&self, tries: &mut Tries, error: Option<&Error>) -> bool {
+        let error = error.filter(|error| *error.esource() == ErrorSource::Upstream);
+        if let Some(&ErrorType::HTTPStatus(status)) = error.map(Error::etype) {
+            self.record_status(tries, status);
+        }
+        error.is_some()
+    }
+
+    /// Records a failed connection, and makes Pingora try another server if one is left.
     pub fn fail_to_connect(&self, tries: &mut Tries, mut error: Box<Error>) -> Box<Error> {
-        self.pool.record(&mut tries.0, outcome::of_connect(&error));
-        error.set_retry(tries.0.count() < self.max_tries);
+        let outcome = outcome::of_connect(&error);
+        self.pool.record(&mut tries.0, outcome);
+        error.set_retry(self.can_retry(tries, outcome));
         error
     }
 
@@ -125,10 +138,14 @@ impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
         let is_unanswered = tries.0.is_running() && outcome != Try::Cancelled;
         self.pool.record(&mut tries.0, outcome);
         // Pingora and the proxy's own filters can also ask for a retry.
-        let is_wanted = error.retry() || is_unanswered && tries.0.count() < self.max_tries;
+        let is_wanted = error.retry() || is_unanswered && self.can_retry(tries, outcome);
         let is_safe =
             session.req_header().method.is_idempotent() && !session.retry_buffer_truncated();
         error.set_retry(is_wanted && is_safe);
         error
+    }
+
+    fn can_retry(&self, tries: &Tries, outcome: Try) -> bool {
+        tries.0.count() < self.max_tries && self.pool.can_retry(&tries.0, outcome)
     }
 }

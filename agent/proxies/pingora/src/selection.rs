@@ -15,18 +15,20 @@ const CANDIDATES_MAX: usize = 256;
 struct Index(usize);
 
 pub(crate) struct Selection<S> {
-    algorithm: Arc<S>,
+    /// The algorithms for the primary servers and for the backups. In one rotation, the backups would distort the
+    /// weights of the others.
+    algorithms: [Arc<S>; 2],
     servers: usize,
 }
 
 impl<S: BackendSelection<Iter: BackendIter>> Selection<S> {
     pub(crate) fn new(servers: &[PoolServer]) -> Self {
-        let mut backends = BTreeSet::new();
+        let mut backends = [BTreeSet::new(), BTreeSet::new()];
         for (index, server) in servers.iter().enumerate() {
             if server.weight > 0 {
                 let mut ext = Extensions::new();
                 ext.insert(Index(index));
-                backends.insert(Backend {
+                backends[usize::from(server.is_backup)].insert(Backend {
                     addr: server.address.into(),
                     weight: server.weight as usize,
                     ext,
@@ -34,17 +36,19 @@ impl<S: BackendSelection<Iter: BackendIter>> Selection<S> {
             }
         }
         Self {
-            algorithm: Arc::new(S::build(&backends)),
+            algorithms: backends.map(|backends| Arc::new(S::build(&backends))),
             servers: servers.len(),
         }
     }
 
     /// Returns the indexes of the servers in the algorithm's order for `key`. All servers follow, because
     /// the algorithm may not propose the last usable one.
-    pub(crate) fn order(&self, key: &[u8]) -> impl Iterator<Item = usize> + use<S> {
-        let mut candidates = self.algorithm.iter(key);
-        let next = move || Some(candidates.next()?.ext.get::<Index>()?.0);
-        let proposed = std::iter::from_fn(next).take(CANDIDATES_MAX);
+    pub(crate) fn order(&self, key: &[u8]) -> impl Iterator<Item = usize> {
+        let proposed = self.algorithms.iter().flat_map(move |algorithm| {
+            let mut candidates = algorithm.iter(key);
+            let next = move || Some(candidates.next()?.ext.get::<Index>()?.0);
+            std::iter::from_fn(next).take(CANDIDATES_MAX)
+        });
         proposed.chain(0..self.servers)
     }
 }

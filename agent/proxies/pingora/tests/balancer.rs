@@ -71,3 +71,34 @@ fn a_failed_connection_is_reported_and_retried_up_to_the_limit() {
         );
     }
 }
+
+#[test]
+fn backups_do_not_distort_the_weights() {
+    let (_directory, _agent, client, mut servers) = start();
+    (servers[1].weight, servers[2].weight, servers[2].is_backup) = (9, 10, true);
+    let balancer = Balancer::<RoundRobin>::new(&client, "shop", servers);
+    let mut counts = [0; 3];
+    for _ in 0..100 {
+        counts[balancer.select(&mut Tries::default(), b"").unwrap().index] += 1;
+    }
+    assert_eq!(counts, [10, 90, 0]);
+}
+
+#[test]
+fn a_cache_can_serve_a_stale_object_after_any_failure() {
+    let (_directory, agent, client, servers) = start();
+    let balancer = Balancer::<RoundRobin>::new(&client, "shop", servers[..1].into());
+    let mut tries = Tries::default();
+    balancer.select(&mut tries, b"").unwrap();
+    let status = Error::new_up(ErrorType::HTTPStatus(503));
+    assert!(balancer.should_serve_stale(&mut tries, Some(&status)));
+    assert_eq!(agent.take_report(), Some(format!("shop/{}", SERVERS[0])));
+    let exhausted = balancer.select(&mut tries, b"").unwrap_err();
+    assert!(balancer.should_serve_stale(&mut tries, Some(&exhausted)));
+    assert!(!balancer.should_serve_stale(&mut tries, None));
+
+    let mut tries = Tries::default();
+    balancer.select(&mut tries, b"").unwrap();
+    let refused = Error::new_up(ErrorType::ConnectRefused);
+    assert!(!balancer.fail_to_connect(&mut tries, refused).retry());
+}

@@ -280,10 +280,8 @@ unsafe fn write_picked(server: Option<Picked>, picked: *mut PickedServer) -> c_i
     1
 }
 
-/// Records the outcome of the request's last try.
-#[unsafe(no_mangle)]
-pub extern "C" fn watchfire_pool_record(pool: &Pool, tried: &mut Tried, outcome: c_int) {
-    let outcome = match outcome {
+const fn read_outcome(outcome: c_int) -> Try {
+    match outcome {
         1 => Try::Succeeded,
         2 => Try::ConnectFailed,
         3 => Try::Closed,
@@ -291,8 +289,34 @@ pub extern "C" fn watchfire_pool_record(pool: &Pool, tried: &mut Tried, outcome:
         5 => Try::StaleConnection,
         100..1_000 => Try::Status(outcome as u16),
         _ => Try::Cancelled,
-    };
-    pool.record(tried, outcome);
+    }
+}
+
+/// Records the outcome of the request's last try. Returns 1 if that is a failure, and otherwise 0.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_pool_record(pool: &Pool, tried: &mut Tried, outcome: c_int) -> c_int {
+    pool.record(tried, read_outcome(outcome)).into()
+}
+
+/// Returns 1 if a further pick would find a server after `outcome`, and otherwise 0.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_pool_can_retry(pool: &Pool, tried: &Tried, outcome: c_int) -> c_int {
+    pool.can_retry(tried, read_outcome(outcome)).into()
+}
+
+/// Writes a server for the try after `outcome`, without starting that try. Returns 1, or 0 if there is none.
+///
+/// # Safety
+/// `picked` must be writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_peek(
+    pool: &Pool,
+    tried: &Tried,
+    outcome: c_int,
+    picked: *mut PickedServer,
+) -> c_int {
+    // SAFETY: The caller guarantees that `picked` is writable.
+    unsafe { write_picked(pool.peek(tried, read_outcome(outcome)), picked) }
 }
 
 /// Writes the ranks of the first `count` servers, and returns the number of servers.

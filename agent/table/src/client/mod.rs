@@ -6,6 +6,7 @@ mod declarer;
 mod options;
 mod pool;
 mod registry;
+mod rotation;
 mod server;
 mod shared;
 mod test_agent;
@@ -13,8 +14,8 @@ mod tried;
 mod unmatched;
 
 use std::io;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 pub use self::options::{ClientOptions, InvalidSetting, PoolOptions};
@@ -25,6 +26,7 @@ use self::shared::SharedMemory;
 pub use self::test_agent::{TestAgent, TestState};
 pub use self::tried::{Picked, Tried, Try};
 use crate::limits::TICK_INTERVAL;
+use crate::link::pools::identify;
 use crate::{LazyReader, Reader, Reporter, monotonic_ns};
 
 /// Compiles the manual's example.
@@ -53,6 +55,10 @@ struct ClientState {
     polled: AtomicU64,
     /// Increases whenever every pool must be evaluated again.
     epoch: AtomicU64,
+    /// The process that has last ticked the client.
+    pid: AtomicU32,
+    /// A random start of the pools' rotations. A forked worker draws its own with its first tick.
+    rotation_offset: AtomicU32,
     /// A request only ever tries this lock, and uses its pool's last ranks if that fails.
     registry: Mutex<Registry>,
 }
@@ -89,8 +95,11 @@ impl Client {
             reporter,
             polled: AtomicU64::new(0),
             epoch: AtomicU64::new(1),
+            pid: AtomicU32::new(0),
+            rotation_offset: AtomicU32::new(0),
             registry: Mutex::default(),
         };
+        state.notice_fork();
         let now_ns = monotonic_ns();
         if state.table.table(now_ns).is_some() {
             state.poll_table(&mut state.lock_registry(), now_ns);
@@ -120,6 +129,7 @@ impl Client {
     /// Call it once a second in every process that picks servers. It never waits for the agent or for a lock.
     pub fn tick(&self) {
         let client = &*self.0;
+        client.notice_fork();
         let Some(mut registry) = client.try_lock_registry() else {
             return;
         };
@@ -165,6 +175,19 @@ impl Client {
 }
 
 impl ClientState {
+    fn notice_fork(&self) {
+        let pid = std::process::id();
+        if self.pid.swap(pid, Relaxed) != pid {
+            let offset = identify((pid, monotonic_ns())) as u32;
+            self.rotation_offset.store(offset, Relaxed);
+        }
+    }
+
+    #[inline]
+    fn rotation_offset(&self) -> u64 {
+        self.rotation_offset.load(Relaxed).into()
+    }
+
     fn lock_registry(&self) -> MutexGuard<'_, Registry> {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }

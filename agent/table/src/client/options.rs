@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::limits::CLIENT_SERVERS;
+use crate::limits::{CLIENT_SERVERS, TRIES_PER_REQUEST};
 use crate::{PoolRule, ReturningDowns, StalePolicy};
 
 /// An option or a server that cannot be parsed.
@@ -120,6 +120,9 @@ pub struct PoolOptions {
     /// Whether the pool uses only servers that are Up, even in panic mode or without an agent. The default is
     /// `false`. Enable it if the check selects a role, such as the primary of a database.
     pub require_up: bool,
+    /// The number of tries after which the pool picks no further server for a request. Tries in other pools count
+    /// too, if the request keeps its [`Tried`](super::Tried). The default is 15, and a higher value has no effect.
+    pub tries: NonZeroU32,
 }
 
 impl Default for PoolOptions {
@@ -135,6 +138,7 @@ impl Default for PoolOptions {
             check: BTreeMap::new(),
             tenant: None,
             require_up: false,
+            tries: const { NonZeroU32::new(TRIES_PER_REQUEST as u32).unwrap() },
         }
     }
 }
@@ -155,7 +159,8 @@ impl PoolOptions {
 
     /// Applies one of `at_least=NUMBER`, `share_percent=NUMBER`, `when_stale=last_resort|static|open`,
     /// `avoid=true|false`, `return_down=true|false`, `require_up=true|false`, `try_timeout_ms=NUMBER`,
-    /// `tenant=NAME`, `check.KEY=VALUE` and `statuses=LIST`. The list is `none`, or has the form `429,500-504`.
+    /// `tries=NUMBER`, `tenant=NAME`, `check.KEY=VALUE` and `statuses=LIST`. The list is `none`, or has the form
+    /// `429,500-504`.
     ///
     /// # Errors
     /// Fails for any other `setting`.
@@ -184,6 +189,7 @@ impl PoolOptions {
                 self.statuses = parse_statuses(value).ok_or_else(|| invalid(expected))?;
             }
             ("require_up", _) => self.require_up = parse(value, setting, "true or false")?,
+            ("tries", _) => self.tries = parse(value, setting, "a whole number above 0")?,
             ("tenant", _) => self.tenant = Some(value.to_owned()),
             _ if let Some(key) = key.strip_prefix("check.") => {
                 self.check.insert(key.to_owned(), value.to_owned());
@@ -191,7 +197,7 @@ impl PoolOptions {
             _ => {
                 return Err(invalid(
                     "a value for check.KEY, tenant, at_least, share_percent, when_stale, avoid, return_down, \
-                     require_up, try_timeout_ms or statuses",
+                     require_up, tries, try_timeout_ms or statuses",
                 ));
             }
         }
@@ -243,11 +249,12 @@ impl Rules {
     }
 }
 
-/// The [`PoolOptions`] that a record of a try applies. They can change while requests run.
+/// The [`PoolOptions`] that a pick or a record applies. They can change while requests run.
 #[derive(Debug, Default)]
 pub(super) struct TryRules {
     /// It is 0 if the timeout is unknown.
     timeout_ms: AtomicU32,
+    tries: AtomicU32,
     /// One bit for each status from 400.
     failure_statuses: [AtomicU32; 7],
 }
@@ -268,6 +275,13 @@ impl TryRules {
         let to_ms = |timeout: Duration| timeout.as_millis().clamp(1, u32::MAX.into()) as u32;
         let timeout_ms = options.try_timeout.map_or(0, to_ms);
         self.timeout_ms.store(timeout_ms, Relaxed);
+        let tries = options.tries.get().min(TRIES_PER_REQUEST as u32);
+        self.tries.store(tries, Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn tries(&self) -> usize {
+        self.tries.load(Relaxed) as usize
     }
 
     #[inline]

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
 
 use super::ClientState;
 use super::options::{PoolOptions, TryRules};
+use super::rotation::{self, Servers};
 use super::server::{Member, PoolServer, ServerStatus};
 use super::tried::{Picked, Tried, Try};
 use crate::routing::last_resort::needs_last_resort;
@@ -43,7 +44,7 @@ pub(super) struct PoolState {
     rules: TryRules,
     needs_statuses: AtomicBool,
     watches_tries: AtomicBool,
-    _padding: [u8; 22],
+    _padding: [u8; 18],
 }
 
 // An `Arc` puts 16 bytes before the state.
@@ -52,17 +53,6 @@ const _: () = {
     let cursor = std::mem::offset_of!(PoolState, cursor);
     assert!(16 + cursor >= 56 && size_of::<PoolState>() - cursor >= 64);
 };
-
-/// One version of a pool's list of servers.
-#[derive(Debug, Default)]
-pub(super) struct Servers {
-    pub(super) members: Box<[Member]>,
-    /// The step of the rotation. It is coprime to the total weight and near its golden section, so a
-    /// server gets exactly its share of each cycle, spread evenly.
-    stride: AtomicU64,
-    /// The best rank among the members.
-    best_rank: AtomicU8,
-}
 
 impl Pool {
     pub(super) fn register(client: Arc<ClientState>, name: &str, options: &PoolOptions) -> Self {
@@ -75,7 +65,7 @@ impl Pool {
             evaluated_in: AtomicU64::new(0),
             needs_statuses: AtomicBool::new(false),
             watches_tries: AtomicBool::new(false),
-            _padding: [0; 22],
+            _padding: [0; 18],
         });
         state.rules.set(options);
         Self { client, state }
@@ -118,10 +108,7 @@ impl Pool {
         let members = servers
             .into_iter()
             .map(|server| Member::new(self.name(), server.into()));
-        let mut servers = Servers {
-            members: members.collect(),
-            ..Servers::default()
-        };
+        let mut servers = Servers::new(members.collect());
         let mut registry = self.client.lock_registry();
         let now_ns = monotonic_ns();
         if let Some(options) = options {
@@ -137,7 +124,7 @@ impl Pool {
     /// Returns the server for the next try of a request, by weighted round robin among the untried ones
     /// with the best [`Rank`].
     ///
-    /// Returns `None` if no server is left, or after 15 tries. The proxy should then pass on the last
+    /// Returns `None` if no server is left, or after the pool's [`tries`](PoolOptions::tries). The proxy should then pass on the last
     /// response that it has received, if any. After [`Try::NoResponse`], the pick skips the servers that are
     /// unusually late or failing, because the repetition would deepen their overload.
     #[inline]
@@ -145,16 +132,40 @@ impl Pool {
         self.refresh();
         let servers = self.state.servers.load();
         if tried.count() == 0
-            && let Some(index) = servers.rotate(&self.state.cursor)
+            && let Some(index) = servers.rotate(&self.state.cursor, self.client.rotation_offset())
         {
             return Some(self.start_try(&servers, index, tried));
         }
-        // A retry must not advance the rotation, or a failing server could get every first try.
-        let draw =
-            (self.state.cursor.load(Relaxed) ^ tried.count() as u64).wrapping_mul(GOLDEN_RATIO);
-        let is_candidate = |member: &Member| self.is_candidate(member, tried);
-        let index = servers.draw(tried, is_candidate, draw >> 16)?;
+        let index = self.draw(&servers, tried)?;
         Some(self.start_try(&servers, index, tried))
+    }
+
+    /// Returns whether a further pick would find a server, if the running try ended with `outcome`. Call it before
+    /// you discard a response, because the client should get that rather than an error.
+    #[must_use]
+    pub fn can_retry(&self, tried: &Tried, outcome: Try) -> bool {
+        self.refresh();
+        let (servers, tried) = (self.state.servers.load(), tried.after(outcome));
+        let mut best = Rank::Unused;
+        let candidates = servers.members.iter();
+        for member in candidates.filter(|member| self.is_candidate(member, &tried)) {
+            best = best.min(member.rank());
+            if best < Rank::LastResort {
+                break;
+            }
+        }
+        self.allows_try(&servers, best, &tried)
+    }
+
+    /// Returns a server for the next try, if the running one ended with `outcome`. The call changes nothing. To start
+    /// that try later, pass the server's index to [`pick_in_order`](Self::pick_in_order).
+    #[must_use]
+    pub fn peek(&self, tried: &Tried, outcome: Try) -> Option<Picked> {
+        self.refresh();
+        let servers = self.state.servers.load();
+        let index = self.draw(&servers, &tried.after(outcome))?;
+        let address = servers.members[index].server.address;
+        Some(Picked { address, index })
     }
 
     /// Returns the server for the next try like [`pick`](Self::pick), for a proxy with its own balancing.
@@ -182,12 +193,12 @@ impl Pool {
             if best.is_none_or(|(best, _)| rank < best) {
                 best = Some((rank, index));
             }
-            if rank as u8 <= servers.best_rank.load(Relaxed) {
+            if rank as u8 <= servers.best_rank() {
                 break;
             }
         }
         let (rank, index) = best?;
-        if !servers.allows_try(rank, tried) {
+        if !self.allows_try(&servers, rank, tried) {
             return None;
         }
         Some(self.start_try(&servers, index, tried))
@@ -195,10 +206,12 @@ impl Pool {
 
     /// Records the `outcome` of the request's last try, and reports a failure to the agent if that is due.
     /// Call it as soon as the response header has arrived. Further calls for the same try have no effect.
+    ///
+    /// Returns whether this call has recorded a failure.
     #[inline]
-    pub fn record(&self, tried: &mut Tried, outcome: Try) {
+    pub fn record(&self, tried: &mut Tried, outcome: Try) -> bool {
         let Some(key) = tried.finish(outcome) else {
-            return;
+            return false;
         };
         let shared = &self.client.shared;
         shared.note_record();
@@ -211,7 +224,7 @@ impl Pool {
             self.state.mark_outdated();
         }
         let failure = match outcome {
-            Try::StaleConnection => return,
+            Try::StaleConnection => return false,
             Try::Status(status) if self.state.rules.is_failure(status) => Some(Tries::new(0, 1, 0)),
             Try::Status(_) | Try::Succeeded | Try::Cancelled => None,
             Try::ConnectFailed => Some(Tries::new(0, 0, 1)),
@@ -233,6 +246,7 @@ impl Pool {
         if self.state.watches_tries.load(Relaxed) {
             self.compare_try_state(key, tried.last_index(), try_state);
         }
+        failure.is_some()
     }
 
     /// Writes the rank of each server to `ranks`, in the order of the list. Returns the number of servers,
@@ -307,6 +321,38 @@ impl Pool {
         }
     }
 
+    /// Returns a candidate with the best rank, in proportion to the weights.
+    #[inline(never)]
+    fn draw(&self, servers: &Servers, tried: &Tried) -> Option<usize> {
+        let candidates = servers.members.iter().enumerate();
+        let candidates = candidates.filter(|(_, member)| self.is_candidate(member, tried));
+        let ranked = candidates.clone().map(|(index, it)| (it.rank(), index));
+        let (rank, first) = ranked.min()?;
+        if !self.allows_try(servers, rank, tried) {
+            return None;
+        }
+        // A retry must not advance the rotation, or a failing server could get every first try.
+        let seed = self.state.cursor.load(Relaxed) ^ self.client.rotation_offset();
+        let best = candidates.filter(|(_, member)| member.rank() == rank);
+        // Another thread may have changed the ranks meanwhile.
+        Some(rotation::draw(best, seed ^ tried.count() as u64).unwrap_or(first))
+    }
+
+    /// Returns whether the request may try a server with `rank`, which is the best one that it has left.
+    fn allows_try(&self, servers: &Servers, rank: Rank, tried: &Tried) -> bool {
+        match rank {
+            _ if tried.count() >= self.state.rules.tries() => false,
+            Rank::Unused => false,
+            Rank::LastResort => {
+                let usable = servers.members.iter();
+                let usable = usable.filter(|member| member.rank() < Rank::LastResort);
+                let remaining = usable.filter(|member| !tried.contains(member.key)).count();
+                needs_last_resort(tried.is_unanswered().into(), remaining)
+            }
+            _ => true,
+        }
+    }
+
     /// Returns whether the request may try `member` next, if its rank allows that.
     fn is_candidate(&self, member: &Member, tried: &Tried) -> bool {
         let is_strained = || {
@@ -372,97 +418,4 @@ impl PoolState {
         self.needs_statuses.store(result.needs_statuses, Relaxed);
         self.watches_tries.store(result.watches_tries, Relaxed);
     }
-}
-
-/// 2^64 divided by the golden ratio.
-const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
-
-impl Servers {
-    /// Rebuilds the rotation from the ranks.
-    pub(super) fn update_schedule(&self) {
-        let best = self.members.iter().map(Member::rank).min();
-        self.best_rank
-            .store(best.unwrap_or(Rank::Unused) as u8, Relaxed);
-        let mut total = 0;
-        for member in &self.members {
-            if Some(member.rank()) == best && member.rank() < Rank::LastResort {
-                total += u64::from(member.server.weight);
-            }
-            member.weight_so_far.store(total, Relaxed);
-        }
-        let mut stride = ((u128::from(total) * u128::from(GOLDEN_RATIO)) >> 64) as u64;
-        while total > 0 && greatest_common_divisor(stride, total) != 1 {
-            stride += 1;
-        }
-        self.stride.store(stride, Relaxed);
-    }
-
-    /// Returns the next index in the rotation, unless no server is usable or an evaluation interferes.
-    #[inline]
-    fn rotate(&self, cursor: &AtomicU64) -> Option<usize> {
-        let total = self.members.last()?.weight_so_far.load(Relaxed);
-        let position = cursor
-            .fetch_add(self.stride.load(Relaxed), Relaxed)
-            .checked_rem(total)?;
-        let is_before = |member: &Member| member.weight_so_far.load(Relaxed) <= position;
-        let index = self.members.partition_point(is_before);
-        (self.members.get(index)?.rank() < Rank::LastResort).then_some(index)
-    }
-
-    /// Returns a candidate with the best rank. `draw` selects it in proportion to the weights.
-    #[inline(never)]
-    fn draw(
-        &self,
-        tried: &Tried,
-        is_candidate: impl Fn(&Member) -> bool,
-        draw: u64,
-    ) -> Option<usize> {
-        let untried = || {
-            let members = self.members.iter().enumerate();
-            members.filter(|(_, member)| is_candidate(member))
-        };
-        let (rank, first) = untried()
-            .map(|(index, member)| (member.rank(), index))
-            .min()?;
-        if !self.allows_try(rank, tried) {
-            return None;
-        }
-        let candidates = || untried().filter(|(_, member)| member.rank() == rank);
-        let total = candidates()
-            .map(|(_, member)| u64::from(member.server.weight))
-            .sum();
-        let mut position = draw.checked_rem(total).unwrap_or(0);
-        for (index, member) in candidates() {
-            match position.checked_sub(member.server.weight.into()) {
-                Some(rest) => position = rest,
-                None => return Some(index),
-            }
-        }
-        // Another thread has changed the ranks meanwhile.
-        Some(first)
-    }
-
-    /// Returns whether the request may try a server with `rank`, which is the best one that it has left.
-    fn allows_try(&self, rank: Rank, tried: &Tried) -> bool {
-        match rank {
-            _ if tried.is_exhausted() => false,
-            Rank::Unused => false,
-            Rank::LastResort => {
-                let usable = self
-                    .members
-                    .iter()
-                    .filter(|member| member.rank() < Rank::LastResort);
-                let remaining = usable.filter(|member| !tried.contains(member.key)).count();
-                needs_last_resort(tried.is_unanswered().into(), remaining)
-            }
-            _ => true,
-        }
-    }
-}
-
-const fn greatest_common_divisor(mut first: u64, mut second: u64) -> u64 {
-    while second != 0 {
-        (first, second) = (second, first % second);
-    }
-    first
 }

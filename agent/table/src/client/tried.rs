@@ -8,7 +8,8 @@ use crate::limits::TRIES_PER_REQUEST;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Try {
-    /// The server has sent an HTTP response header with this status.
+    /// The server has sent an HTTP response header with this status. An interim response, such as 103, does not
+    /// end the try.
     Status(u16),
     /// The server has responded in another protocol.
     Succeeded,
@@ -70,8 +71,10 @@ impl Tried {
         self.state == RUNNING
     }
 
-    pub(super) const fn is_exhausted(&self) -> bool {
-        self.count() >= TRIES_PER_REQUEST
+    /// Returns the tries as they would be if the running one ended with `outcome`.
+    pub(super) fn after(mut self, outcome: Try) -> Self {
+        self.finish(outcome);
+        self
     }
 
     pub(super) fn contains(&self, key: u64) -> bool {
@@ -111,10 +114,10 @@ impl Tried {
         self.state = RUNNING;
     }
 
-    /// Ends the running try, if there is one, and returns the key of its server.
+    /// Ends the running try, if there is one and `outcome` is final, and returns the key of its server.
     #[inline]
     pub(super) fn finish(&mut self, outcome: Try) -> Option<u64> {
-        if !self.is_running() {
+        if !self.is_running() || matches!(outcome, Try::Status(100 | 102..200)) {
             return None;
         }
         let key = *self.keys.get(self.count().checked_sub(1)?)?;

@@ -18,6 +18,7 @@ use crate::common::{temp_table, tmpfs_dir, writer_options};
 
 mod matching;
 mod strain;
+mod tries;
 
 thread_local!(static ALLOCATIONS: Cell<u64> = const { Cell::new(0) });
 

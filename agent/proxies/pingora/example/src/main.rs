@@ -43,6 +43,15 @@ impl ProxyHttp for Proxy {
         Ok(())
     }
 
+    fn should_serve_stale(
+        &self,
+        _: &mut Session,
+        tries: &mut Tries,
+        error: Option<&Error>,
+    ) -> bool {
+        self.0.should_serve_stale(tries, error)
+    }
+
     fn fail_to_connect(
         &self,
         _: &mut Session,

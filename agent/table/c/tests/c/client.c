@@ -58,8 +58,10 @@ static void test_picks(watchfire_test_agent *agent, const watchfire_client *clie
 
     CHECK(watchfire_pool_pick(pool, &tried, &server) && server.index == 1);
     CHECK(server.address_length == sizeof(struct sockaddr_in6) && server.address.ss_family == AF_INET6);
-    watchfire_pool_record(pool, &tried, 503);
+    CHECK(!watchfire_pool_record(pool, &tried, 103) && watchfire_pool_record(pool, &tried, 503));
     CHECK(watchfire_pool_pick(pool, &tried, &server) && server.index == 2);
+    CHECK(!watchfire_pool_can_retry(pool, &tried, 404));
+    CHECK(watchfire_pool_peek(pool, &tried, WATCHFIRE_TRY_CLOSED, &server) && server.index == 0);
     watchfire_pool_record(pool, &tried, WATCHFIRE_TRY_CLOSED);
     CHECK(watchfire_pool_pick(pool, &tried, &server) && server.index == 0);
     CHECK(!watchfire_pool_pick(pool, &tried, &server));
