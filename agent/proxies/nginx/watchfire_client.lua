@@ -36,11 +36,18 @@ int watchfire_pool_pick_in_order(const watchfire_server_pool *, watchfire_tried 
 int watchfire_pool_record(const watchfire_server_pool *, watchfire_tried *, int);
 int watchfire_pool_can_retry(const watchfire_server_pool *, const watchfire_tried *, int);
 int watchfire_pool_status(const watchfire_server_pool *, size_t, watchfire_client_answer *);
+typedef struct watchfire_server_origin { char name[256]; int is_avoided; } watchfire_server_origin;
+int watchfire_pool_origin(const watchfire_server_pool *, size_t, watchfire_server_origin *);
+int watchfire_pool_health(const watchfire_server_pool *);
+int watchfire_pool_admit(const watchfire_server_pool *, int);
 const char *watchfire_reason(uint8_t);
 ]]
 
 local CANCELLED, CONNECT_FAILED, CLOSED, NO_RESPONSE, STALE_CONNECTION = 0, 2, 3, 4, 5
+-- nginx treats this result of a balancer as "no live upstreams".
+local NGX_BUSY = -3
 local RANKS = { [0] = "preferred", "try_last", "backup", "backup_try_last", "last_resort", "unused" }
+local HEALTHS = { [0] = "healthy", "suspect", "down" }
 local VERDICTS = { [0] = "unknown", "up", "down", "draining", "no_origin", "unknown" }
 
 local lib
@@ -245,8 +252,7 @@ function Pool:balance(order)
     end
     local pick_next = is_retry and request.pool == self and pick_again or pick_first
     if not pick_next(self, request, order) then
-        -- nginx treats this value, NGX_BUSY, as "no live upstreams".
-        return ngx.exit(-3)
+        return ngx.exit(NGX_BUSY)
     end
     request.index = picked.index + 1
     request.may_retry = not request.has_repeated
@@ -258,14 +264,33 @@ function Pool:balance(order)
     assert(balancer.set_current_peer(peer.host, peer.port))
 end
 
--- Returns the host, the port, the rank, the verdict and its reason for each server.
+-- Works like `balance`, but fails a request at once if the pool is down, or if it is suspect and the cache has a
+-- stale object. With `proxy_cache_use_stale error`, nginx then serves that object.
+function Pool:balance_for_cache(order)
+    if require("ngx.balancer").get_last_failure() == nil
+        and lib.watchfire_pool_admit(self.handle, ngx.var.upstream_cache_status == "EXPIRED" and 1 or 0) == 0 then
+        return ngx.exit(NGX_BUSY)
+    end
+    return self:balance(order)
+end
+
+-- Returns "healthy", "suspect" or "down".
+function Pool:health()
+    return HEALTHS[lib.watchfire_pool_health(self.handle)]
+end
+
+-- Returns the host, the port, the rank, the verdict and its reason for each server. If that matches an origin, the
+-- result also has `origin` and `is_avoided`.
 function Pool:status()
-    local answer, servers = ffi.new("watchfire_client_answer"), {}
+    local answer, origin, servers = ffi.new("watchfire_client_answer"), ffi.new("watchfire_server_origin"), {}
     for index, peer in ipairs(self.peers) do
         local rank = RANKS[lib.watchfire_pool_status(self.handle, index - 1, answer)]
         local verdict = VERDICTS[answer.verdict]
         local reason = verdict ~= "no_origin" and ffi.string(lib.watchfire_reason(answer.reason)) or nil
         servers[index] = { host = peer.host, port = peer.port, rank = rank, verdict = verdict, reason = reason }
+        if lib.watchfire_pool_origin(self.handle, index - 1, origin) == 0 then
+            servers[index].origin, servers[index].is_avoided = ffi.string(origin.name), origin.is_avoided == 1
+        end
     end
     return servers
 end

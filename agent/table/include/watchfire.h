@@ -171,6 +171,29 @@ int watchfire_pool_can_retry(const watchfire_server_pool *pool, const watchfire_
 int watchfire_pool_peek(const watchfire_server_pool *pool, const watchfire_tried *tried,
                         int outcome, watchfire_picked *server);
 
+/* The states of a pool as a whole. One successful try ends the last two. */
+#define WATCHFIRE_HEALTH_HEALTHY 0
+#define WATCHFIRE_HEALTH_SUSPECT 1 /* every usable server is avoided or Down */
+#define WATCHFIRE_HEALTH_DOWN 2    /* they are Down and keep failing, or none is left */
+
+/* Returns a WATCHFIRE_HEALTH_ value. */
+int watchfire_pool_health(const watchfire_server_pool *pool);
+
+/* Returns 1 if a request should contact the pool. After 0, serve the stale object if
+ * the cache has one, and otherwise respond with an error. A few trial requests are
+ * admitted in any state. */
+int watchfire_pool_admit(const watchfire_server_pool *pool, int has_stale);
+
+typedef struct watchfire_server_origin {
+    char name[256];
+    int is_avoided; /* the pool uses the server anyway if it cannot spare it */
+} watchfire_server_origin;
+
+/* Fills *origin for the server at index and returns 0, or returns -ENOENT if that
+ * matches no origin. */
+int watchfire_pool_origin(const watchfire_server_pool *pool, size_t index,
+                          watchfire_server_origin *origin);
+
 /* Writes the ranks of the first count servers, and returns the number of servers. */
 size_t watchfire_pool_ranks(const watchfire_server_pool *pool, uint8_t *ranks, size_t count);
 

@@ -78,8 +78,8 @@ mod storage;
 #[doc(inline)]
 pub use self::{
     client::{
-        Client, ClientOptions, InvalidSetting, Picked, Pool, PoolOptions, PoolServer, ServerStatus,
-        TestAgent, TestState, Tried, Try,
+        Client, ClientOptions, Health, InvalidSetting, Picked, Pool, PoolOptions, PoolServer,
+        ServerStatus, TestAgent, TestState, Tried, Try,
     },
     connection::outcomes::{Outcomes, Tries},
     connection::report::{ReportError, Reporter},

@@ -119,6 +119,15 @@ pub const TRIES_PER_REQUEST: usize = 15;
 /// history, which makes their failure reports less precise.
 pub(crate) const CLIENT_SERVERS: usize = 100_000;
 
+/// Minimum time between two trial requests to a pool that is suspect or down, in all workers of a client.
+pub(crate) const TRIAL_GAP_NS: u64 = 1_000_000_000;
+
+/// Minimum time since the last trial for a request that a cache could answer with a stale object.
+pub(crate) const TRIAL_GAP_WITH_STALE_NS: u64 = 8_000_000_000;
+
+/// Time for which a successful try makes a pool healthy, although all its servers are avoided or Down.
+pub(crate) const SUCCESS_MEMORY_NS: u64 = 2_000_000_000;
+
 /// Maximum number of pools that one tick of a client evaluates. The others wait for a later tick, or for
 /// their next request.
 pub(crate) const POOLS_PER_TICK: usize = 2_000;

@@ -3,8 +3,10 @@
 import contextlib
 import http.client
 import re
+import time
 import unittest
 
+from proxies.drivers.base import fetch
 from proxies.drivers.nginx import Nginx
 from proxies.fixtures.builds import THIS
 from proxies.fixtures.nginx_proxy import TEMP_PATHS
@@ -26,7 +28,7 @@ def get(path="/page"):
 
 
 class LuaTries(unittest.TestCase):
-    def start(self, size, check='interval = "100ms", timeout = "2s"', options="", upstream="", server="", location=""):
+    def start(self, size, check='interval = "100ms", timeout = "2s"', options="", upstream="", server="", location="", balance="balance"):
         need("/usr/lib/nginx/modules/ngx_http_lua_module.so", "apt-get install libnginx-mod-http-lua")
         self.origins = [self.enterContext(contextlib.closing(Origin(f"127.0.1.{index + 1}"))) for index in range(size)]
         self.pop = pop = self.enterContext(Pop.run("", agents=1, config=REPORTS))
@@ -41,7 +43,7 @@ class LuaTries(unittest.TestCase):
             '"edge"': f'"edge", {{ library = "{THIS.library}", table = "{pop.table_path}", reports = "{pop.reports_path}" }}',
             re.search(r"servers = (.*)", text)[1]: "{" + ", ".join(f'"{origin.address}"' for origin in self.origins) + "}",
             'interval = "2s" }': f"{check} }}, {options}",
-            "shop:balance() }": f"shop:balance() }} {upstream}",
+            "shop:balance() }": f"shop:{balance}() }} {upstream}",
             "listen 8080;": f"listen 127.0.0.1:{PORT}; {server}",
             "proxy_pass http://shop;": f"proxy_pass http://shop; {location}",
         }.items():
@@ -115,3 +117,22 @@ class LuaTries(unittest.TestCase):
             origin.client_status = 503
         self.origins[0].status = 503
         self.wait_for("down", self.origins[:1], lambda: self.assertEqual(get(), 200))
+
+    def test_a_cache_skips_a_failing_origin_but_not_one_whose_health_path_fails(self):
+        cache = "proxy_cache pages; proxy_cache_valid 200 1s; proxy_cache_use_stale error timeout http_503;"
+        state = "location = /state { content_by_lua_block { ngx.print(shop:health(), ' ', shop:status()[1].origin) } }"
+        self.start(1, location=cache, server=state, balance="balance_for_cache")
+        [origin] = self.origins
+        self.take_down(self.origins)
+        self.assertEqual({get(f"/page-{number}") for number in range(20)}, {200})
+
+        origin.client_status = 503
+        wait_until("the state", lambda: get("/new") and fetch(PORT, "/state") == f"down shop/{origin.address}", 0.05)
+        before, began = origin.requests, time.monotonic()
+        self.assertEqual({get(f"/page-{number}") for number in range(20)}, {200})
+        self.assertLessEqual({get("/new") for _ in range(20)}, {502, 503})
+        # One trial per second passes.
+        self.assertLessEqual(origin.requests - before, time.monotonic() - began + 1.1)
+
+        origin.client_status = 200
+        wait_until("a trial", lambda: get("/new") == 200, 0.05)

@@ -21,7 +21,7 @@ use pingora_core::protocols::http::ServerSession;
 use pingora_core::{Error, ErrorSource, ErrorType, Result};
 use pingora_load_balancing::selection::{BackendIter, BackendSelection};
 pub use watchfire_table::{
-    Client, ClientOptions, Picked, Pool, PoolOptions, PoolServer, TestAgent, TestState,
+    Client, ClientOptions, Health, Picked, Pool, PoolOptions, PoolServer, TestAgent, TestState,
 };
 use watchfire_table::{Tried, Try};
 
@@ -99,6 +99,19 @@ impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
             let text = format!("the pool {} has no server left", self.pool.name());
             Error::explain(ErrorType::HTTPStatus(502), text).into_up()
         })
+    }
+
+    /// Lets a caching proxy skip a pool that is [suspect or down](Health). Call it before [`select`](Self::select),
+    /// with whether the cache `has_stale` object for the request.
+    ///
+    /// # Errors
+    /// Fails with the status 502 if the request should not contact the pool. Pingora then serves the stale object.
+    pub fn admit(&self, tries: &Tries, has_stale: bool) -> Result<()> {
+        if tries.0.count() > 0 || self.pool.admit(has_stale) {
+            return Ok(());
+        }
+        let text = format!("the pool {} is not healthy", self.pool.name());
+        Err(Error::explain(ErrorType::HTTPStatus(502), text).into_up())
     }
 
     /// Records the `status` of the server's response.

@@ -102,3 +102,15 @@ fn a_cache_can_serve_a_stale_object_after_any_failure() {
     let refused = Error::new_up(ErrorType::ConnectRefused);
     assert!(!balancer.fail_to_connect(&mut tries, refused).retry());
 }
+
+#[test]
+fn a_suspect_pool_admits_only_a_trial_among_the_requests_with_a_stale_object() {
+    let (_directory, mut agent, client, servers) = start();
+    let balancer = Balancer::<RoundRobin>::new(&client, "shop", servers[..1].into());
+    agent.set("shop/192.0.2.1:80", TestState::Avoided).unwrap();
+    let mut tries = Tries::default();
+    assert!(balancer.admit(&tries, true).is_ok());
+    let error = balancer.admit(&tries, true).unwrap_err();
+    assert!(balancer.should_serve_stale(&mut tries, Some(&error)));
+    assert!(balancer.admit(&tries, false).is_ok());
+}

@@ -9,6 +9,7 @@ use nix::errno::Errno;
 use nix::libc::{sockaddr_in, sockaddr_in6, sockaddr_storage, socklen_t};
 use nix::sys::socket::{SockaddrLike as _, SockaddrStorage};
 use watchfire_table::answer::Answer;
+use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{
     Client, ClientOptions, Picked, Pool, PoolOptions, PoolServer, Rank, TestAgent, TestState,
     Tried, Try,
@@ -30,6 +31,15 @@ pub struct PickedServer {
     index: u32,
 }
 
+/// The layout of `watchfire_server_origin`.
+#[derive(Debug)]
+#[repr(C)]
+pub struct ServerOrigin {
+    name: [c_char; NAME_BYTES + 1],
+    is_avoided: c_int,
+}
+
+const _: () = assert!(size_of::<ServerOrigin>() == 260);
 const _: () = assert!(size_of::<Tried>() == 128 && size_of::<PickedServer>() == 136);
 
 /// Returns the value in `result`, or writes its error to `error`.
@@ -317,6 +327,42 @@ pub unsafe extern "C" fn watchfire_pool_peek(
 ) -> c_int {
     // SAFETY: The caller guarantees that `picked` is writable.
     unsafe { write_picked(pool.peek(tried, read_outcome(outcome)), picked) }
+}
+
+/// Returns the state of the pool as a whole.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_pool_health(pool: &Pool) -> c_int {
+    pool.health() as c_int
+}
+
+/// Returns 1 if a request should contact the pool, and otherwise 0.
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_pool_admit(pool: &Pool, has_stale: c_int) -> c_int {
+    pool.admit(has_stale != 0).into()
+}
+
+/// Fills `origin` for the server at `index` and returns 0, or returns `-ENOENT` if that matches no origin.
+///
+/// # Safety
+/// `origin` must be writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_origin(
+    pool: &Pool,
+    index: usize,
+    origin: *mut ServerOrigin,
+) -> c_int {
+    let found = pool
+        .status(index)
+        .and_then(|it| Some((it.origin?, it.is_avoided)));
+    let Some((name, is_avoided)) = found else {
+        return -(Errno::ENOENT as c_int);
+    };
+    // SAFETY: The caller guarantees that `origin` is writable, and its name has this length.
+    unsafe {
+        (*origin).is_avoided = is_avoided.into();
+        write_text(&name, (&raw mut (*origin).name).cast(), NAME_BYTES + 1);
+    }
+    0
 }
 
 /// Writes the ranks of the first `count` servers, and returns the number of servers.

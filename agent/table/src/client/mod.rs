@@ -3,6 +3,7 @@
 
 mod declaration;
 mod declarer;
+mod health;
 mod options;
 mod pool;
 mod registry;
@@ -18,6 +19,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
+pub use self::health::Health;
 pub use self::options::{ClientOptions, InvalidSetting, PoolOptions};
 pub use self::pool::Pool;
 use self::registry::Registry;

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 
 use arc_swap::ArcSwap;
 
 use super::ClientState;
+use super::health::{Health, Trials};
 use super::options::{PoolOptions, TryRules};
 use super::rotation::{self, Servers};
 use super::server::{Member, PoolServer, ServerStatus};
@@ -14,6 +15,7 @@ use super::tried::{Picked, Tried, Try};
 use crate::routing::last_resort::needs_last_resort;
 use crate::routing::missing_path::PathKey;
 use crate::routing::ranking::Evaluation;
+use crate::storage::layout::hash_name;
 use crate::{
     Finding, Outcomes, Rank, TimedTry, Tries, TryState, coarse_monotonic_ns, monotonic_ns,
 };
@@ -44,7 +46,9 @@ pub(super) struct PoolState {
     rules: TryRules,
     needs_statuses: AtomicBool,
     watches_tries: AtomicBool,
-    _padding: [u8; 18],
+    /// The [`Health`] that the verdicts alone give.
+    verdicts: AtomicU8,
+    _padding: [u8; 17],
 }
 
 // An `Arc` puts 16 bytes before the state.
@@ -65,7 +69,8 @@ impl Pool {
             evaluated_in: AtomicU64::new(0),
             needs_statuses: AtomicBool::new(false),
             watches_tries: AtomicBool::new(false),
-            _padding: [0; 18],
+            verdicts: AtomicU8::new(Health::Healthy as u8),
+            _padding: [0; 17],
         });
         state.rules.set(options);
         Self { client, state }
@@ -236,6 +241,9 @@ impl Pool {
             self.record_failure(key, outcomes, tries, now_ns);
         } else if has_failed.is_some() {
             outcomes.record_successes(1);
+            if self.state.verdicts.load(Relaxed) != Health::Healthy as u8 {
+                self.find_trials().record_success(now_ns);
+            }
         }
         let ended = TimedTry {
             duration_ms: tried.duration_ms(now_ns),
@@ -247,6 +255,52 @@ impl Pool {
             self.compare_try_state(key, tried.last_index(), try_state);
         }
         failure.is_some()
+    }
+
+    /// Returns the state of the pool as a whole. [`admit`](Self::admit) applies it to a request.
+    #[inline]
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.refresh();
+        match Health::ALL[usize::from(self.state.verdicts.load(Relaxed))] {
+            Health::Healthy => Health::Healthy,
+            verdicts => self.compare_with_tries(verdicts),
+        }
+    }
+
+    /// Returns whether a request should contact the pool. If not, serve the stale object if the cache `has_stale`
+    /// one, and otherwise respond with an error. A few trial requests are admitted in any [state](Health).
+    #[inline]
+    #[must_use]
+    pub fn admit(&self, has_stale: bool) -> bool {
+        match self.health() {
+            Health::Healthy => true,
+            Health::Suspect if !has_stale => true,
+            _ => (self.find_trials()).try_begin(has_stale, coarse_monotonic_ns()),
+        }
+    }
+
+    #[cold]
+    fn compare_with_tries(&self, verdicts: Health) -> Health {
+        let (servers, now_ns) = (self.state.servers.load(), coarse_monotonic_ns());
+        if servers.best_rank() >= Rank::LastResort as u8 {
+            return Health::Down;
+        }
+        if self.find_trials().has_recent_success(now_ns) {
+            return Health::Healthy;
+        }
+        let outcomes = self.client.shared.outcomes();
+        let mut usable = (servers.members.iter()).filter(|it| it.rank() < Rank::LastResort);
+        match usable.all(|it| outcomes.find(it.key).try_state(now_ns).has_failed()) {
+            true => verdicts,
+            false => Health::Suspect,
+        }
+    }
+
+    #[cold]
+    fn find_trials(&self) -> Trials<'_> {
+        let key = hash_name(0, self.name().as_bytes()).max(1);
+        Trials::new(self.client.shared.outcomes().find(key))
     }
 
     /// Writes the rank of each server to `ranks`, in the order of the list. Returns the number of servers,
@@ -414,7 +468,8 @@ impl PoolState {
         self.evaluated_in.store(epoch, Relaxed);
     }
 
-    pub(super) fn end_evaluation(&self, result: &Evaluation) {
+    pub(super) fn end_evaluation(&self, result: &Evaluation, verdicts: Health) {
+        self.verdicts.store(verdicts as u8, Relaxed);
         self.needs_statuses.store(result.needs_statuses, Relaxed);
         self.watches_tries.store(result.watches_tries, Relaxed);
     }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::ClientState;
 use super::declaration::{Head, Record};
 use super::declarer::{Declarer, RecordKey};
+use super::health::Health;
 use super::options::{PoolOptions, Rules};
 use super::pool::PoolState;
 use super::rotation::Servers;
@@ -199,7 +200,19 @@ impl Registry {
             find,
             find_try_state,
         );
-        pool.end_evaluation(&result);
+        let is_down = |index: usize| {
+            let found = find(index).filter(|it| it.lookup.freshness().fresh && !it.is_unverified);
+            let entry = found.and_then(|found| found.lookup.entry());
+            entry.is_some_and(|entry| entry.verdict == TableVerdict::Down)
+        };
+        let usable = self.ranked.iter().enumerate();
+        let usable = usable.filter(|(_, it)| it.weight > 0 && it.rank < Rank::LastResort);
+        let health = usable.map(|(index, member)| match member.is_avoided() {
+            _ if (result.is_in_panic || result.returned > 0) && is_down(index) => Health::Down,
+            true if entry.rules.avoids => Health::Suspect,
+            _ => Health::Healthy,
+        });
+        pool.end_evaluation(&result, health.min().unwrap_or(Health::Down));
         for (member, ranked) in servers.members.iter().zip(&self.ranked) {
             let rank = match ranked.weight {
                 0 => Rank::Unused,

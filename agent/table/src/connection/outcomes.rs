@@ -222,6 +222,11 @@ impl Outcomes {
         }
     }
 
+    /// Returns two words that [`clear`](Self::clear) resets, for a slot that describes no server.
+    pub(crate) const fn as_words(&self) -> [&AtomicU64; 2] {
+        [&self.successes, &self.detectors[0].seen_successes]
+    }
+
     fn detector_of(&self, finding: Finding) -> &Detector {
         &self.detectors[usize::from(finding.is_connect_failure)]
     }

@@ -190,6 +190,11 @@ impl Member {
         is_removed && self.is_in_service()
     }
 
+    /// Returns whether the server's origin is flagged as avoided.
+    pub(crate) const fn is_avoided(&self) -> bool {
+        self.is_avoided
+    }
+
     /// Returns whether no current verdict or override applies to the server.
     pub(super) const fn lacks_verdict(&self) -> bool {
         matches!(self.standing, Standing::Unverified | Standing::StaleDown)

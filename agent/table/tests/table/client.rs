@@ -16,6 +16,7 @@ use watchfire_wire::Reason;
 
 use crate::common::{temp_table, tmpfs_dir, writer_options};
 
+mod health;
 mod matching;
 mod strain;
 mod tries;

@@ -55,6 +55,10 @@ static void test_picks(watchfire_test_agent *agent, const watchfire_client *clie
     CHECK(watchfire_pool_status(pool, 0, &answer) == WATCHFIRE_RANK_LAST_RESORT);
     CHECK(answer.verdict == WATCHFIRE_DOWN && answer.reason == WATCHFIRE_REASON_CONNECT_REFUSED);
     CHECK(watchfire_pool_status(pool, 3, NULL) == -ENOENT);
+    watchfire_server_origin origin;
+    CHECK(!watchfire_pool_origin(pool, 0, &origin) && origin.name[4] == '/' && !origin.is_avoided);
+    CHECK(watchfire_pool_origin(pool, 3, &origin) == -ENOENT);
+    CHECK(watchfire_pool_health(pool) == WATCHFIRE_HEALTH_HEALTHY && watchfire_pool_admit(pool, 1));
 
     CHECK(watchfire_pool_pick(pool, &tried, &server) && server.index == 1);
     CHECK(server.address_length == sizeof(struct sockaddr_in6) && server.address.ss_family == AF_INET6);
