@@ -3,17 +3,23 @@
 //! usage: `watchfire-pingora-example TABLE LISTEN_ADDRESS SERVER...`
 //!
 //! The environment variables `POOL` and `TRIES` set the pool's name, which is `shop` by default, and the
-//! tries of one request.
+//! tries of one request. `CACHE` enables a cache in memory, which serves stale objects during an outage.
 
 use std::env;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use pingora::cache::cache_control::CacheControl;
+use pingora::cache::{CacheKey, CacheMetaDefaults, MemCache, RespCacheable, filters};
 use pingora::http::ResponseHeader;
 use pingora::prelude::*;
 use watchfire_pingora::{Balancer, Client, ClientOptions, PoolOptions, Tries};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+
+static CACHE: LazyLock<Option<MemCache>> =
+    LazyLock::new(|| env::var_os("CACHE").map(|_| MemCache::new()));
 
 struct Proxy(Balancer<RoundRobin>);
 
@@ -25,9 +31,44 @@ impl ProxyHttp for Proxy {
         Tries::default()
     }
 
-    async fn upstream_peer(&self, _: &mut Session, tries: &mut Tries) -> Result<Box<HttpPeer>> {
+    fn request_cache_filter(&self, session: &mut Session, _: &mut Tries) -> Result<()> {
+        if let Some(storage) = &*CACHE {
+            session.cache.enable(storage, None, None, None, None);
+        }
+        Ok(())
+    }
+
+    fn cache_key_callback(&self, session: &Session, _: &mut Tries) -> Result<CacheKey> {
+        Ok(CacheKey::new(session.req_header().uri.to_string(), ""))
+    }
+
+    fn response_cache_filter(
+        &self,
+        session: &Session,
+        response: &ResponseHeader,
+        _: &mut Tries,
+    ) -> Result<RespCacheable> {
+        let control = CacheControl::from_resp_headers(response);
+        let is_authorized = session.req_header().headers.contains_key("authorization");
+        let defaults = CacheMetaDefaults::new(|_| None, 0, 0);
+        Ok(filters::resp_cacheable(
+            control.as_ref(),
+            response.clone(),
+            is_authorized,
+            &defaults,
+        ))
+    }
+
+    async fn upstream_peer(
+        &self,
+        session: &mut Session,
+        tries: &mut Tries,
+    ) -> Result<Box<HttpPeer>> {
+        if session.cache.enabled() {
+            self.0.admit(tries, session.cache.can_serve_stale_error())?;
+        }
         let server = self.0.select(tries, b"")?;
-        let mut peer = HttpPeer::new(server.address, false, String::new());
+        let mut peer = HttpPeer::new(server.address, false, String::new())?;
         peer.options.connection_timeout = Some(TIMEOUT);
         peer.options.read_timeout = Some(TIMEOUT);
         Ok(Box::new(peer))

@@ -27,7 +27,7 @@ impl ProxyHttp for Proxy {
         let backend = self.0.select(b"", CANDIDATES_MAX);
         let backend =
             backend.ok_or_else(|| Error::explain(HTTPStatus(502), "no healthy server"))?;
-        let mut peer = HttpPeer::new(backend, false, String::new());
+        let mut peer = HttpPeer::new(backend, false, String::new())?;
         peer.options.connection_timeout = Some(TIMEOUT);
         peer.options.read_timeout = Some(TIMEOUT);
         Ok(Box::new(peer))
