@@ -106,7 +106,7 @@ impl Workers {
         let mut workers = Self(Vec::new());
         for _ in 0..count {
             let (socket, master) = UnixStream::pair()?;
-            let child = fork_worker(count > 1, || _ = site.work(&client, &pools, master))?;
+            let child = fork_worker(count > 16, || _ = site.work(&client, &pools, master))?;
             workers.0.push((child, socket));
         }
         Ok(workers)
