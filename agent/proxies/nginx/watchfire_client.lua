@@ -158,10 +158,14 @@ local function find_key()
     return tonumber(ffi.cast("uintptr_t", get_request()))
 end
 
+local function identify_request()
+    return ngx.var.connection .. "/" .. ngx.var.connection_requests
+end
+
 -- Returns the tries of the current request, or nil. An earlier request may have had the same address.
 local function find_request()
     local request = requests[find_key()]
-    return request and request.start_time == ngx.req.start_time() and request or nil
+    return request and request.id == identify_request() and request or nil
 end
 
 -- Records the request's running try, if it has one. `is_stale` means that nginx has reused the connection.
@@ -243,7 +247,7 @@ function Pool:balance(order)
         -- nginx adds a try of its own only after a kept-alive connection has failed.
         record(request, is_retry and not request.may_retry)
     else
-        request = { start_time = ngx.req.start_time() }
+        request = { id = identify_request() }
         requests[find_key()], ngx.ctx.watchfire = request, request
     end
     if not is_retry or not request.earlier then
