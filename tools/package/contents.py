@@ -28,10 +28,7 @@ AGENT_FILES = {
         "agent/table/examples/*.rs",
     ),
     "usr/share/doc/watchfire/examples/haproxy/": ("agent/proxies/haproxy/haproxy.cfg",),
-    "usr/share/doc/watchfire/examples/nginx/": (
-        "agent/proxies/nginx/*.lua",
-        "agent/proxies/nginx/nginx.conf",
-    ),
+    "usr/share/doc/watchfire/examples/nginx/": ("agent/proxies/nginx/*.lua",),
 }
 
 KIT_FILES = {

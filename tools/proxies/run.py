@@ -32,6 +32,8 @@ COMMANDS = {
     "failover": ("cost.verdict_delay", "the time from a verdict to the last request to a dead origin"),
     "cost haproxy": ("cost.haproxy", "the cost of the sync process"),
     "cost nginx": ("cost.nginx", "the cost of the nginx module"),
+    "cost bindings": ("cost.bindings", "the cost of the module and the Lua client, beside nginx's round robin"),
+    "cost cache": ("cost.cache_outage", "the requests that wait in a cache while its origin drops packets"),
     "cost envoy": ("cost.envoy", "the cost of the Envoy module"),
     "cost varnish": ("cost.varnish", "the cost of the VMOD"),
     "cost serve": ("cost.serve", "the delay of `watchfire serve`"),

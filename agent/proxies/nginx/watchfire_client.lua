@@ -1,6 +1,7 @@
 -- Selects nginx's upstream servers with Watchfire's verdicts, and reports their failed tries to the agent.
 -- docs/proxies/own-proxy.md has a complete configuration.
 
+local balancer = require "ngx.balancer"
 local ffi = require "ffi"
 local get_request = require("resty.core.base").get_request
 
@@ -9,11 +10,12 @@ typedef struct watchfire_client watchfire_client;
 typedef struct watchfire_server_pool watchfire_server_pool;
 typedef struct watchfire_error { char message[512]; } watchfire_error;
 typedef struct watchfire_tried { uint64_t opaque[16]; } watchfire_tried;
-typedef struct watchfire_picked {
+typedef struct watchfire_named {
     uint64_t address[16];
-    uint32_t address_length;
-    uint32_t index;
-} watchfire_picked;
+    uint32_t address_length, index;
+    uint64_t tag;
+    char host[256];
+} watchfire_named;
 typedef struct watchfire_client_answer {
     uint64_t since_ms, owner, age_ns;
     uint32_t latency_us;
@@ -30,13 +32,13 @@ int watchfire_pool_update(const watchfire_server_pool *, const char *const *, co
                           watchfire_error *);
 int watchfire_pool_problem(const watchfire_server_pool *, watchfire_error *);
 void watchfire_pool_free(watchfire_server_pool *);
-int watchfire_pool_pick(const watchfire_server_pool *, watchfire_tried *, watchfire_picked *);
-int watchfire_pool_pick_in_order(const watchfire_server_pool *, watchfire_tried *, const uint32_t *,
-                                 size_t, watchfire_picked *);
+int watchfire_pool_pick_named(const watchfire_server_pool *, watchfire_tried *, const uint32_t *, size_t,
+                              watchfire_named *);
 int watchfire_pool_record(const watchfire_server_pool *, watchfire_tried *, int);
+int watchfire_pool_record_after(const watchfire_server_pool *, watchfire_tried *, int, uint32_t);
 int watchfire_pool_can_retry(const watchfire_server_pool *, const watchfire_tried *, int);
 int watchfire_pool_status(const watchfire_server_pool *, size_t, watchfire_client_answer *);
-typedef struct watchfire_server_origin { char name[256]; int is_avoided; } watchfire_server_origin;
+typedef struct watchfire_server_origin { char name[256]; int is_avoided, share_percent; } watchfire_server_origin;
 int watchfire_pool_origin(const watchfire_server_pool *, size_t, watchfire_server_origin *);
 int watchfire_pool_health(const watchfire_server_pool *);
 int watchfire_pool_admit(const watchfire_server_pool *, int);
@@ -52,7 +54,7 @@ local VERDICTS = { [0] = "unknown", "up", "down", "draining", "no_origin", "unkn
 
 local lib
 local message = ffi.new("watchfire_error")
-local picked = ffi.new("watchfire_picked")
+local picked = ffi.new("watchfire_named")
 local Tried = ffi.typeof("watchfire_tried")
 
 -- Raises the library's last error in the function that has called this module.
@@ -119,15 +121,19 @@ end
 -- proxy_pass of the request, and `earlier` groups precede the wanted one.
 local function read_last(name, earlier)
     local text = ngx.var[name] or ""
+    local only = earlier == 0 and tonumber(text)
+    if only then
+        return only
+    end
     local group = text:match("^" .. ("[^:]*:"):rep(earlier) .. "([^:]*)") or ""
     return tonumber(group) or tonumber(group:match("([^%s,]*)%s*$"))
 end
 
--- Returns the outcome of that try, from nginx's variables.
+-- Returns the outcome of that try from nginx's variables, and the seconds until its response header if it had one.
 local function find_outcome(earlier)
-    local status = read_last("upstream_status", earlier)
-    if read_last("upstream_header_time", earlier) then
-        return status or CANCELLED
+    local status, seconds = read_last("upstream_status", earlier), read_last("upstream_header_time", earlier)
+    if seconds then
+        return status or CANCELLED, seconds
     elseif status ~= 502 and status ~= 504 then
         return CANCELLED
     elseif not read_last("upstream_connect_time", earlier) then
@@ -141,13 +147,13 @@ end
 -- Stores the server of the next try in `picked`, and returns whether there is one.
 local function pick(pool, tried, order)
     if not order then
-        return lib.watchfire_pool_pick(pool.handle, tried, picked) == 1
+        return lib.watchfire_pool_pick_named(pool.handle, tried, nil, 0, picked) == 1
     end
     local indexes = ffi.new("uint32_t[?]", #order)
     for position, index in ipairs(order) do
         indexes[position - 1] = index - 1
     end
-    return lib.watchfire_pool_pick_in_order(pool.handle, tried, indexes, #order, picked) == 1
+    return lib.watchfire_pool_pick_named(pool.handle, tried, indexes, #order, picked) == 1
 end
 
 -- The tries of each request and subrequest, by its address. An internal redirect clears ngx.ctx, but nginx keeps
@@ -155,31 +161,39 @@ end
 local requests = setmetatable({}, { __mode = "v" })
 
 local function find_key()
-    return tonumber(ffi.cast("uintptr_t", get_request()))
+    -- The parentheses prevent a tail call, which LuaJIT cannot compile here.
+    return (tonumber(ffi.cast("uintptr_t", get_request())))
 end
 
-local function identify_request()
-    return ngx.var.connection .. "/" .. ngx.var.connection_requests
+-- Returns whether `request` has the tries of the current request. An earlier one may have had the same address.
+local function is_current(request)
+    return ngx.ctx.watchfire == request
+        or request.connection == ngx.var.connection and request.number == ngx.var.connection_requests
 end
 
--- Returns the tries of the current request, or nil. An earlier request may have had the same address.
-local function find_request()
-    local request = requests[find_key()]
-    return request and request.id == identify_request() and request or nil
+-- Returns whether a try that was closed without a response has probably reused a connection to `peer`. nginx does not
+-- expose that, but a reused connection needs no time to connect, and follows a response that has kept it open.
+local function was_reused(request, peer)
+    return peer.has_connection and read_last("upstream_connect_time", request.earlier) == 0
 end
 
--- Records the request's running try, if it has one. `is_stale` means that nginx has reused the connection.
+-- Records the request's running try, if it has one. `is_stale` means that nginx has certainly reused the connection.
 local function record(request, is_stale)
-    local index = request.index
+    local index, peer = request.index, request.peer
     if not index then
         return
     end
-    local outcome = find_outcome(request.earlier)
-    if is_stale and outcome == CLOSED then
+    local outcome, seconds = find_outcome(request.earlier)
+    if outcome == CLOSED and (is_stale or was_reused(request, peer)) then
         outcome = STALE_CONNECTION
     end
+    peer.has_connection = seconds and (peer.has_connection or ngx.var.upstream_http_connection ~= "close")
     request.index = nil
-    request.has_failed = lib.watchfire_pool_record(request.pool.handle, request.tried, outcome) == 1
+    if seconds then
+        request.has_failed = lib.watchfire_pool_record_after(request.pool.handle, request.tried, outcome, seconds * 1000) == 1
+    else
+        request.has_failed = lib.watchfire_pool_record(request.pool.handle, request.tried, outcome) == 1
+    end
     if outcome == CLOSED or outcome >= 100 then
         request.repeatable = index
     end
@@ -239,20 +253,25 @@ function Pool:problem()
 end
 
 -- Selects the server of the next try. Call it in balancer_by_lua. The optional `order` lists indexes of the
--- pool's servers, from 1, in the order of a consistent hash or of another preference.
+-- pool's servers, from 1, in the order of a consistent hash or of another preference. Returns the server's host name
+-- or nil, and its tag.
 function Pool:balance(order)
-    local balancer = require "ngx.balancer"
-    local request, is_retry = find_request(), balancer.get_last_failure() ~= nil
-    if request then
+    local key, is_retry = find_key(), balancer.get_last_failure() ~= nil
+    local request = requests[key]
+    if request and is_current(request) then
         -- nginx adds a try of its own only after a kept-alive connection has failed.
         record(request, is_retry and not request.may_retry)
     else
-        request = { id = identify_request() }
-        requests[find_key()], ngx.ctx.watchfire = request, request
+        -- The table has all its keys from the start, so that it never has to grow.
+        request = {
+            connection = ngx.var.connection, number = ngx.var.connection_requests, pool = false, tried = false,
+            index = false, peer = false, earlier = false, repeatable = false, has_failed = false, has_repeated = false,
+            may_retry = false,
+        }
+        requests[key], ngx.ctx.watchfire = request, request
     end
     if not is_retry or not request.earlier then
-        local _, separators = (ngx.var.upstream_status or ""):gsub(": %S", "")
-        request.earlier = separators
+        request.earlier = ngx.req.is_internal() and select(2, (ngx.var.upstream_status or ""):gsub(": %S", "")) or 0
     end
     local pick_next = is_retry and request.pool == self and pick_again or pick_first
     if not pick_next(self, request, order) then
@@ -265,13 +284,15 @@ function Pool:balance(order)
         balancer.set_more_tries(1)
     end
     local peer = self.peers[request.index]
+    request.peer = peer
     assert(balancer.set_current_peer(peer.host, peer.port))
+    return picked.host[0] ~= 0 and ffi.string(picked.host) or nil, (tonumber(picked.tag))
 end
 
 -- Works like `balance`, but fails a request at once if the pool is down, or if it is suspect and the cache has a
 -- stale object. With `proxy_cache_use_stale error`, nginx then serves that object.
 function Pool:balance_for_cache(order)
-    if require("ngx.balancer").get_last_failure() == nil
+    if balancer.get_last_failure() == nil
         and lib.watchfire_pool_admit(self.handle, ngx.var.upstream_cache_status == "EXPIRED" and 1 or 0) == 0 then
         return ngx.exit(NGX_BUSY)
     end
@@ -284,7 +305,7 @@ function Pool:health()
 end
 
 -- Returns the host, the port, the rank, the verdict and its reason for each server. If that matches an origin, the
--- result also has `origin` and `is_avoided`.
+-- result also has `origin`, `is_avoided` and `share_percent`.
 function Pool:status()
     local answer, origin, servers = ffi.new("watchfire_client_answer"), ffi.new("watchfire_server_origin"), {}
     for index, peer in ipairs(self.peers) do
@@ -294,6 +315,7 @@ function Pool:status()
         servers[index] = { host = peer.host, port = peer.port, rank = rank, verdict = verdict, reason = reason }
         if lib.watchfire_pool_origin(self.handle, index - 1, origin) == 0 then
             servers[index].origin, servers[index].is_avoided = ffi.string(origin.name), origin.is_avoided == 1
+            servers[index].share_percent = origin.share_percent
         end
     end
     return servers
@@ -347,8 +369,8 @@ end
 -- Records the outcome of the request's last try, if a pool has selected its server. Call it in
 -- header_filter_by_lua, and in log_by_lua for the requests that end without a header.
 function _M.record()
-    local request = find_request()
-    if request then
+    local request = requests[find_key()]
+    if request and request.index and is_current(request) then
         record(request)
     end
 end

@@ -17,7 +17,7 @@ fn address_of(number: u32) -> SocketAddr {
 
 fn serve(pool: &Pool) {
     let mut tried = Tried::default();
-    black_box(pool.pick(&mut tried));
+    black_box(&pool.pick(&mut tried));
     pool.record(&mut tried, Try::Status(200));
 }
 
@@ -70,19 +70,21 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("One lookup: {lookup:.0} ns");
     let alone = measure(&[&small], serve);
     println!("A pick and a recorded success, 3 servers: {alone:.0} ns");
+    let large_alone = measure(&[&large], serve);
+    println!("A pick and a recorded success, 1,000 servers: {large_alone:.0} ns");
+    for (label, pools, alone) in [
+        ("separate pools", [&small, &other], alone),
+        ("one pool of 3", [&small, &small], alone),
+        ("one pool of 1,000", [&large, &large], large_alone),
+    ] {
+        let factor = 2.0 * alone / measure(&pools, serve);
+        println!("Two threads on {label}: {factor:.2} times the rate of one");
+    }
+    agent.set(&format!("large/{}", address_of(0)), TestState::Down)?;
     println!(
-        "A pick and a recorded success, 1,000 servers: {:.0} ns",
+        "A pick and a recorded success, 999 of 1,000 servers: {:.0} ns",
         measure(&[&large], serve)
     );
-    for (label, pools) in [
-        ("separate pools", [&small, &other]),
-        ("one pool", [&small, &small]),
-    ] {
-        println!(
-            "Two threads on {label}: {:.2} times the rate of one",
-            2.0 * alone / measure(&pools, serve)
-        );
-    }
 
     for number in 0..2 * POOLS {
         agent.set(

@@ -37,7 +37,7 @@ extern "C" {
  * the process still has one with the same name and options, the history continues.
  *
  * Lifetimes. The library copies every string. A pool keeps its client alive, so
- * they can be freed in any order. A watchfire_tried and a watchfire_picked are plain
+ * they can be freed in any order. A watchfire_tried and a picked server are plain
  * values, which stay valid if the pool's servers are replaced.
  *
  * Lists. A list of servers or of options is an array of strings that ends with
@@ -61,6 +61,13 @@ typedef struct watchfire_picked {
     socklen_t address_length;
     uint32_t index; /* its position in the list that the pool had at the pick */
 } watchfire_picked;
+
+/* The same, with the server's tag and its host name, which is empty if it has none. */
+typedef struct watchfire_named {
+    watchfire_picked picked;
+    uint64_t tag;
+    char host[256];
+} watchfire_named;
 
 /* The outcomes of a try, other than an HTTP status. */
 #define WATCHFIRE_TRY_CANCELLED 0      /* it says nothing about the server */
@@ -89,7 +96,7 @@ watchfire_client *watchfire_client_open(const char *name, const char *const *opt
                                         watchfire_error *error);
 
 /* Creates a pool, or returns NULL. Each server has the form
- * "192.0.2.10:80 weight=2 backup name=web1 host=shop.example", of which only the
+ * "192.0.2.10:80 weight=2 backup name=web1 host=shop.example tag=7", of which only the
  * address is required. Its verdict is that of the origin NAME/ADDRESS. The options are:
  *
  *   check.KEY=VALUE       a key of the check that the agent runs for each server. The
@@ -107,6 +114,8 @@ watchfire_client *watchfire_client_open(const char *name, const char *const *opt
  *   statuses=LIST         the statuses that are failures; default 403,500,502-504
  *   return_down=BOOLEAN   Down servers return while the others are strained; default
  *                         false. Enable it unless a check selects a role.
+ *   slow_start=DURATION   the time in which a returning server reaches its share,
+ *                         such as 30s; default 0
  *   tries=NUMBER          the tries of a request, in any pools; default and at most 15
  *   try_timeout_ms=NUMBER the proxy's timeout for a response header, if below 2500 */
 watchfire_server_pool *watchfire_pool_new(const watchfire_client *client, const char *name,
@@ -161,6 +170,16 @@ int watchfire_pool_problem(const watchfire_server_pool *pool, watchfire_error *p
 int watchfire_pool_pick_in_order(const watchfire_server_pool *pool, watchfire_tried *tried,
                                  const uint32_t *order, size_t count, watchfire_picked *server);
 
+/* The same, but also writes the server's host name and tag. If order is NULL, it
+ * picks by round robin. */
+int watchfire_pool_pick_named(const watchfire_server_pool *pool, watchfire_tried *tried,
+                              const uint32_t *order, size_t count, watchfire_named *server);
+
+/* The same as watchfire_pool_record, for a proxy that cannot record a try at once.
+ * duration_ms is the time that the try took until its response header. */
+int watchfire_pool_record_after(const watchfire_server_pool *pool, watchfire_tried *tried,
+                                int outcome, uint32_t duration_ms);
+
 /* Returns 1 if a further pick would find a server after the running try has ended
  * with outcome, and otherwise 0. Call it before you discard a response. */
 int watchfire_pool_can_retry(const watchfire_server_pool *pool, const watchfire_tried *tried,
@@ -169,7 +188,7 @@ int watchfire_pool_can_retry(const watchfire_server_pool *pool, const watchfire_
 /* The same, but also writes such a server. The call changes nothing. To start that
  * try later, pass the server's index to watchfire_pool_pick_in_order. */
 int watchfire_pool_peek(const watchfire_server_pool *pool, const watchfire_tried *tried,
-                        int outcome, watchfire_picked *server);
+                        int outcome, watchfire_named *server);
 
 /* The states of a pool as a whole. One successful try ends the last two. */
 #define WATCHFIRE_HEALTH_HEALTHY 0
@@ -187,6 +206,7 @@ int watchfire_pool_admit(const watchfire_server_pool *pool, int has_stale);
 typedef struct watchfire_server_origin {
     char name[256];
     int is_avoided; /* the pool uses the server anyway if it cannot spare it */
+    int share_percent; /* of its usual requests; below 100 during a slow start */
 } watchfire_server_origin;
 
 /* Fills *origin for the server at index and returns 0, or returns -ENOENT if that

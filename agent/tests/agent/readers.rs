@@ -53,22 +53,16 @@ impl Proxy {
 
 fn nginx(folder: &Path, table: &Path, origin_port: u16) -> Proxy {
     let port = free_port();
-    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("proxies/nginx");
-    let library = crate::library::build_library_dir().join("libwatchfire_table.so");
-    let http = format!(
-        "lua_package_path \"{}/?.lua;;\";\n\
-         init_worker_by_lua_block {{\n  watchfire = require \"watchfire\"\n  \
-         opened = watchfire.open_when_there(\"{}\", \"{}\")\n}}\n\
-         server {{ listen 127.0.0.1:{port}; location ~ ^/(o(\\d+))$ {{\n  \
-         set $name $1; set $network $2;\n  access_by_lua_block {{\n    \
-         if opened.use(ngx.var.name, opened.now_ns()) == watchfire.DO_NOT_USE then\n      \
-         return ngx.exit(503)\n    end\n  }}\n  \
-         proxy_pass http://127.50.$network.1:{origin_port}/live;\n}} }}\n",
-        examples.display(),
-        table.display(),
-        library.display(),
+    let pools = format!(
+        "pools = {{}}\nfor n = 0, {ORIGINS} - 1 do\n\
+         pools['/o' .. n] = client:pool('', {{ '127.50.' .. n .. '.1:{origin_port} name=o' .. n }}, {{ at_least = 0 }})\nend"
     );
-    let _process = with_lua(folder, port, &http);
+    let http = format!(
+        "upstream any {{ server 0.0.0.1; balancer_by_lua_block {{ pools[ngx.var.uri]:balance() }} }}\n\
+         server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://any/live?; error_page 502 =503 @none; }}\n\
+         location @none {{ return 503; }} }}"
+    );
+    let _process = with_lua(folder, port, table, &pools, &http);
     Proxy { _process, port }
 }
 

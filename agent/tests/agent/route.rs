@@ -44,10 +44,10 @@ fn nginx_on_another_server_stops_using_an_origin_that_fails() {
     })
     .unwrap();
     let mut pop = Pop::new(3);
-    let origins = farm_origins(&farm, ORIGINS, "o", "");
+    let origins = farm_origins(&farm, ORIGINS, "shop/o", "");
     pop.start_with(&origins);
     pop.wait_for(Up, ORIGINS as usize, TIMEOUT);
-    pop.wait_until_converged((0..FAILING).map(|index| format!("o{index}")));
+    pop.wait_until_converged((0..FAILING).map(|index| format!("shop/o{index}")));
     let nginx = Nginx::start(pop.path(), &pop.agents[0].table(), &farm);
 
     let stalls = StallMeter::start();
@@ -117,7 +117,7 @@ fn fail_origins_under_traffic(pop: &Pop, farm: &Farm, nginx: &Nginx) -> u64 {
     })
 }
 
-/// nginx with the example's Lua files in front of the farm.
+/// nginx with the Lua client in front of the farm.
 struct Nginx {
     _process: ProxyProcess,
     port: u16,
@@ -128,11 +128,18 @@ impl Nginx {
         let port = free_port();
         let home = dir.join("nginx");
         fs::create_dir(&home).unwrap();
-        let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("proxies/nginx");
-        for file in ["watchfire.lua", "pool.lua"] {
-            fs::copy(example.join(file), home.join(file)).unwrap();
+        let mut servers = String::new();
+        for index in 0..ORIGINS {
+            write!(servers, "'{} name=o{index}',", farm.address(index)).unwrap();
         }
-        let _process = with_lua(&home, port, &configuration(port, table, farm));
+        // The test is about the verdicts, so the pool does not record its tries.
+        let pools = format!("shop = client:pool('shop', {{ {servers} }})");
+        let http = format!(
+            "upstream shop {{ server 0.0.0.1; balancer_by_lua_block {{ shop:balance() }} }}\n\
+             server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://shop; \
+             proxy_set_header User-Agent $http_user_agent; }} }}"
+        );
+        let _process = with_lua(&home, port, table, &pools, &http);
         Self { _process, port }
     }
 
@@ -142,35 +149,4 @@ impl Nginx {
         // The response's status is irrelevant, because the farm's log shows the routing.
         socket.read_to_end(&mut Vec::new()).unwrap();
     }
-}
-
-fn configuration(port: u16, table: &Path, farm: &Farm) -> String {
-    let library = crate::library::build_library_dir().join("libwatchfire_table.so");
-    let mut servers = String::new();
-    for index in 0..ORIGINS {
-        let address = farm.address(index);
-        writeln!(
-            servers,
-            "{{ name = \"o{index}\", host = \"{}\", port = {} }},",
-            address.ip(),
-            address.port()
-        )
-        .unwrap();
-    }
-    format!(
-        "  lua_package_path \"$prefix/?.lua;;\";\n  \
-         init_worker_by_lua_block {{\n    local table_, problem = \
-         require(\"watchfire\").open(\"{table}\", \"{library}\")\n    \
-         if not table_ then error(problem) end\n    \
-         pool = require(\"pool\").new(table_, {{ {servers} }}, \
-         {{ panic_below = 0.5, when_stale = \"static\" }})\n  }}\n  \
-         upstream by_the_table {{\n    server 0.0.0.1;\n    balancer_by_lua_block {{\n      \
-         local server = pool:pick()\n      \
-         require(\"ngx.balancer\").set_current_peer(server.host, server.port)\n    }}\n  }}\n  \
-         server {{\n    listen 127.0.0.1:{port};\n    \
-         location / {{ proxy_pass http://by_the_table; \
-         proxy_set_header User-Agent $http_user_agent; }}\n  }}\n",
-        table = table.display(),
-        library = library.display(),
-    )
 }

@@ -67,56 +67,11 @@ class LuaTries(unittest.TestCase):
                 origin.close()
         self.wait_for("down", origins)
 
-    def test_the_last_response_is_passed_on(self):
-        self.start(3, location="proxy_next_upstream error timeout http_404;")
-        self.take_down(self.origins[2:])
-        for origin in self.origins:
-            origin.client_status = 404
-        self.assertEqual((get(), [origin.requests for origin in self.origins]), (404, [1, 1, 0]))
-
-    def test_a_last_resort_does_not_replace_a_response(self):
-        self.start(2, location="proxy_next_upstream error timeout http_404;")
-        self.take_down(self.origins[1:], refuses=True)
-        self.origins[0].client_status = 404
-        self.assertEqual((get(), self.origins[0].requests), (404, 2))
-
-    def test_a_request_that_closes_a_new_connection_reaches_its_server_once(self):
-        self.start(4)
-        self.take_down(self.origins[1:])
-        self.origins[0].drops = 20
-        self.assertEqual((get(), self.origins[0].requests), (502, 1))
-
-    def test_a_stale_connection_fails_no_request(self):
-        self.start(2, **KEEP_ALIVE)
-        for refuses in (False, True):
-            self.take_down(self.origins[1:], refuses)
-            for _ in range(3):
-                self.assertEqual(get(), 200)
-                self.origins[0].drops = 1
-                self.assertEqual(get(), 200)
-
     def test_the_tries_continue_across_a_redirect(self):
         self.start(5, options="tries = 2", server="error_page 502 = @again; location @again { proxy_pass http://shop; }")
         for origin in self.origins:
             origin.drops = 20
         self.assertEqual((get(), sum(origin.requests for origin in self.origins)), (502, 3))
-
-    def test_a_failure_behind_an_error_page_of_another_server_is_reported(self):
-        other = self.enterContext(contextlib.closing(Origin("127.0.2.1")))
-        page = f"error_page 503 /sorry; location = /sorry {{ proxy_pass http://{other.address}; }}"
-        self.start(2, RARELY, server=page, location="proxy_intercept_errors on;")
-        self.origins[0].status = self.origins[0].client_status = 503
-        self.wait_for("down", self.origins[:1], get)
-        self.assertTrue(other.requests)
-
-    def test_a_failed_background_update_is_reported(self):
-        cache = "proxy_cache pages; proxy_cache_valid 200 1s; proxy_cache_use_stale updating http_503; proxy_cache_background_update on;"
-        self.start(2, RARELY, location=cache)
-        self.assertEqual(get(), 200)
-        for origin in self.origins:
-            origin.client_status = 503
-        self.origins[0].status = 503
-        self.wait_for("down", self.origins[:1], lambda: self.assertEqual(get(), 200))
 
     def test_a_cache_skips_a_failing_origin_but_not_one_whose_health_path_fails(self):
         cache = "proxy_cache pages; proxy_cache_valid 200 1s; proxy_cache_use_stale error timeout http_503;"

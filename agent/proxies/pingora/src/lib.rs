@@ -6,7 +6,7 @@
 //! | Method of `ProxyHttp` | Call |
 //! | --- | --- |
 //! | `upstream_peer` | [`Balancer::select`] |
-//! | `upstream_response_filter` | [`Balancer::record_status`] |
+//! | `upstream_response_filter` | [`Balancer::record_status`], or [`Balancer::retry_status`] |
 //! | `fail_to_connect` | [`Balancer::fail_to_connect`] |
 //! | `error_while_proxy` | [`Balancer::error_while_proxy`] |
 //! | `should_serve_stale`, if the proxy has a cache | [`Balancer::should_serve_stale`] |
@@ -119,6 +119,26 @@ impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
         self.pool.record(&mut tries.0, Try::Status(status));
     }
 
+    /// Records a `status` after which the proxy would rather try another server.
+    ///
+    /// # Errors
+    /// Fails with an error that makes Pingora repeat the request, if that is safe and a server is left. Otherwise,
+    /// the client gets the response.
+    pub fn retry_status(
+        &self,
+        tries: &mut Tries,
+        session: &ServerSession,
+        status: u16,
+    ) -> Result<()> {
+        self.record_status(tries, status);
+        if !is_repeatable(session) || !self.can_retry(tries, Try::Status(status)) {
+            return Ok(());
+        }
+        let mut error = Error::new_up(ErrorType::HTTPStatus(status));
+        error.set_retry(true);
+        Err(error)
+    }
+
     /// Records the status of a response that a stale object may replace, because Pingora then calls no other
     /// method. Returns Pingora's default decision.
     pub fn should_serve_stale(&self, tries: &mut Tries, error: Option<&Error>) -> bool {
@@ -152,13 +172,15 @@ impl<S: BackendSelection<Iter: BackendIter>> Balancer<S> {
         self.pool.record(&mut tries.0, outcome);
         // Pingora and the proxy's own filters can also ask for a retry.
         let is_wanted = error.retry() || is_unanswered && self.can_retry(tries, outcome);
-        let is_safe =
-            session.req_header().method.is_idempotent() && !session.retry_buffer_truncated();
-        error.set_retry(is_wanted && is_safe);
+        error.set_retry(is_wanted && is_repeatable(session));
         error
     }
 
     fn can_retry(&self, tries: &Tries, outcome: Try) -> bool {
         tries.0.count() < self.max_tries && self.pool.can_retry(&tries.0, outcome)
     }
+}
+
+fn is_repeatable(session: &ServerSession) -> bool {
+    session.req_header().method.is_idempotent() && !session.retry_buffer_truncated()
 }

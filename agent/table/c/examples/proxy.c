@@ -3,6 +3,9 @@
  *
  * build: cc -pthread proxy.c $(pkg-config --cflags --libs watchfire-table)
  * usage: proxy PORT TRIES POOL SERVER... [-- CLIENT_OPTION...]
+ *
+ * The environment variable TIMEOUT_MS limits each phase of a try, and RETRY_STATUS is a status after which
+ * a request is repeated.
  */
 
 #include <errno.h>
@@ -22,14 +25,18 @@
 #define HEAD_BYTES 8192
 #define STATUS_LINE_BYTES 12 /* "HTTP/1.1 200" */
 
-static const struct timeval TIMEOUT = {.tv_sec = 1};
-
 static watchfire_server_pool *pool;
-static long tries;
+static struct timeval timeout;
+static long tries, retry_status;
+
+static long read_variable(const char *name, long fallback) {
+    const char *text = getenv(name);
+    return text ? atol(text) : fallback;
+}
 
 static void set_timeouts(int connection) {
-    setsockopt(connection, SOL_SOCKET, SO_SNDTIMEO, &TIMEOUT, sizeof TIMEOUT);
-    setsockopt(connection, SOL_SOCKET, SO_RCVTIMEO, &TIMEOUT, sizeof TIMEOUT);
+    setsockopt(connection, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
+    setsockopt(connection, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
 }
 
 /* Reads the request's header from `client` into `head`, and asks the server to close the connection.
@@ -53,9 +60,30 @@ static size_t read_head(int client, char head[HEAD_BYTES]) {
     }
 }
 
-/* Sends `head` to `server` on `connection`, and returns the response's status or the kind of failure. */
-static int send_request(int connection, const watchfire_picked *server, const char *head, size_t length) {
+/* Returns the status of the next response on `connection` without consuming it, or the kind of failure. */
+static int peek_status(int connection) {
     char line[STATUS_LINE_BYTES + 1] = {0};
+    ssize_t received = recv(connection, line, STATUS_LINE_BYTES, MSG_PEEK | MSG_WAITALL);
+
+    if (received == 0 || (received < 0 && errno != EAGAIN)) {
+        return WATCHFIRE_TRY_CLOSED;
+    }
+    int status = received == STATUS_LINE_BYTES ? atoi(line + STATUS_LINE_BYTES - 3) : 0;
+    return status >= 100 ? status : WATCHFIRE_TRY_NO_RESPONSE;
+}
+
+/* Discards a response header up to its empty line. */
+static void skip_header(int connection) {
+    char byte;
+
+    for (int line_ends = 0; line_ends < 2 && recv(connection, &byte, 1, 0) == 1;) {
+        line_ends = byte == '\n' ? line_ends + 1 : byte == '\r' ? line_ends : 0;
+    }
+}
+
+/* Sends `head` to `server` on `connection`, and returns the final response's status or the kind of failure. */
+static int send_request(int connection, const watchfire_picked *server, const char *head, size_t length) {
+    int outcome;
 
     if (connection < 0) {
         return WATCHFIRE_TRY_CANCELLED;
@@ -65,12 +93,10 @@ static int send_request(int connection, const watchfire_picked *server, const ch
         return WATCHFIRE_TRY_CONNECT_FAILED;
     }
     send(connection, head, length, MSG_NOSIGNAL);
-    ssize_t received = recv(connection, line, STATUS_LINE_BYTES, MSG_PEEK | MSG_WAITALL);
-    if (received == 0 || (received < 0 && errno != EAGAIN)) {
-        return WATCHFIRE_TRY_CLOSED;
+    while ((outcome = peek_status(connection)) / 100 == 1) {
+        skip_header(connection);
     }
-    int status = received == STATUS_LINE_BYTES ? atoi(line + STATUS_LINE_BYTES - 3) : 0;
-    return status >= 100 ? status : WATCHFIRE_TRY_NO_RESPONSE;
+    return outcome;
 }
 
 static void relay(int from, int to) {
@@ -85,19 +111,21 @@ static void relay(int from, int to) {
 static int forward(int client, const char *head, size_t length) {
     watchfire_tried tried = {0};
     watchfire_picked server;
-    int outcome = 0;
+    int has_response = 0;
 
-    for (long left = tries; left > 0 && outcome < 100 && watchfire_pool_pick(pool, &tried, &server); left--) {
+    for (long left = tries; left > 0 && !has_response && watchfire_pool_pick(pool, &tried, &server); left--) {
         int connection = socket(server.address.ss_family, SOCK_STREAM, 0);
+        int outcome = send_request(connection, &server, head, length);
 
-        outcome = send_request(connection, &server, head, length);
         watchfire_pool_record(pool, &tried, outcome);
-        if (outcome >= 100) {
+        /* The client should get the last response rather than an error. */
+        has_response = outcome >= 100 && !(outcome == retry_status && left > 1 && watchfire_pool_can_retry(pool, &tried, outcome));
+        if (has_response) {
             relay(connection, client);
         }
         close(connection);
     }
-    return outcome >= 100;
+    return has_response;
 }
 
 static void *serve(void *argument) {
@@ -141,6 +169,9 @@ int main(int argc, const char **argv) {
         }
     }
     tries = atol(argv[2]);
+    retry_status = read_variable("RETRY_STATUS", 0);
+    long timeout_ms = read_variable("TIMEOUT_MS", 1000);
+    timeout = (struct timeval){.tv_sec = timeout_ms / 1000, .tv_usec = timeout_ms % 1000 * 1000};
 
     const char *check[] = {"check.path=/health", "check.interval=2s", NULL};
     watchfire_error error;

@@ -2,12 +2,14 @@
 
 use std::ffi::{CStr, c_char, c_int};
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::path::Path;
-use std::{io, ptr, slice};
+use std::time::Duration;
+use std::{io, slice};
 
 use nix::errno::Errno;
 use nix::libc::{sockaddr_in, sockaddr_in6, sockaddr_storage, socklen_t};
-use nix::sys::socket::{SockaddrLike as _, SockaddrStorage};
+use nix::sys::socket::{SockaddrIn, SockaddrIn6, SockaddrLike as _};
 use watchfire_table::answer::Answer;
 use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{
@@ -31,15 +33,27 @@ pub struct PickedServer {
     index: u32,
 }
 
+/// The layout of `watchfire_named`.
+#[derive(Debug)]
+#[repr(C)]
+pub struct NamedServer {
+    picked: PickedServer,
+    tag: u64,
+    host: [c_char; HOST_BYTES],
+}
+
+const HOST_BYTES: usize = 256;
+
 /// The layout of `watchfire_server_origin`.
 #[derive(Debug)]
 #[repr(C)]
 pub struct ServerOrigin {
     name: [c_char; NAME_BYTES + 1],
     is_avoided: c_int,
+    share_percent: c_int,
 }
 
-const _: () = assert!(size_of::<ServerOrigin>() == 260);
+const _: () = assert!(size_of::<ServerOrigin>() == 264 && size_of::<NamedServer>() == 400);
 const _: () = assert!(size_of::<Tried>() == 128 && size_of::<PickedServer>() == 136);
 
 /// Returns the value in `result`, or writes its error to `error`.
@@ -245,7 +259,7 @@ pub unsafe extern "C" fn watchfire_pool_pick(
     picked: *mut PickedServer,
 ) -> c_int {
     // SAFETY: The caller guarantees that `picked` is writable.
-    unsafe { write_picked(pool.pick(tried), picked) }
+    unsafe { write_picked(pool.pick(tried).as_ref(), picked) }
 }
 
 /// Picks the first server in `order` that has the best rank. Returns 1, or 0 if none is left.
@@ -260,31 +274,90 @@ pub unsafe extern "C" fn watchfire_pool_pick_in_order(
     count: usize,
     picked: *mut PickedServer,
 ) -> c_int {
+    // SAFETY: The caller guarantees `count` indexes, and that `picked` is writable.
+    unsafe {
+        write_picked(
+            pool.pick_in_order(tried, read_order(order, count)).as_ref(),
+            picked,
+        )
+    }
+}
+
+/// Picks a server with its host name and its tag, by round robin if `order` is null. Returns 1, or 0 if none is left.
+///
+/// # Safety
+/// `order` must be null or point to `count` indexes, and `named` must be writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn watchfire_pool_pick_named(
+    pool: &Pool,
+    tried: &mut Tried,
+    order: *const u32,
+    count: usize,
+    named: *mut NamedServer,
+) -> c_int {
+    let server = match order.is_null() {
+        true => pool.pick(tried),
+        // SAFETY: The caller guarantees `count` indexes.
+        false => pool.pick_in_order(tried, unsafe { read_order(order, count) }),
+    };
+    // SAFETY: The caller guarantees that `named` is writable.
+    unsafe { write_named(server.as_ref(), named) }
+}
+
+/// Returns the indexes at `order`.
+///
+/// # Safety
+/// `order` must point to `count` indexes that outlive the result.
+unsafe fn read_order(order: *const u32, count: usize) -> impl Iterator<Item = usize> {
     // SAFETY: The caller guarantees `count` indexes.
-    let order = (0..count).map(|position| unsafe { order.add(position).read() } as usize);
-    // SAFETY: The caller guarantees that `picked` is writable.
-    unsafe { write_picked(pool.pick_in_order(tried, order), picked) }
+    (0..count).map(move |position| unsafe { order.add(position).read() } as usize)
+}
+
+/// Works like [`write_picked`], and adds the host name and the tag.
+///
+/// # Safety
+/// `named` must be writable.
+unsafe fn write_named(server: Option<&Picked>, named: *mut NamedServer) -> c_int {
+    // SAFETY: The caller guarantees that `named` is writable, and its host has this length.
+    unsafe {
+        if let Some(server) = server {
+            (*named).tag = server.tag;
+            write_text(
+                server.host().unwrap_or_default(),
+                (&raw mut (*named).host).cast(),
+                HOST_BYTES,
+            );
+        }
+        write_picked(server, &raw mut (*named).picked)
+    }
 }
 
 /// Writes `server` to `picked` and returns 1, or returns 0 if there is no server.
 ///
 /// # Safety
 /// `picked` must be writable.
-unsafe fn write_picked(server: Option<Picked>, picked: *mut PickedServer) -> c_int {
+#[inline]
+unsafe fn write_picked(server: Option<&Picked>, picked: *mut PickedServer) -> c_int {
     let Some(server) = server else {
         return 0;
     };
-    let address = SockaddrStorage::from(server.address);
-    // `address.len()` is the size of the whole storage.
-    let length = match server.address.is_ipv4() {
-        true => size_of::<sockaddr_in>(),
-        false => size_of::<sockaddr_in6>(),
-    };
     // SAFETY: The caller guarantees that `picked` is writable, and every address fits its storage.
     unsafe {
-        let storage = (&raw mut (*picked).address).cast::<u8>();
-        ptr::copy_nonoverlapping(address.as_ptr().cast(), storage, length);
-        (*picked).address_length = length as socklen_t;
+        let storage = &raw mut (*picked).address;
+        (*picked).address_length = match server.address {
+            SocketAddr::V4(address) => {
+                storage
+                    .cast::<sockaddr_in>()
+                    .write(SockaddrIn::from(address).into());
+                SockaddrIn::size()
+            }
+            SocketAddr::V6(address) => {
+                storage
+                    .cast::<sockaddr_in6>()
+                    .write(SockaddrIn6::from(address).into());
+                SockaddrIn6::size()
+            }
+        };
         (*picked).index = server.index as u32;
     }
     1
@@ -308,6 +381,19 @@ pub extern "C" fn watchfire_pool_record(pool: &Pool, tried: &mut Tried, outcome:
     pool.record(tried, read_outcome(outcome)).into()
 }
 
+/// Records a try that took `duration_ms` until its response header, like [`watchfire_pool_record`].
+#[unsafe(no_mangle)]
+pub extern "C" fn watchfire_pool_record_after(
+    pool: &Pool,
+    tried: &mut Tried,
+    outcome: c_int,
+    duration_ms: u32,
+) -> c_int {
+    let duration = Duration::from_millis(duration_ms.into());
+    pool.record_after(tried, read_outcome(outcome), duration)
+        .into()
+}
+
 /// Returns 1 if a further pick would find a server after `outcome`, and otherwise 0.
 #[unsafe(no_mangle)]
 pub extern "C" fn watchfire_pool_can_retry(pool: &Pool, tried: &Tried, outcome: c_int) -> c_int {
@@ -317,16 +403,16 @@ pub extern "C" fn watchfire_pool_can_retry(pool: &Pool, tried: &Tried, outcome: 
 /// Writes a server for the try after `outcome`, without starting that try. Returns 1, or 0 if there is none.
 ///
 /// # Safety
-/// `picked` must be writable.
+/// `named` must be writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_pool_peek(
     pool: &Pool,
     tried: &Tried,
     outcome: c_int,
-    picked: *mut PickedServer,
+    named: *mut NamedServer,
 ) -> c_int {
-    // SAFETY: The caller guarantees that `picked` is writable.
-    unsafe { write_picked(pool.peek(tried, read_outcome(outcome)), picked) }
+    // SAFETY: The caller guarantees that `named` is writable.
+    unsafe { write_named(pool.peek(tried, read_outcome(outcome)).as_ref(), named) }
 }
 
 /// Returns the state of the pool as a whole.
@@ -353,13 +439,14 @@ pub unsafe extern "C" fn watchfire_pool_origin(
 ) -> c_int {
     let found = pool
         .status(index)
-        .and_then(|it| Some((it.origin?, it.is_avoided)));
-    let Some((name, is_avoided)) = found else {
+        .and_then(|it| Some((it.origin?, it.is_avoided, it.share_percent)));
+    let Some((name, is_avoided, share_percent)) = found else {
         return -(Errno::ENOENT as c_int);
     };
     // SAFETY: The caller guarantees that `origin` is writable, and its name has this length.
     unsafe {
         (*origin).is_avoided = is_avoided.into();
+        (*origin).share_percent = share_percent.into();
         write_text(&name, (&raw mut (*origin).name).cast(), NAME_BYTES + 1);
     }
     0

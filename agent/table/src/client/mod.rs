@@ -3,6 +3,7 @@
 
 mod declaration;
 mod declarer;
+mod evaluation;
 mod health;
 mod options;
 mod pool;
@@ -10,7 +11,10 @@ mod registry;
 mod rotation;
 mod server;
 mod shared;
+mod slow_start;
+mod surplus;
 mod test_agent;
+mod thread_state;
 mod tried;
 mod unmatched;
 
@@ -213,7 +217,7 @@ impl ClientState {
     fn poll_table(&self, registry: &mut Registry, now_ns: u64) {
         if let Some(table) = self.table.opened() {
             let stamp = table.change_stamp();
-            registry.poll(table, &self.epoch, now_ns);
+            registry.poll(self, table, now_ns);
             self.polled.store(stamp, Release);
         }
     }

@@ -123,6 +123,10 @@ pub struct PoolOptions {
     /// The number of tries after which the pool picks no further server for a request. Tries in other pools count
     /// too, if the request keeps its [`Tried`](super::Tried). The default is 15, and a higher value has no effect.
     pub tries: NonZeroU32,
+    /// The time in which a server that returns from a Down, a drain or an avoidance rises from a tenth of its share
+    /// to all of it. That ends early if another server is strained. The default is zero, because a slow start can
+    /// overload the rest of a full pool.
+    pub slow_start: Duration,
 }
 
 impl Default for PoolOptions {
@@ -139,6 +143,7 @@ impl Default for PoolOptions {
             tenant: None,
             require_up: false,
             tries: const { NonZeroU32::new(TRIES_PER_REQUEST as u32).unwrap() },
+            slow_start: Duration::ZERO,
         }
     }
 }
@@ -159,8 +164,8 @@ impl PoolOptions {
 
     /// Applies one of `at_least=NUMBER`, `share_percent=NUMBER`, `when_stale=last_resort|static|open`,
     /// `avoid=true|false`, `return_down=true|false`, `require_up=true|false`, `try_timeout_ms=NUMBER`,
-    /// `tries=NUMBER`, `tenant=NAME`, `check.KEY=VALUE` and `statuses=LIST`. The list is `none`, or has the form
-    /// `429,500-504`.
+    /// `tries=NUMBER`, `slow_start=30s`, `tenant=NAME`, `check.KEY=VALUE` and `statuses=LIST`. The list is `none`,
+    /// or has the form `429,500-504`.
     ///
     /// # Errors
     /// Fails for any other `setting`.
@@ -190,6 +195,15 @@ impl PoolOptions {
             }
             ("require_up", _) => self.require_up = parse(value, setting, "true or false")?,
             ("tries", _) => self.tries = parse(value, setting, "a whole number above 0")?,
+            ("slow_start", _) => {
+                let expected = "a duration in whole seconds or milliseconds, such as 30s or 500ms";
+                self.slow_start = match (value.strip_suffix("ms"), value.strip_suffix('s')) {
+                    (Some(ms), _) => Duration::from_millis(parse(ms, setting, expected)?),
+                    (_, Some(seconds)) => Duration::from_secs(parse(seconds, setting, expected)?),
+                    _ if value == "0" => Duration::ZERO,
+                    _ => return Err(invalid(expected)),
+                };
+            }
             ("tenant", _) => self.tenant = Some(value.to_owned()),
             _ if let Some(key) = key.strip_prefix("check.") => {
                 self.check.insert(key.to_owned(), value.to_owned());
@@ -197,7 +211,7 @@ impl PoolOptions {
             _ => {
                 return Err(invalid(
                     "a value for check.KEY, tenant, at_least, share_percent, when_stale, avoid, return_down, \
-                     require_up, tries, try_timeout_ms or statuses",
+                     require_up, slow_start, tries, try_timeout_ms or statuses",
                 ));
             }
         }
@@ -229,6 +243,7 @@ pub(super) struct Rules {
     pub(super) avoids: bool,
     pub(super) requires_up: bool,
     pub(super) returning_downs: ReturningDowns,
+    pub(super) slow_start: Duration,
 }
 
 impl Rules {
@@ -240,6 +255,7 @@ impl Rules {
                 when_stale: options.when_stale,
             },
             avoids: options.avoid,
+            slow_start: options.slow_start,
             requires_up: options.require_up,
             returning_downs: match options.return_down {
                 true => ReturningDowns::All,

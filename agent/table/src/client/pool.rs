@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
@@ -11,6 +12,7 @@ use super::health::{Health, Trials};
 use super::options::{PoolOptions, TryRules};
 use super::rotation::{self, Servers};
 use super::server::{Member, PoolServer, ServerStatus};
+use super::thread_state::{Cursor, draw_random};
 use super::tried::{Picked, Tried, Try};
 use crate::routing::last_resort::needs_last_resort;
 use crate::routing::missing_path::PathKey;
@@ -19,6 +21,9 @@ use crate::storage::layout::hash_name;
 use crate::{
     Finding, Outcomes, Rank, TimedTry, Tries, TryState, coarse_monotonic_ns, monotonic_ns,
 };
+
+/// The number of positions in the rotation that a pick examines before it scans the whole pool.
+const ROTATION_ATTEMPTS: usize = 8;
 
 /// A set of servers that can replace each other. Threads share it by reference, or in an [`Arc`].
 ///
@@ -31,7 +36,7 @@ pub struct Pool {
     state: Arc<PoolState>,
 }
 
-// Every pick writes the cursor. It is in the middle, so that its cache line holds nothing of another
+// Picks write the cursor. It is in the middle, so that its cache line holds nothing of another
 // allocation. An alignment would achieve the same with half as much memory again.
 #[derive(Debug)]
 #[repr(C)]
@@ -41,14 +46,13 @@ pub(super) struct PoolState {
     pub(super) servers: ArcSwap<Servers>,
     /// The client's epoch at the last evaluation, or 0 if a change has affected this pool since.
     evaluated_in: AtomicU64,
-    /// The position in the rotation over the weights.
-    cursor: AtomicU64,
+    cursor: Cursor,
     rules: TryRules,
     needs_statuses: AtomicBool,
     watches_tries: AtomicBool,
     /// The [`Health`] that the verdicts alone give.
     verdicts: AtomicU8,
-    _padding: [u8; 17],
+    _padding: [u8; 9],
 }
 
 // An `Arc` puts 16 bytes before the state.
@@ -65,12 +69,12 @@ impl Pool {
             name: name.into(),
             rules: TryRules::default(),
             servers: ArcSwap::default(),
-            cursor: AtomicU64::new(0),
+            cursor: Cursor::new(),
             evaluated_in: AtomicU64::new(0),
             needs_statuses: AtomicBool::new(false),
             watches_tries: AtomicBool::new(false),
             verdicts: AtomicU8::new(Health::Healthy as u8),
-            _padding: [0; 17],
+            _padding: [0; 9],
         });
         state.rules.set(options);
         Self { client, state }
@@ -135,14 +139,11 @@ impl Pool {
     #[inline]
     pub fn pick(&self, tried: &mut Tried) -> Option<Picked> {
         self.refresh();
-        let servers = self.state.servers.load();
-        if tried.count() == 0
-            && let Some(index) = servers.rotate(&self.state.cursor, self.client.rotation_offset())
-        {
-            return Some(self.start_try(&servers, index, tried));
-        }
-        let index = self.draw(&servers, tried)?;
-        Some(self.start_try(&servers, index, tried))
+        let (servers, now_ns) = (self.state.servers.load(), coarse_monotonic_ns());
+        // A retry must not advance the rotation, or a failing server could get every first try.
+        let next = (tried.count() == 0).then(|| self.rotate(&servers, now_ns));
+        let index = next.flatten().or_else(|| self.draw(&servers, tried))?;
+        Some(self.start_try(&servers, index, tried, now_ns))
     }
 
     /// Returns whether a further pick would find a server, if the running try ended with `outcome`. Call it before
@@ -169,8 +170,7 @@ impl Pool {
         self.refresh();
         let servers = self.state.servers.load();
         let index = self.draw(&servers, &tried.after(outcome))?;
-        let address = servers.members[index].server.address;
-        Some(Picked { address, index })
+        Some(Picked::new(&servers.members[index].server, index))
     }
 
     /// Returns the server for the next try like [`pick`](Self::pick), for a proxy with its own balancing.
@@ -184,8 +184,8 @@ impl Pool {
         order: impl IntoIterator<Item = usize>,
     ) -> Option<Picked> {
         self.refresh();
-        let servers = self.state.servers.load();
-        let mut best: Option<(Rank, usize)> = None;
+        let (servers, now_ns) = (self.state.servers.load(), coarse_monotonic_ns());
+        let mut best: Option<((Rank, bool), usize)> = None;
         for index in order {
             let Some(member) = servers
                 .members
@@ -194,19 +194,19 @@ impl Pool {
             else {
                 continue;
             };
-            let rank = member.rank();
-            if best.is_none_or(|(best, _)| rank < best) {
-                best = Some((rank, index));
+            let order = (member.rank(), self.is_skipped(member, now_ns));
+            if best.is_none_or(|(best, _)| order < best) {
+                best = Some((order, index));
             }
-            if rank as u8 <= servers.best_rank() {
+            if (order.0 as u8, order.1) <= (servers.best_rank(), false) {
                 break;
             }
         }
-        let (rank, index) = best?;
+        let ((rank, _), index) = best?;
         if !self.allows_try(&servers, rank, tried) {
             return None;
         }
-        Some(self.start_try(&servers, index, tried))
+        Some(self.start_try(&servers, index, tried, now_ns))
     }
 
     /// Records the `outcome` of the request's last try, and reports a failure to the agent if that is due.
@@ -215,6 +215,18 @@ impl Pool {
     /// Returns whether this call has recorded a failure.
     #[inline]
     pub fn record(&self, tried: &mut Tried, outcome: Try) -> bool {
+        self.end_try(tried, outcome, None)
+    }
+
+    /// Works like [`record`](Self::record), for a proxy that cannot record a try at once. `duration` is the time that
+    /// the try took until its response header.
+    pub fn record_after(&self, tried: &mut Tried, outcome: Try, duration: Duration) -> bool {
+        let duration_ms = duration.as_millis().try_into().unwrap_or(u32::MAX);
+        self.end_try(tried, outcome, Some(duration_ms))
+    }
+
+    #[inline]
+    fn end_try(&self, tried: &mut Tried, outcome: Try, duration_ms: Option<u32>) -> bool {
         let Some(key) = tried.finish(outcome) else {
             return false;
         };
@@ -237,20 +249,22 @@ impl Pool {
         };
         let (outcomes, now_ns) = (shared.outcomes().find(key), coarse_monotonic_ns());
         let has_failed = (outcome != Try::Cancelled).then_some(failure.is_some());
-        if let Some(tries) = failure {
-            self.record_failure(key, outcomes, tries, now_ns);
-        } else if has_failed.is_some() {
-            outcomes.record_successes(1);
-            if self.state.verdicts.load(Relaxed) != Health::Healthy as u8 {
-                self.find_trials().record_success(now_ns);
-            }
-        }
         let ended = TimedTry {
-            duration_ms: tried.duration_ms(now_ns),
+            duration_ms: duration_ms.unwrap_or_else(|| tried.duration_ms(now_ns)),
             timeout_ms: self.state.rules.timeout_ms(),
             has_failed,
         };
-        let try_state = outcomes.record_duration(ended, now_ns);
+        let try_state = if has_failed == Some(false) {
+            if self.state.verdicts.load(Relaxed) != Health::Healthy as u8 {
+                self.find_trials().record_success(now_ns);
+            }
+            outcomes.record_timed_success(ended, now_ns, || self.draw_random(now_ns))
+        } else {
+            if let Some(tries) = failure {
+                self.record_failure(key, outcomes, tries, now_ns);
+            }
+            outcomes.record_duration(ended, now_ns)
+        };
         if self.state.watches_tries.load(Relaxed) {
             self.compare_try_state(key, tried.last_index(), try_state);
         }
@@ -328,6 +342,7 @@ impl Pool {
                 .map(|found| String::from_utf8_lossy(found.origin.as_bytes()).into_owned()),
             lookup: found.map(|found| found.lookup),
             is_avoided: found.is_some_and(|found| found.is_avoided),
+            share_percent: 100 - member.ramp.skipped_percent(),
         })
     }
 
@@ -356,10 +371,9 @@ impl Pool {
     }
 
     #[inline]
-    fn start_try(&self, servers: &Servers, index: usize, tried: &mut Tried) -> Picked {
+    fn start_try(&self, servers: &Servers, index: usize, tried: &mut Tried, now_ns: u64) -> Picked {
         let member = &servers.members[index];
         self.client.shared.note_pick();
-        let now_ns = coarse_monotonic_ns();
         tried.start(member.key, index, now_ns);
         if member.try_state() == TryState::DueForRetest {
             self.client
@@ -369,15 +383,43 @@ impl Pool {
                 .begin_retest(now_ns);
             self.state.mark_outdated();
         }
-        Picked {
-            address: member.server.address,
-            index,
+        Picked::new(&member.server, index)
+    }
+
+    /// Returns the server that has the next turn. Workers start at different servers.
+    #[inline]
+    fn rotate(&self, servers: &Servers, now_ns: u64) -> Option<usize> {
+        for _ in 0..ROTATION_ATTEMPTS {
+            let turn = self.state.cursor.take_turn(now_ns) + self.client.rotation_offset();
+            let index = servers.find_by_turn(turn)?;
+            if !self.is_skipped(&servers.members[index], now_ns) {
+                return Some(index);
+            }
         }
+        None
+    }
+
+    /// Returns whether `member` passes a turn on, because of its slow start.
+    #[inline]
+    fn is_skipped(&self, member: &Member, now_ns: u64) -> bool {
+        let percent = member.ramp.skipped_percent();
+        percent > 0 && self.draw_random(now_ns) % 100 < percent.into()
+    }
+
+    #[inline]
+    fn draw_random(&self, now_ns: u64) -> u64 {
+        draw_random(now_ns ^ self.client.rotation_offset() << 32)
     }
 
     /// Returns a candidate with the best rank, in proportion to the weights.
     #[inline(never)]
     fn draw(&self, servers: &Servers, tried: &Tried) -> Option<usize> {
+        let salt = coarse_monotonic_ns().wrapping_add(self.state.cursor.taken());
+        let mut drawn =
+            (0..ROTATION_ATTEMPTS).map_while(|_| servers.find_by_turn(self.draw_random(salt)));
+        if let Some(index) = drawn.find(|it| self.is_candidate(&servers.members[*it], tried)) {
+            return (tried.count() < self.state.rules.tries()).then_some(index);
+        }
         let candidates = servers.members.iter().enumerate();
         let candidates = candidates.filter(|(_, member)| self.is_candidate(member, tried));
         let ranked = candidates.clone().map(|(index, it)| (it.rank(), index));
@@ -385,11 +427,9 @@ impl Pool {
         if !self.allows_try(servers, rank, tried) {
             return None;
         }
-        // A retry must not advance the rotation, or a failing server could get every first try.
-        let seed = self.state.cursor.load(Relaxed) ^ self.client.rotation_offset();
         let best = candidates.filter(|(_, member)| member.rank() == rank);
         // Another thread may have changed the ranks meanwhile.
-        Some(rotation::draw(best, seed ^ tried.count() as u64).unwrap_or(first))
+        Some(rotation::draw(best, self.draw_random(salt)).unwrap_or(first))
     }
 
     /// Returns whether the request may try a server with `rank`, which is the best one that it has left.

@@ -1,23 +1,23 @@
 //! Keeps the ranks of a client's pools in line with the table. A change only marks the pools that it
 //! affects. Each is evaluated by its next pick, or else by a tick.
 
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::ClientState;
 use super::declaration::{Head, Record};
 use super::declarer::{Declarer, RecordKey};
-use super::health::Health;
+use super::evaluation::{Buffers, Evaluator};
 use super::options::{PoolOptions, Rules};
 use super::pool::PoolState;
 use super::rotation::Servers;
-use super::server::AddressText;
+use super::server::{AddressText, Member};
+use super::surplus::{LARGE_POOL, Surplus};
 use crate::limits::POOLS_PER_TICK;
 use crate::link::pools::entry_tag;
-use crate::routing::missing_path::PathKey;
-use crate::routing::ranking::{self, Evaluation, Ranking};
-use crate::{Changes, Rank, Reader, Removals, TableVerdict, Tracker, Usage};
+use crate::routing::ranking::Evaluation;
+use crate::{Changes, Reader, Removals, Tracker};
 
 #[derive(Debug, Default)]
 pub(super) struct Registry {
@@ -29,9 +29,7 @@ pub(super) struct Registry {
     pending: Vec<usize>,
     /// The number of IDs that no tick has visited since all pools became outdated.
     unvisited: usize,
-    /// The buffers for an evaluation, which must not allocate because a request can cause it.
-    ranked: Vec<ranking::Member>,
-    usages: Vec<Usage>,
+    buffers: Buffers,
     pub(super) declarer: Declarer,
     /// The number of servers in all pools, and of those that match an origin. A server with a check counts only once
     /// it has an entry, because some pool has always just changed, and a refused one has its own
@@ -47,6 +45,7 @@ struct PoolEntry {
     head: Arc<Head>,
     record: Option<RecordKey>,
     removals: Removals,
+    surplus: Option<Surplus>,
     servers: u32,
     matched: u32,
     is_pending: bool,
@@ -73,6 +72,7 @@ impl Registry {
             head: Head::new(name, options, &mut self.declarer.texts).into(),
             record: None,
             removals: Removals::default(),
+            surplus: None,
             servers: 0,
             matched: 0,
             is_pending: false,
@@ -84,7 +84,7 @@ impl Registry {
         let Some(entry) = self.entries[id].take() else {
             return;
         };
-        self.tracker.watch(id, []);
+        self.track(&entry.pool, &[]);
         if let Some(record) = entry.record {
             self.declarer.remove(record);
         }
@@ -113,9 +113,21 @@ impl Registry {
     /// Declares `servers`, which are about to become those of `pool`, and prepares their evaluations.
     pub(super) fn watch(&mut self, pool: &PoolState, servers: &mut Servers) {
         if let Some(entry) = &mut self.entries[pool.id] {
+            entry.surplus = None;
+            if !entry.rules.slow_start.is_zero() {
+                let previous = pool.servers.load();
+                let ramps = HashMap::<_, _>::from_iter(
+                    previous.members.iter().map(|it| (it.key, &it.ramp)),
+                );
+                for member in &servers.members {
+                    if let Some(ramp) = ramps.get(&member.key) {
+                        member.ramp.inherit(ramp);
+                    }
+                }
+            }
             for member in &mut servers.members {
                 let host = member.server.host.as_deref();
-                member.tag = entry.head.check_hash.map(|hash| entry_tag(hash, host));
+                member.check_tag = entry.head.check_hash.map(|hash| entry_tag(hash, host));
             }
             let record = Record::new(&entry.head, &servers.members);
             let record = record.map(|record| self.declarer.insert(&pool.name, record));
@@ -123,32 +135,50 @@ impl Registry {
                 self.declarer.remove(previous);
             }
         }
-        let members = servers.members.iter();
-        let addresses = Vec::from_iter(
-            members
-                .clone()
-                .map(|member| AddressText::new(member.server.address)),
-        );
-        let names = members
-            .zip(&addresses)
-            .flat_map(|(member, text)| member.describe(&pool.name, text));
-        self.tracker.watch(pool.id, names);
-        self.ranked.clear();
-        self.ranked.reserve(servers.members.len());
-        self.usages.clear();
-        self.usages.reserve(servers.members.len());
+        self.track(pool, &servers.members);
+        self.buffers.reserve(servers.members.len());
     }
 
-    /// Marks the pools that have changed in `table`, or increases `epoch` if any may have.
-    pub(super) fn poll(&mut self, table: &Reader, epoch: &AtomicU64, now_ns: u64) {
-        let changes = self.tracker.poll(table, now_ns, |id| {
-            if let Some(entry) = &mut self.entries[id] {
+    /// Watches the names of `members` instead of the current servers of `pool`. The upper half of a tracked ID is the
+    /// index of a server in a large pool, and 0 in a small one.
+    fn track(&mut self, pool: &PoolState, members: &[Member]) {
+        let group_size = |servers: usize| if servers < LARGE_POOL { LARGE_POOL } else { 1 };
+        let previous = pool.servers.load().members.len();
+        let mut groups = members.chunks(group_size(members.len()));
+        for index in 0..groups.len().max(previous.div_ceil(group_size(previous))) {
+            let group = groups.next().unwrap_or_default().iter();
+            let addresses =
+                Vec::from_iter(group.clone().map(|it| AddressText::new(it.server.address)));
+            let names =
+                (group.zip(&addresses)).flat_map(|(it, text)| it.describe(&pool.name, text));
+            (self.tracker).watch_id((index as u64) << 32 | pool.id as u64, names);
+        }
+    }
+
+    /// Applies the changes in `table` to large pools, and marks other affected pools as outdated. Increases the
+    /// client's epoch if any pool may have changed.
+    pub(super) fn poll(&mut self, client: &ClientState, table: &Reader, now_ns: u64) {
+        let changes = self.tracker.poll_ids(table, now_ns, |id| {
+            let Some(entry) = &mut self.entries[id as u32 as usize] else {
+                return;
+            };
+            entry.surplus = entry.surplus.and_then(|surplus| {
+                let evaluator = Evaluator {
+                    client,
+                    name: &entry.pool.name,
+                    rules: &entry.rules,
+                    servers: &entry.pool.servers.load(),
+                    now_ns,
+                };
+                evaluator.rank_one((id >> 32) as usize, surplus, &mut self.buffers)
+            });
+            if entry.surplus.is_none() {
                 entry.pool.mark_outdated();
-                entry.schedule(&mut self.pending);
             }
+            entry.schedule(&mut self.pending);
         });
         if changes == Changes::All {
-            epoch.fetch_add(1, Relaxed);
+            client.epoch.fetch_add(1, Relaxed);
             self.unvisited = self.entries.len();
         }
     }
@@ -164,63 +194,16 @@ impl Registry {
         let entry = self.entries[id].as_mut()?;
         let pool = &*entry.pool;
         pool.begin_evaluation(client.epoch.load(Relaxed));
-        let table = client.table.opened();
-        let ranking = Ranking {
-            rule: entry.rules.pool,
-            paths: Some(client.shared.paths()),
-            removals: Some(&mut entry.removals),
-            returning_downs: entry.rules.returning_downs,
-            avoids: entry.rules.avoids,
-            ejects: true,
-            has_failed_try: false,
-            has_own_panic_mode: false,
-        };
-        let freshness = table.map(|table| table.freshness(now_ns));
-        let find = |index: usize| servers.members[index].find_origin(&pool.name, table, now_ns);
-        let is_up = |index: usize| {
-            let entry = find(index).and_then(|found| found.lookup.entry());
-            entry.is_some_and(|entry| entry.verdict == TableVerdict::Up)
-        };
-        self.ranked.clear();
-        self.ranked
-            .extend(servers.members.iter().enumerate().map(|(index, member)| {
-                let key = PathKey::from_hash(member.key);
-                let is_allowed = !entry.rules.requires_up || is_up(index);
-                let weight = if is_allowed { member.server.weight } else { 0 };
-                ranking::Member::new(key, weight, member.server.is_backup)
-            }));
-        let outcomes = client.shared.outcomes();
-        let find_try_state =
-            |index: usize| outcomes.find(servers.members[index].key).try_state(now_ns);
-        let result = ranking.rank(
-            &mut self.ranked,
-            freshness,
+        let evaluator = Evaluator {
+            client,
+            name: &pool.name,
+            rules: &entry.rules,
+            servers,
             now_ns,
-            &mut self.usages,
-            find,
-            find_try_state,
-        );
-        let is_down = |index: usize| {
-            let found = find(index).filter(|it| it.lookup.freshness().fresh && !it.is_unverified);
-            let entry = found.and_then(|found| found.lookup.entry());
-            entry.is_some_and(|entry| entry.verdict == TableVerdict::Down)
         };
-        let usable = self.ranked.iter().enumerate();
-        let usable = usable.filter(|(_, it)| it.weight > 0 && it.rank < Rank::LastResort);
-        let health = usable.map(|(index, member)| match member.is_avoided() {
-            _ if (result.is_in_panic || result.returned > 0) && is_down(index) => Health::Down,
-            true if entry.rules.avoids => Health::Suspect,
-            _ => Health::Healthy,
-        });
-        pool.end_evaluation(&result, health.min().unwrap_or(Health::Down));
-        for (member, ranked) in servers.members.iter().zip(&self.ranked) {
-            let rank = match ranked.weight {
-                0 => Rank::Unused,
-                _ => ranked.rank,
-            };
-            member.set_results(rank, ranked.try_state);
-        }
-        servers.update_schedule();
+        let (result, health, surplus) = evaluator.rank_all(&mut entry.removals, &mut self.buffers);
+        pool.end_evaluation(&result, health);
+        entry.surplus = surplus;
 
         let counted = match entry.head.check_hash {
             Some(_) => result.matched,

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
 
 use super::options::{InvalidSetting, parse};
+use super::slow_start::Ramp;
 use crate::routing::spelling::{
     canonical_address, canonical_target, is_host_name, split_host_name,
 };
@@ -17,7 +18,7 @@ use crate::{Flags, Lookup, Rank, Reader, Server, ServerMatch, TryState};
 /// One server of a [`Pool`](super::Pool). Its address, name and host identify it.
 ///
 /// It can be created from an address, or parsed from text like nginx's `server` directive:
-/// `192.0.2.10:80 weight=2 backup name=web1 host=shop.example`.
+/// `192.0.2.10:80 weight=2 backup name=web1 host=shop.example tag=7`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PoolServer {
@@ -34,10 +35,13 @@ pub struct PoolServer {
     /// which then checks the address for an origin with `addresses = "announced"`. The server also matches
     /// the origin `POOL/HOST:PORT`.
     pub host: Option<Box<str>>,
+    /// A value of the proxy's choice, which each [`Picked`](super::Picked) repeats. The default is 0.
+    pub tag: u64,
 }
 
 impl PoolServer {
     /// Returns the host name under which the client announces the server's address.
+    #[inline]
     pub(super) fn announced_host(&self) -> Option<&str> {
         let in_name = || Some(split_host_name(self.name.as_deref()?)?.0);
         self.host.as_deref().or_else(in_name)
@@ -90,6 +94,7 @@ impl From<SocketAddr> for PoolServer {
             is_backup: false,
             name: None,
             host: None,
+            tag: 0,
         }
     }
 }
@@ -107,9 +112,10 @@ impl FromStr for PoolServer {
                 Some(("weight", weight)) => server.weight = parse(weight, text, "a whole weight")?,
                 Some(("name", name)) if !name.is_empty() => server.name = Some(name.into()),
                 Some(("host", host)) if is_host_name(host) => server.host = Some(host.into()),
+                Some(("tag", tag)) => server.tag = parse(tag, text, "a whole number as the tag")?,
                 None if word == "backup" => server.is_backup = true,
                 _ => {
-                    let expected = "only weight=NUMBER, backup, name=NAME and host=HOST_NAME after the address";
+                    let expected = "only weight=NUMBER, backup, name=NAME, host=HOST_NAME and tag=NUMBER after the address";
                     return Err(InvalidSetting::new(text, expected));
                 }
             }
@@ -132,6 +138,8 @@ pub struct ServerStatus {
     pub lookup: Option<Lookup>,
     /// Whether the origin is flagged as avoided. The pool uses it anyway if it cannot spare it.
     pub is_avoided: bool,
+    /// The percentage of its usual requests that the server gets. It is 100, except during a slow start.
+    pub share_percent: u8,
 }
 
 /// An address as text, without an allocation.
@@ -159,11 +167,12 @@ pub(super) struct Member {
     /// Identifies the pool's name and the server in every process. It is never zero.
     pub(super) key: u64,
     /// The [tag](crate::link::pools::entry_tag) of the server's check, if its pool declares one.
-    pub(super) tag: Option<NonZeroU32>,
+    pub(super) check_tag: Option<NonZeroU32>,
     rank: AtomicU8,
     try_state: AtomicU8,
-    /// The sum of the weights up to this server, among those with the pool's best rank.
-    pub(super) weight_so_far: AtomicU64,
+    pub(super) ramp: Ramp,
+    /// A node in the tree of the [rotation](super::rotation::Servers).
+    pub(super) weight_sum: AtomicU64,
 }
 
 impl Member {
@@ -176,10 +185,11 @@ impl Member {
             aliases: server.list_aliases(),
             server,
             key: key.max(1),
-            tag: None,
+            check_tag: None,
             rank: AtomicU8::new(Rank::Unused as u8),
             try_state: AtomicU8::new(TryState::Normal as u8),
-            weight_so_far: AtomicU64::new(0),
+            ramp: Ramp::default(),
+            weight_sum: AtomicU64::new(0),
         }
     }
 
@@ -235,7 +245,7 @@ impl Member {
             if first.is_some() && server.pool.is_empty() {
                 break;
             }
-            let found = match self.tag {
+            let found = match self.check_tag {
                 Some(tag) if first.is_none() && !server.pool.is_empty() => {
                     table.find_declared(&server, tag, now_ns)
                 }

@@ -2,6 +2,9 @@
 
 use std::net::SocketAddr;
 
+use arrayvec::ArrayString;
+
+use super::PoolServer;
 use crate::limits::TRIES_PER_REQUEST;
 
 /// The outcome of one try.
@@ -34,6 +37,33 @@ pub struct Picked {
     pub address: SocketAddr,
     /// The server's position in the list that the pool had at the time of the pick.
     pub index: usize,
+    /// Its [`tag`](PoolServer::tag).
+    pub tag: u64,
+    /// A shared string would make the threads of a pool contend for its reference count.
+    host: ArrayString<254>,
+}
+
+impl Picked {
+    #[inline]
+    pub(super) fn new(server: &PoolServer, index: usize) -> Self {
+        let mut picked = Self {
+            address: server.address,
+            index,
+            tag: server.tag,
+            host: ArrayString::new(),
+        };
+        if let Some(host) = server.announced_host() {
+            // A longer text is no host name.
+            let _ = picked.host.try_push_str(host);
+        }
+        picked
+    }
+
+    /// Returns the server's [`host`](PoolServer::host), for TLS and for the `Host` header.
+    #[must_use]
+    pub fn host(&self) -> Option<&str> {
+        Some(self.host.as_str()).filter(|host| !host.is_empty())
+    }
 }
 
 /// The servers that one request has tried. Start each request with the default value.

@@ -46,6 +46,13 @@ const BACKGROUND_REPORT_GAP_MS: u64 = 10_000;
 /// The same time after a report that could not be sent.
 const RETRY_GAP_MS: u64 = 100;
 
+/// The number of successes since the last failure from which those of a busy server are sampled. The evidence for a
+/// fault has decayed long before, so the runs of errors in a background are always separated by exact counts.
+const EXACT_SUCCESSES: u64 = 256;
+
+/// The number of successes that one sample represents.
+const SAMPLE_WEIGHT: u32 = 128;
+
 /// The number of low bits of [`Detector::muted`] that hold a severity.
 const SEVERITY_BITS: u32 = 8;
 
@@ -151,8 +158,42 @@ impl Outcomes {
     #[doc(hidden)]
     #[inline]
     pub fn record_duration(&self, ended: TimedTry, now_ns: u64) -> TryState {
+        self.record_durations(ended, 1, now_ns)
+    }
+
+    /// Records a successful try and its duration, and returns the new state.
+    ///
+    /// Threads that wrote to the same cache line for every request would be slower than one thread. While the server
+    /// is busy and nothing is wrong with it, `draw_random` therefore selects one success to represent many.
+    #[inline]
+    pub(crate) fn record_timed_success(
+        &self,
+        ended: TimedTry,
+        now_ns: u64,
+        draw_random: impl FnOnce() -> u64,
+    ) -> TryState {
+        let since_failure = || {
+            let [errors, connections] = self
+                .detectors
+                .each_ref()
+                .map(|it| it.seen_successes.load(Relaxed));
+            (self.successes.load(Relaxed)).saturating_sub(errors.max(connections))
+        };
+        let is_sampled = self.strain.is_routine(ended, (now_ns / 1_000_000) as u32)
+            && self.failing_at_ms.load(Relaxed) == 0
+            && since_failure() >= EXACT_SUCCESSES;
+        if is_sampled && !draw_random().is_multiple_of(SAMPLE_WEIGHT.into()) {
+            return TryState::Normal;
+        }
+        let count = if is_sampled { SAMPLE_WEIGHT } else { 1 };
+        self.record_successes(count);
+        self.record_durations(ended, count, now_ns)
+    }
+
+    #[inline]
+    fn record_durations(&self, ended: TimedTry, count: u32, now_ns: u64) -> TryState {
         let now_ms = (now_ns / 1_000_000) as u32;
-        self.strain.record(ended, now_ms);
+        self.strain.record_many(ended, count, now_ms);
         // A try that began before the last failure is no evidence of a recovery.
         let failing_at_ms = self.failing_at_ms.load(Relaxed);
         if failing_at_ms != 0

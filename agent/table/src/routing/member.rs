@@ -141,6 +141,22 @@ impl Member {
         }
     }
 
+    /// Creates a member that represents a healthy majority of the primary servers.
+    pub(crate) fn healthy_majority() -> Self {
+        Self {
+            weight: u32::MAX,
+            is_looked_up: true,
+            standing: Standing::Settled,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the server is preferred for its own state, and not because its pool needs it.
+    pub(crate) fn is_healthy_primary(&self) -> bool {
+        let is_healthy = self.class == OriginClass::Good && !self.try_state.has_failed();
+        is_healthy && !self.is_avoided && self.rank == Rank::Preferred && self.is_in_service()
+    }
+
     pub(super) fn set_entry(
         &mut self,
         found: Option<&ServerMatch>,

@@ -1,6 +1,6 @@
 //! The routing rule, which decides from the table whether a proxy should use an origin.
 //!
-//! The C library and the Lua reader call this code, and `tests/rule.txt` holds the test cases for
+//! The C library calls this code, and `tests/rule.txt` holds the test cases for
 //! all three. Every proxy that uses the rule therefore behaves in the same way:
 //!
 //! | state | result |

@@ -33,10 +33,10 @@ pub enum Changes {
 pub struct Tracker {
     position: Option<Position>,
     /// The hash of each name that a watched server can match, with the server's pool.
-    pools_by_name: BTreeSet<(u64, usize)>,
-    names_by_pool: HashMap<usize, Box<[u64]>>,
+    pools_by_name: BTreeSet<(u64, u64)>,
+    names_by_pool: HashMap<u64, Box<[u64]>>,
     /// The pools that the current poll has found. It has room for each pool twice, so a poll does not allocate.
-    affected: Vec<usize>,
+    affected: Vec<u64>,
 }
 
 /// The state of the table at a poll.
@@ -51,6 +51,15 @@ impl Tracker {
     /// Sets the `servers` of `pool`, and replaces its earlier ones. Without servers, the tracker
     /// forgets the pool.
     pub fn watch<'a>(&mut self, pool: usize, servers: impl IntoIterator<Item = Server<'a>>) {
+        self.watch_id(pool as u64, servers);
+    }
+
+    /// Works like [`watch`](Self::watch), with an ID that has 64 bits on every platform.
+    pub(crate) fn watch_id<'a>(
+        &mut self,
+        pool: u64,
+        servers: impl IntoIterator<Item = Server<'a>>,
+    ) {
         let mut names = Vec::new();
         for server in servers {
             let candidates = server.candidate_names();
@@ -79,7 +88,17 @@ impl Tracker {
     /// The result is [`Changes::All`] at the first poll, after a restart of the agent, a move to
     /// another file or a change of freshness, and if the tracker has fallen behind the log. It is
     /// also the result after any write to a table whose change log is absent or damaged.
-    pub fn poll(&mut self, table: &Reader, now_ns: u64, report: impl FnMut(usize)) -> Changes {
+    pub fn poll(&mut self, table: &Reader, now_ns: u64, mut report: impl FnMut(usize)) -> Changes {
+        self.poll_ids(table, now_ns, |id| report(id as usize))
+    }
+
+    /// Works like [`poll`](Self::poll), for the IDs of [`watch_id`](Self::watch_id).
+    pub(crate) fn poll_ids(
+        &mut self,
+        table: &Reader,
+        now_ns: u64,
+        report: impl FnMut(u64),
+    ) -> Changes {
         let before = self.position;
         let read = table.read_consistent(|view| {
             let is_fresh = table.check_freshness_and_follow(view, now_ns).fresh;
@@ -128,7 +147,7 @@ impl Tracker {
             let origin = crate::storage::entry_name::split_last(name);
             for name in std::iter::once(name).chain(origin.map(|(origin, _)| origin.as_bytes())) {
                 let hash = hash_name(0, name);
-                let pools = self.pools_by_name.range((hash, 0)..=(hash, usize::MAX));
+                let pools = self.pools_by_name.range((hash, 0)..=(hash, u64::MAX));
                 for &(_, pool) in pools {
                     if self.affected.len() == self.affected.capacity() {
                         self.affected.sort_unstable();

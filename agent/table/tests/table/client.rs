@@ -17,7 +17,9 @@ use watchfire_wire::Reason;
 use crate::common::{temp_table, tmpfs_dir, writer_options};
 
 mod health;
+mod large;
 mod matching;
+mod slow_start;
 mod strain;
 mod tries;
 
@@ -440,6 +442,7 @@ fn an_invalid_setting_is_named_with_the_valid_values() {
         ("statuses=504-502", "400 to 599"),
         ("avoid", "avoid"),
         ("return_down=1", "true or false"),
+        ("slow_start=30", "a duration"),
         ("try_timeout_ms=2s", "milliseconds"),
     ] {
         let error = PoolOptions::default()

@@ -1,4 +1,4 @@
-//! Tests the routing rule with the same cases as the C library and the Lua reader.
+//! Tests the routing rule with the same cases as the C library.
 
 use crate::common::{rule_cases, temp_table, write_rule_table};
 use watchfire_table::rule;

@@ -8,7 +8,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::thread;
 
-use watchfire_testkit::{ProxyProcess, has_haproxy, has_nginx_with_lua, in_sandbox, nginx_user};
+use watchfire_testkit::{ProxyProcess, has_haproxy, in_sandbox};
 
 use super::markdown::{blocks_in, in_repository};
 use super::shell::{Shell, wait_until};
@@ -99,32 +99,6 @@ fn the_haproxy_configuration_follows_verdicts() {
         let mut shell = start_pop(home.path());
         let haproxy = ProxyProcess::haproxy(home.path(), &example("haproxy")).unwrap();
         assert_follows_verdicts(&mut shell, haproxy);
-    });
-}
-
-#[test]
-fn the_lua_pool_of_0_7_0_follows_verdicts() {
-    if !has_nginx_with_lua() {
-        return;
-    }
-    in_sandbox(|| {
-        let home = tempfile::tempdir().unwrap();
-        let mut shell = start_pop(home.path());
-        for file in ["watchfire.lua", "pool.lua"] {
-            let source = in_repository("agent/proxies/nginx").join(file);
-            fs::copy(source, home.path().join(file)).unwrap();
-        }
-        let library = library::build_library_dir().join("libwatchfire_table.so");
-        let mut config = read_released_example("pool.conf")
-            .replace("/usr/lib/libwatchfire_table.so", library.to_str().unwrap());
-        for (letter, index, n) in [('a', 1, 1), ('b', 2, 2), ('c', 3, 3), ('d', 4, 3)] {
-            config = config.replace(
-                &format!(r#""origin-{letter}", host = "127.0.0.1", port = 900{index}"#),
-                &format!(r#""shop-{n}", host = "192.0.2.10", port = 700{n}"#),
-            );
-        }
-        let nginx = ProxyProcess::nginx(home.path(), &(nginx_user() + &config)).unwrap();
-        assert_follows_verdicts(&mut shell, nginx);
     });
 }
 

@@ -83,8 +83,22 @@ impl Nginx {
     }
 }
 
-/// Starts an nginx with Lua in `folder`, with the directives `http` in its `http` block.
-pub(crate) fn with_lua(folder: &Path, port: u16, http: &str) -> ProxyProcess {
+/// Starts an nginx with Lua in `folder`. The Lua code `pools` runs with a `client` of `table`, and `http` has further
+/// directives.
+pub(crate) fn with_lua(
+    folder: &Path,
+    port: u16,
+    table: &Path,
+    pools: &str,
+    http: &str,
+) -> ProxyProcess {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/proxies/nginx");
+    let library = crate::library::build_library_dir().join("libwatchfire_table.so");
+    let http = &format!(
+        "lua_package_path '{source}/?.lua;;';\ninit_by_lua_block {{\n\
+         client = require('watchfire_client').open('edge', {{ library = {library:?}, table = {table:?}, reports = 'off' }})\n\
+         {pools}\n}}\ninit_worker_by_lua_block {{ client:start() }}\n{http}"
+    );
     listening(folder, &nginx_lua_config(http), port)
 }
 

@@ -48,6 +48,20 @@ def find_pingora(name: str) -> str:
     return need(str(directory / name), "cargo build --release --manifest-path agent/proxies/pingora/Cargo.toml")
 
 
+def find_hyper_example(build: Build) -> str:
+    return need(str(build.program.parent / "examples/hyper_proxy"), "cargo build -p watchfire-table --example hyper_proxy")
+
+
+def build_c_example() -> str:
+    source = THIS.source_dir / "agent/table/c/examples/proxy.c"
+
+    def compile_proxy(output: Path) -> None:
+        subprocess.run(["cc", "-O2", "-pthread", "-I", THIS.include_dir, source, THIS.library, "-o", output / "proxy"], check=True)
+
+    inputs = str([file.stat().st_mtime_ns for file in (source, THIS.library)])
+    return str(build_once(REPOSITORY / "target/proxy-modules/c-example", compile_proxy, inputs) / "proxy")
+
+
 class LuaConfig(NginxConfig):
     def install_module(self, build: Build) -> None:
         need("/usr/lib/nginx/modules/ngx_http_lua_module.so", "apt-get install libnginx-mod-http-lua")
@@ -95,7 +109,7 @@ class ProgramConfig(NginxConfig):
 
 class HyperConfig(ProgramConfig):
     def command(self, pool: Pool, port: int) -> list[str]:
-        program = need(str(self.build.program.parent / "examples/hyper_proxy"), "cargo build -p watchfire-table --example hyper_proxy")
+        program = find_hyper_example(self.build)
         retry_status = 503 * ("http_503" in pool.options.get("location", ""))
         options = list_options(self, pool) + ["check.path=/health", "check.interval=2s"] * self.site.examples_declare
         variables = [f"TIMEOUT_MS={read_timeout_ms(pool)}", f"RETRY_STATUS={retry_status}", f"POOL_OPTIONS={' '.join(options)}"]
@@ -104,14 +118,7 @@ class HyperConfig(ProgramConfig):
 
 class CConfig(ProgramConfig):
     def command(self, pool: Pool, port: int) -> list[str]:
-        source = THIS.source_dir / "agent/table/c/examples/proxy.c"
-
-        def compile_proxy(output: Path) -> None:
-            subprocess.run(["cc", "-O2", "-pthread", "-I", THIS.include_dir, source, THIS.library, "-o", output / "proxy"], check=True)
-
-        inputs = str([file.stat().st_mtime_ns for file in (source, THIS.library)])
-        program = build_once(REPOSITORY / "target/proxy-modules/c-example", compile_proxy, inputs) / "proxy"
-        return [str(program), str(port), count_tries(pool), pool.name, *list_servers(pool)]
+        return [build_c_example(), str(port), count_tries(pool), pool.name, *list_servers(pool)]
 
 
 class PingoraConfig(ProgramConfig):

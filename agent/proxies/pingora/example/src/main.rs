@@ -2,26 +2,39 @@
 //!
 //! usage: `watchfire-pingora-example TABLE LISTEN_ADDRESS SERVER...`
 //!
-//! The environment variables `POOL` and `TRIES` set the pool's name, which is `shop` by default, and the
-//! tries of one request. `CACHE` enables a cache in memory, which serves stale objects during an outage.
+//! | Environment variable | Meaning | Default |
+//! | --- | --- | --- |
+//! | `POOL` | The pool's name | `shop` |
+//! | `REPORTS` | The agent's reports socket | That of the package |
+//! | `TRIES` | The tries of one request | 3 |
+//! | `TIMEOUT_MS` | The timeout of each phase of a try | 1000 |
+//! | `RETRY_STATUS` | A status after which an idempotent request is repeated | None |
+//! | `HTTP_VERSION` | The version that the servers speak, 1 or 2 | 1 |
+//! | `CACHE` | Any value enables a cache in memory, with stale objects and background updates | |
 
 use std::env;
+use std::str::FromStr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use pingora::cache::cache_control::CacheControl;
+use pingora::cache::lock::CacheLock;
 use pingora::cache::{CacheKey, CacheMetaDefaults, MemCache, RespCacheable, filters};
 use pingora::http::ResponseHeader;
 use pingora::prelude::*;
 use watchfire_pingora::{Balancer, Client, ClientOptions, PoolOptions, Tries};
 
-const TIMEOUT: Duration = Duration::from_secs(1);
+static CACHE: LazyLock<Option<(MemCache, CacheLock)>> = LazyLock::new(|| {
+    env::var_os("CACHE").map(|_| (MemCache::new(), CacheLock::new(Duration::from_secs(2))))
+});
 
-static CACHE: LazyLock<Option<MemCache>> =
-    LazyLock::new(|| env::var_os("CACHE").map(|_| MemCache::new()));
-
-struct Proxy(Balancer<RoundRobin>);
+struct Proxy {
+    balancer: Balancer<RoundRobin>,
+    timeout: Duration,
+    retry_status: u16,
+    http_version: u8,
+}
 
 #[async_trait]
 impl ProxyHttp for Proxy {
@@ -32,8 +45,8 @@ impl ProxyHttp for Proxy {
     }
 
     fn request_cache_filter(&self, session: &mut Session, _: &mut Tries) -> Result<()> {
-        if let Some(storage) = &*CACHE {
-            session.cache.enable(storage, None, None, None, None);
+        if let Some((storage, lock)) = &*CACHE {
+            session.cache.enable(storage, None, None, Some(lock), None);
         }
         Ok(())
     }
@@ -65,22 +78,29 @@ impl ProxyHttp for Proxy {
         tries: &mut Tries,
     ) -> Result<Box<HttpPeer>> {
         if session.cache.enabled() {
-            self.0.admit(tries, session.cache.can_serve_stale_error())?;
+            self.balancer
+                .admit(tries, session.cache.can_serve_stale_error())?;
         }
-        let server = self.0.select(tries, b"")?;
+        let server = self.balancer.select(tries, b"")?;
         let mut peer = HttpPeer::new(server.address, false, String::new())?;
-        peer.options.connection_timeout = Some(TIMEOUT);
-        peer.options.read_timeout = Some(TIMEOUT);
+        peer.options
+            .set_http_version(self.http_version, self.http_version);
+        peer.options.connection_timeout = Some(self.timeout);
+        peer.options.read_timeout = Some(self.timeout);
         Ok(Box::new(peer))
     }
 
     async fn upstream_response_filter(
         &self,
-        _: &mut Session,
+        session: &mut Session,
         response: &mut ResponseHeader,
         tries: &mut Tries,
     ) -> Result<()> {
-        self.0.record_status(tries, response.status.as_u16());
+        let status = response.status.as_u16();
+        if status == self.retry_status {
+            return self.balancer.retry_status(tries, session, status);
+        }
+        self.balancer.record_status(tries, status);
         Ok(())
     }
 
@@ -90,7 +110,8 @@ impl ProxyHttp for Proxy {
         tries: &mut Tries,
         error: Option<&Error>,
     ) -> bool {
-        self.0.should_serve_stale(tries, error)
+        // Without an error, Pingora asks whether to update the object in the background.
+        error.is_none() || self.balancer.should_serve_stale(tries, error)
     }
 
     fn fail_to_connect(
@@ -100,7 +121,7 @@ impl ProxyHttp for Proxy {
         tries: &mut Tries,
         error: Box<Error>,
     ) -> Box<Error> {
-        self.0.fail_to_connect(tries, error)
+        self.balancer.fail_to_connect(tries, error)
     }
 
     fn error_while_proxy(
@@ -111,8 +132,13 @@ impl ProxyHttp for Proxy {
         tries: &mut Tries,
         is_reused: bool,
     ) -> Box<Error> {
-        self.0.error_while_proxy(tries, session, error, is_reused)
+        self.balancer
+            .error_while_proxy(tries, session, error, is_reused)
     }
+}
+
+fn read_variable<T: FromStr>(name: &str, default: T) -> std::result::Result<T, T::Err> {
+    env::var(name).map_or(Ok(default), |text| text.parse())
 }
 
 fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
@@ -122,20 +148,26 @@ fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
     };
     let servers = servers.iter().map(|server| server.parse());
     let servers = servers.collect::<std::result::Result<_, _>>()?;
-    let name = env::var("POOL").unwrap_or_else(|_| "shop".to_owned());
-    let tries = env::var("TRIES").map_or(Ok(3), |tries| tries.parse())?;
+    let name = read_variable("POOL", "shop".to_owned())?;
 
     let mut options = ClientOptions::default();
     options.table = table.into();
+    options.reports = env::var_os("REPORTS").map(Into::into).or(options.reports);
     let client = Client::with_options("pingora", &options)?;
     // A proxy that runs as a daemon must start this thread after its fork, such as in a background service.
     client.tick_in_background()?;
     let check = PoolOptions::with_check([("path", "/health"), ("interval", "2s")]);
-    let balancer = Balancer::with_options(&client, &name, servers, &check).with_max_tries(tries);
+    let balancer = Balancer::with_options(&client, &name, servers, &check);
+    let proxy = Proxy {
+        balancer: balancer.with_max_tries(read_variable("TRIES", 3)?),
+        timeout: Duration::from_millis(read_variable("TIMEOUT_MS", 1_000)?),
+        retry_status: read_variable("RETRY_STATUS", 0)?,
+        http_version: read_variable("HTTP_VERSION", 1)?,
+    };
 
     let mut server = Server::new(None)?;
     server.bootstrap();
-    let mut service = http_proxy_service(&server.configuration, Proxy(balancer));
+    let mut service = http_proxy_service(&server.configuration, proxy);
     service.add_tcp(listen);
     server.add_service(service);
     server.run_forever()

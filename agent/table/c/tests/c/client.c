@@ -12,7 +12,7 @@
 #define CHECK(condition) ((condition) ? (void)0 : (fprintf(stderr, "line %d: %s\n", __LINE__, #condition), _exit(1)))
 #define LIST(...) ((const char *[]){__VA_ARGS__, NULL})
 
-_Static_assert(sizeof(watchfire_tried) == 128 && sizeof(watchfire_picked) == 136, "the library's sizes");
+_Static_assert(sizeof(watchfire_tried) == 128 && sizeof(watchfire_picked) == 136 && sizeof(watchfire_named) == 400, "the library's sizes");
 
 static void test_missing_table(void) {
     watchfire_server server = {0};
@@ -39,13 +39,14 @@ static void test_picks(watchfire_test_agent *agent, const watchfire_client *clie
     watchfire_error error;
     watchfire_tried tried = {0}, ordered = {0};
     watchfire_picked server;
+    watchfire_named named;
     watchfire_answer answer;
     uint8_t ranks[3];
 
     CHECK(watchfire_pool_new(client, "shop", LIST("192.0.2.1:80"), LIST("avoidd=true"), &error) == NULL);
     CHECK(strstr(error.message, "avoidd") != NULL);
     watchfire_server_pool *pool = watchfire_pool_new(
-        client, "shop", LIST("192.0.2.1:80", "[2001:db8::2]:81", "192.0.2.3:80 backup"), NULL, &error);
+        client, "shop", LIST("192.0.2.1:80", "[2001:db8::2]:81", "192.0.2.3:80 backup host=c.test tag=7"), NULL, &error);
     CHECK(watchfire_pool_set_servers(pool, LIST("shop.example"), NULL) == -EINVAL);
     CHECK(watchfire_test_agent_set(agent, "shop/192.0.2.1:80", "refusing") == 0);
     CHECK(watchfire_test_agent_set(agent, "shop/192.0.2.1:80", "sick") == -EINVAL);
@@ -56,7 +57,7 @@ static void test_picks(watchfire_test_agent *agent, const watchfire_client *clie
     CHECK(answer.verdict == WATCHFIRE_DOWN && answer.reason == WATCHFIRE_REASON_CONNECT_REFUSED);
     CHECK(watchfire_pool_status(pool, 3, NULL) == -ENOENT);
     watchfire_server_origin origin;
-    CHECK(!watchfire_pool_origin(pool, 0, &origin) && origin.name[4] == '/' && !origin.is_avoided);
+    CHECK(!watchfire_pool_origin(pool, 0, &origin) && origin.name[4] == '/' && !origin.is_avoided && origin.share_percent == 100);
     CHECK(watchfire_pool_origin(pool, 3, &origin) == -ENOENT);
     CHECK(watchfire_pool_health(pool) == WATCHFIRE_HEALTH_HEALTHY && watchfire_pool_admit(pool, 1));
 
@@ -65,11 +66,14 @@ static void test_picks(watchfire_test_agent *agent, const watchfire_client *clie
     CHECK(!watchfire_pool_record(pool, &tried, 103) && watchfire_pool_record(pool, &tried, 503));
     CHECK(watchfire_pool_pick(pool, &tried, &server) && server.index == 2);
     CHECK(!watchfire_pool_can_retry(pool, &tried, 404));
-    CHECK(watchfire_pool_peek(pool, &tried, WATCHFIRE_TRY_CLOSED, &server) && server.index == 0);
-    watchfire_pool_record(pool, &tried, WATCHFIRE_TRY_CLOSED);
+    CHECK(watchfire_pool_peek(pool, &tried, WATCHFIRE_TRY_CLOSED, &named) && named.picked.index == 0 && !named.host[0]);
+    CHECK(watchfire_pool_record_after(pool, &tried, WATCHFIRE_TRY_CLOSED, 5));
     CHECK(watchfire_pool_pick(pool, &tried, &server) && server.index == 0);
     CHECK(!watchfire_pool_pick(pool, &tried, &server));
     CHECK(watchfire_pool_pick_in_order(pool, &ordered, (uint32_t[]){0, 2}, 2, &server) && server.index == 2);
+    CHECK(watchfire_pool_pick_named(pool, &ordered, NULL, 0, &named) && named.picked.index == 1);
+    CHECK(watchfire_pool_pick_named(pool, &(watchfire_tried){0}, (uint32_t[]){2}, 1, &named));
+    CHECK(!watchfire_pool_set_servers(pool, NULL, NULL) && named.tag == 7 && !strcmp(named.host, "c.test"));
     watchfire_pool_free(pool);
 }
 

@@ -13,6 +13,9 @@ const MARGIN_PER_TIMEOUT: f32 = 0.2;
 /// The number of tries that the usual mean needs before any try is late.
 const TRIES_FOR_MEAN: u32 = 10;
 
+/// The number of tries after which a sample hardly changes the usual values.
+const TRIES_FOR_SAMPLING: u32 = 4_096;
+
 /// The evidence from which a server is strained. Half of it is a mild strain.
 const STRAINED_BITS: f32 = 18.0;
 
@@ -37,6 +40,16 @@ pub struct TimedTry {
     pub has_failed: Option<bool>,
 }
 
+impl TimedTry {
+    #[inline]
+    fn margin_ms(self) -> f32 {
+        match self.timeout_ms {
+            0 => MARGIN_MS,
+            timeout_ms => MARGIN_MS.min(timeout_ms as f32 * MARGIN_PER_TIMEOUT),
+        }
+    }
+}
+
 /// The usual duration of a server's tries, and the cumulative sum of the evidence against it.
 #[derive(Debug, Default)]
 #[repr(C)]
@@ -51,16 +64,28 @@ pub struct Strain {
 
 impl Strain {
     /// Records a try that has `ended`. The clock may wrap.
-    // A race only loses one try, so this uses no atomic update, which would cost more than all the rest.
     #[inline]
     pub fn record(&self, ended: TimedTry, now_ms: u32) {
+        self.record_many(ended, 1, now_ms);
+    }
+
+    /// Returns whether a successful try adds almost nothing, because it is on time, there is no evidence of a strain,
+    /// and another try has ended at the same time.
+    #[inline]
+    pub(super) fn is_routine(&self, ended: TimedTry, now_ms: u32) -> bool {
+        self.last_try_ms.load(Relaxed) == now_ms
+            && self.tries.load(Relaxed) >= TRIES_FOR_SAMPLING
+            && self.evidence.load() == 0.0
+            && ended.duration_ms as f32 - self.mean_ms.load() <= ended.margin_ms()
+    }
+
+    /// Records a try that represents `count` of them, all but one of which are [routine](Self::is_routine).
+    // A race only loses one try, so this uses no atomic update, which would cost more than all the rest.
+    #[inline]
+    pub(super) fn record_many(&self, ended: TimedTry, count: u32, now_ms: u32) {
         let (tries, mean_ms) = (self.tries.load(Relaxed), self.mean_ms.load());
         let excess_ms = ended.duration_ms as f32 - mean_ms;
-        let margin_ms = match ended.timeout_ms {
-            0 => MARGIN_MS,
-            timeout_ms => MARGIN_MS.min(timeout_ms as f32 * MARGIN_PER_TIMEOUT),
-        };
-        let is_late = tries >= TRIES_FOR_MEAN && excess_ms > margin_ms;
+        let is_late = tries >= TRIES_FOR_MEAN && excess_ms > ended.margin_ms();
         if ended.has_failed.is_none() && !is_late {
             return;
         }
@@ -76,11 +101,11 @@ impl Strain {
         let evidence = (self.evidence.load() + bits).clamp(0.0, 1.5 * STRAINED_BITS);
         self.evidence.store(evidence);
 
-        let tries = tries.saturating_add(1);
+        let tries = tries.saturating_add(count);
         let gap_ms = elapsed_ms(self.last_try_ms.load(Relaxed), now_ms) as f32;
         let mut weight = (gap_ms * (1.0 / MEMORY_MS))
             .min(WEIGHT_MAX)
-            .max(1.0 / tries as f32);
+            .max(count as f32 / tries as f32);
         if evidence > STRAINED_BITS / 4.0 {
             weight *= 1.0 / SLOWDOWN;
         }

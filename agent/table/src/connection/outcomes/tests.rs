@@ -234,3 +234,47 @@ fn only_a_try_that_began_after_the_last_failure_ends_the_failing_state() {
         [TryState::Failing, TryState::Normal]
     );
 }
+
+#[test]
+fn sampled_successes_neither_turn_a_background_into_a_fault_nor_hide_one() {
+    const TICK_NS: u64 = 4_000_000;
+    for (tries_per_tick, share) in [
+        (1, 0.001),
+        (400, 0.0001),
+        (400, 0.001),
+        (400, 0.01),
+        (400, 0.05),
+    ] {
+        let (outcomes, mut rng) = (Outcomes::default(), SeededRng::new(tries_per_tick));
+        let (mut successes, mut sampled) = (0_u64, 0);
+        let mut play = |number: u64, share: f64| {
+            let now_ns = (1 + number / tries_per_tick) * TICK_NS;
+            let has_failed = rng.unit() < share;
+            let ended = TimedTry {
+                duration_ms: 0,
+                timeout_ms: 0,
+                has_failed: Some(has_failed),
+            };
+            if has_failed {
+                let finding = outcomes.record(Tries::new(0, 1, 0), now_ns);
+                outcomes.record_duration(ended, now_ns);
+                return finding.is_some_and(|it| it.severity >= Severity::Failing);
+            }
+            successes += 1;
+            outcomes.record_timed_success(ended, now_ns, || {
+                sampled += 1;
+                (rng.unit() * 1e9) as u64
+            });
+            false
+        };
+        assert!(!(0..2_000_000).any(|number| play(number, share)), "{share}");
+        assert!(
+            (2_000_000..2_000_010).any(|number| play(number, 1.0)),
+            "{share}"
+        );
+        let error = outcomes.successes.load(Relaxed).abs_diff(successes);
+        assert!(error <= successes / 30, "{share}: {error}");
+        assert!(tries_per_tick > 1 || sampled == 0);
+        assert!(share > 0.0001 || sampled > successes / 2);
+    }
+}

@@ -87,3 +87,59 @@ fn clients_start_at_different_servers() {
     });
     assert!(BTreeSet::from_iter(firsts).len() > 4);
 }
+
+#[test]
+fn a_picked_server_keeps_its_host_name_and_tag() {
+    let flags = ["host=a.test tag=7", "name=b.test:80", ""];
+    let pool = Site::new().create_pool(&flags, &[]);
+    let picked = [0, 1, 2].map(|index| pool.pick_in_order(&mut Tried::default(), [index]).unwrap());
+    pool.set_servers([address_of(9)]);
+    assert_eq!(
+        picked.each_ref().map(|it| (it.host(), it.tag)),
+        [(Some("a.test"), 7), (Some("b.test"), 0), (None, 0)]
+    );
+}
+
+#[test]
+fn a_try_that_is_recorded_late_has_its_own_duration() {
+    let mut site = Site::new();
+    site.set("ua");
+    let pool = site.create_pool(&["", ""], &[]);
+    for (seconds, expected) in [(0, [20, 0]), (1, [10, 10])] {
+        for _ in 0..20 {
+            let mut tried = Tried::default();
+            pool.pick_in_order(&mut tried, [0]).unwrap();
+            pool.record_after(
+                &mut tried,
+                Try::Status(200),
+                std::time::Duration::from_secs(seconds),
+            );
+        }
+        assert_eq!(count_first_tries(&pool, 20), expected);
+    }
+}
+
+#[test]
+fn busy_threads_and_alternating_pools_follow_the_weights() {
+    let site = Site::new();
+    // There are more pools than a thread has reservations.
+    let pools = [(); 40].map(|()| site.create_pool(&["", "weight=2", "weight=3"], &[]));
+    let count = || {
+        let mut counts = [[0_usize; 3]; 40];
+        for _ in 0..600 {
+            for (pool, counts) in pools.iter().zip(&mut counts) {
+                for _ in 0..5 {
+                    counts[pool.pick(&mut Tried::default()).unwrap().index] += 1;
+                }
+            }
+        }
+        counts
+    };
+    let [first, second] = std::thread::scope(|scope| {
+        [scope.spawn(count), scope.spawn(count)].map(|it| it.join().unwrap())
+    });
+    for (first, second) in first.iter().zip(second) {
+        let is_even = (0..3).all(|it| (first[it] + second[it]).abs_diff(1_000 * (it + 1)) <= 10);
+        assert!(is_even, "{first:?} {second:?}");
+    }
+}
