@@ -58,7 +58,8 @@ def measure(binding: bindings.Binding) -> dict[str, float]:
         recovery_s = time.monotonic() - began
         pop.table.wait_for(f"shop/{origin.address}", UP)
 
-        origin.status, statuses = 503, []
+        origin.status = 503
+        statuses: list[int] = []
         while len(statuses) < 100 or pop.table.verdict(f"shop/{origin.address}") != DOWN:
             statuses.append(get(PORT, f"/path{len(statuses)}")[0])
             time.sleep(1 / REQUESTS_PER_S)
