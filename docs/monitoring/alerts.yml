@@ -203,6 +203,12 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "Writes to the state directory of the agent at {{ $labels.instance }} are slow or do not finish."
+      - alert: WatchfireHistoryIncomplete
+        expr: watchfire_history_problem == 1
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The agent at {{ $labels.instance }} cannot write its history of outages, or has found it damaged."
       - alert: WatchfireTableWritesFail
         expr: increase(watchfire_table_writes_failed_total[10m]) > 0
         labels: { severity: page }

@@ -63,6 +63,7 @@ tests:
       - { eval_time: 15m, alertname: WatchfireUnknownKey, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireDuplicateName, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireStateDirectorySlow, exp_alerts: [] }
+      - { eval_time: 15m, alertname: WatchfireHistoryIncomplete, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireTableWritesFail, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireLogLost, exp_alerts: [] }
       - { eval_time: 15m, alertname: WatchfireEventsUndelivered, exp_alerts: [] }
@@ -370,6 +371,19 @@ tests:
         exp_alerts:
           - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket"}
             exp_annotations: { summary: "Writes to the state directory of the agent at a:9946 are slow or do not finish." }
+  - name: WatchfireHistoryIncomplete
+    interval: 1m
+    input_series:
+      - series: 'watchfire_history_problem{instance="a:9946",job="watchfire",pop="ams"}'
+        values: "1x30"
+      - series: 'watchfire_history_problem{instance="b:9946",job="watchfire",pop="ams"}'
+        values: "0x7 1 0x20"
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: WatchfireHistoryIncomplete
+        exp_alerts:
+          - exp_labels: {"instance": "a:9946", "job": "watchfire", "pop": "ams", "severity": "ticket"}
+            exp_annotations: { summary: "The agent at a:9946 cannot write its history of outages, or has found it damaged." }
   - name: WatchfireTableWritesFail
     interval: 1m
     input_series:

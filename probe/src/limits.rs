@@ -41,7 +41,7 @@ pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of file descriptors that the probe threads leave for the rest of the agent. If the limit
 /// on open files is too low, probe concurrency is reduced.
-pub const FILES_BESIDE: u64 = 600;
+pub const FILES_BESIDE: u64 = 700;
 
 /// Divisor that gives probes a minimum share of the limit on open files when that limit is too low
 /// to reserve [`FILES_BESIDE`] descriptors.

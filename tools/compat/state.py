@@ -1,8 +1,10 @@
 """The files that a build writes to its state directory, which the last release reads after a rollback."""
 
+import contextlib
 import json
 import os
 import re
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -14,6 +16,9 @@ from sandbox import INSIDE, Program, ScenarioError
 from surface import JSON_TYPES, Surface, add
 
 RECORDER = Path(__file__).resolve().with_name("record_state.py")
+
+# This build only reads these files. After a rollback, the last release continues from its own version of them.
+ONLY_READ = ("state edge-1.spans ",)
 
 
 def add_value(surface: Surface, entry: str, value: Any) -> None:
@@ -32,6 +37,11 @@ def add_value(surface: Surface, entry: str, value: Any) -> None:
 
 def add_file(surface: Surface, entry: str, file: Path) -> None:
     surface[entry] = "present"
+    if file.suffix == ".db":
+        with contextlib.closing(sqlite3.connect(file)) as database:
+            for (statement,) in database.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL"):
+                surface[f"{entry} {' '.join(statement.split())}"] = "present"
+        return
     text = file.read_text(encoding="utf-8")
     lines = text.splitlines()
     if file.suffix == ".toml":
@@ -49,7 +59,7 @@ def add_file(surface: Surface, entry: str, file: Path) -> None:
 def describe(state: Path) -> Surface:
     surface: Surface = {}
     for file in state.rglob("*"):
-        if file.is_file():
+        if file.is_file() and file.suffix not in (".db-wal", ".db-shm"):
             add_file(surface, f"state {file.relative_to(state)}", file)
     return surface
 

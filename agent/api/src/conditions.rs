@@ -37,3 +37,13 @@ pub struct SlowWrite {
     /// True if the write has finished.
     pub is_finished: bool,
 }
+
+/// A reason why the history of outages may be incomplete.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
+pub struct HistoryProblem {
+    /// The path of the database.
+    pub file: String,
+    /// The reason why the agent cannot write the file. If it is null, the file is a damaged database that the agent
+    /// has replaced.
+    pub error: Option<String>,
+}

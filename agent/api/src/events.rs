@@ -34,6 +34,10 @@ pub struct Record {
     /// probe. Only the member that decided the verdict includes this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reported_by: Option<String>,
+    /// The status code or error of a Down, such as `status 503`, if it has one. In an exported event, only the
+    /// member that decided the verdict includes this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
 }
 
 /// One member's vote in a second opinion.

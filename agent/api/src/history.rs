@@ -18,7 +18,7 @@ pub struct HistoryQuery {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// The maximum number of spans to return. If more match, the oldest avoidances are omitted first,
-    /// and then the oldest other spans. By default, all are returned.
+    /// then the oldest other spans that have ended, and then open ones. The default and upper limit is 50,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
 }
@@ -35,7 +35,7 @@ pub struct ServerHistory {
     /// The matching spans, ordered by their start. A shared verdict or an override can extend
     /// beyond the recorded periods.
     pub spans: Vec<HistorySpan>,
-    /// True if matching spans may be missing, because of the query's limit or the history's size.
+    /// True if matching spans may be missing, because of the query's limit, the history's size or a problem of its disk.
     pub truncated: bool,
 }
 

@@ -25,7 +25,7 @@ mod status;
 mod why;
 
 pub use client::{AdminError, call_agent, fetch_host_diagnosis, fetch_outages, fetch_route};
-pub use conditions::{DuplicateName, RejectedSender, SlowWrite};
+pub use conditions::{DuplicateName, HistoryProblem, RejectedSender, SlowWrite};
 pub use events::{FlappingOrigin, MemberVote, Record};
 pub use explanation::{Explanation, Fact};
 pub use gossip::GossipFault;

@@ -75,6 +75,9 @@ pub struct LocalStatus {
     /// The write that shows the state directory to be slow, if it is. Only the status has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slow_write: Option<crate::SlowWrite>,
+    /// The problem of the history's database, if it has one. Only the status has this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_problem: Option<crate::HistoryProblem>,
     /// The followed proxies, if there are any. Only the status has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followed: Vec<crate::FollowedProxy>,

@@ -22,6 +22,9 @@ pub struct OutagesQuery {
     /// the upper limit is 10,000. The response has the newest outages and the worst origins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
+    /// The number of outages to skip, for paging. Keep `until_ms` the same for all pages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offset: Option<usize>,
 }
 
 /// The outages of a period, and their summary.
@@ -39,7 +42,7 @@ pub struct OutageReport {
     pub unanswered: Vec<UnansweredMember>,
     /// The outages that overlap the period, oldest first.
     pub outages: Vec<Outage>,
-    /// The number of older outages that `limit` excludes from `outages`. The summaries count them.
+    /// The number of outages that `limit` and `offset` exclude from `outages`. The summaries count them.
     pub outages_omitted: usize,
     /// The groups of outages that began together, oldest first.
     pub groups: Vec<OutageGroup>,
@@ -50,8 +53,8 @@ pub struct OutageReport {
     /// The summary of each configured pool that has an outage, sorted by descending downtime. A pool
     /// is omitted unless `name` matches all its origins.
     pub pools: Vec<OutageSummary>,
-    /// The members whose oldest matching entries may be missing, because of the size limit of the
-    /// history or of a response.
+    /// The members whose matching entries may be missing, because of the size limit of the
+    /// history or of a response, or because of a damaged or full disk.
     pub truncated: Vec<String>,
 }
 

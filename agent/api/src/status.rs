@@ -359,6 +359,9 @@ pub struct MemberStatus {
     /// null if it has never answered one.
     #[serde(default)]
     pub answered_ms_ago: Option<u64>,
+    /// The time since the member has left or was declared dead, in milliseconds. The field is absent for other members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gone_ms_ago: Option<u64>,
     /// The highest gossip protocol that the member advertises. A value below 7 means that the
     /// member's release is too old for this agent.
     #[serde(default)]

@@ -33,6 +33,9 @@ pub struct Why {
     /// not frozen.
     #[serde(default)]
     pub frozen: Option<OverrideStatus>,
+    /// The verdict that this server's proxies use, if a freeze or the brake holds it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_verdict: Option<String>,
     /// The source of the origin's definition: `added` for the admin API, the URL for a control
     /// plane, or null for an origins file.
     #[serde(default)]
@@ -301,6 +304,9 @@ pub struct WhyDetails {
     /// avoidances may be missing) or `none` (the agent was not running, or the record was dropped).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coverage: Option<String>,
+    /// For a past time, the member that probes the origin now, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub present_owner: Option<String>,
     /// The current verdict as text for people. The field is absent for a past time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub explanation: Option<crate::Explanation>,
@@ -313,6 +319,7 @@ impl From<Why> for WhyDetails {
             disputes: Vec::new(),
             spans: Vec::new(),
             coverage: None,
+            present_owner: None,
             explanation: None,
         }
     }

@@ -59,6 +59,8 @@ pub struct AgentConfig {
     pub capacity: u16,
     /// The directory in which the agent persists data, such as its epoch, across restarts.
     pub state_dir: PathBuf,
+    /// The limits of the history in that directory.
+    pub history: crate::HistoryConfig,
     /// The settings of the membership and replication protocols.
     pub gossip: GossipConfig,
     /// The settings of the probe threads.
@@ -383,6 +385,7 @@ impl AgentConfig {
         let mut errors = Errors::default();
         errors.record(raw.defaults.reject_unknown_keys(source));
         errors.record(raw.node.validate_name(source));
+        let history = errors.record(raw.node.parse_history(source));
         let pop = errors.record(raw.node.parse_pop(source)).flatten();
         let (running, mut host_errors) = (running.map(|it| &it.gossip), Vec::new());
         let gossip = parse_gossip_config(
@@ -399,9 +402,7 @@ impl AgentConfig {
         let table = errors.record(parse_table_config(source, base, raw.table, is_explicit));
         let brake = errors.record(parse_brake_config(source, &raw.brake));
         let resolver = errors.record(parse_resolver_config(source, base, &raw.resolver));
-        let quotas = errors
-            .record(parse_quotas(source, &raw.tenants))
-            .unwrap_or_default();
+        let quotas = (errors.record(parse_quotas(source, &raw.tenants))).unwrap_or_default();
         let mut listen = |raw: Option<&_>| errors.record(parse_socket_address(source, raw?));
         let metrics_listen = listen(raw.metrics.as_ref().map(|raw| &raw.listen));
         let agent_check_listen = listen(raw.agent_check.as_ref().map(|raw| &raw.listen));
@@ -434,6 +435,7 @@ impl AgentConfig {
             file: path.to_owned(),
             capacity: raw.node.capacity.unwrap_or(100),
             state_dir: path_or(raw.node.state_dir, STATE_DIR),
+            history: history.unwrap_or_default(),
             gossip,
             probe,
             policy,

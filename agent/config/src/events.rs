@@ -275,7 +275,7 @@ fn parse_mib_as_bytes(
     )?) << 20)
 }
 
-fn validate_range_or_default(
+pub(super) fn validate_range_or_default(
     source: &Source,
     raw: &Option<Spanned<u32>>,
     default: u32,

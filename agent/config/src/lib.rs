@@ -72,6 +72,7 @@ pub use metrics::MetricsOrigins;
 pub use named_files::{read_headers_file, to_sensitive_headers};
 #[cfg(feature = "nats")]
 pub use nats::{NatsConfig, NatsLogin, NatsServer};
+pub use node::HistoryConfig;
 pub use origins::{
     FileIndex, FileOrigin, FileOrigins, OriginDefaults, OriginSet, Scope, StoredOrigins, declared,
     delayed, expand, generated, is_origins_file, merge, parse,

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use watchfire_wire::limits::NODE_NAME_BYTES;
 
+use super::events::validate_range_or_default;
 use super::source::{ConfigError, Source};
 
 #[derive(Default, Deserialize)]
@@ -47,9 +48,47 @@ pub(super) struct RawNode {
     /// - Default: `"/var/lib/watchfire"`
     /// - Example: `"/srv/watchfire"`
     pub(super) state_dir: Option<PathBuf>,
+    /// The number of days for which the agent keeps its history of outages. Only the time in which it ran counts.
+    ///
+    /// - Type: integer
+    /// - Range: `1` to `3650`
+    /// - Default: `30`
+    /// - Example: `90`
+    history_days: Option<Spanned<u32>>,
+    /// The maximum size of that history in the state directory, in MiB. At the limit, the oldest records are dropped.
+    ///
+    /// - Type: integer
+    /// - Range: `8` to `65536`
+    /// - Default: `256`
+    /// - Example: `1024`
+    history_mb: Option<Spanned<u32>>,
+}
+
+/// The limits of the history of outages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HistoryConfig {
+    /// The recorded time after which an outage is dropped.
+    pub days: u32,
+    /// The size at which the oldest outages are dropped.
+    pub max_bytes: u64,
 }
 
 impl RawNode {
+    pub(super) fn parse_history(&self, source: &Source) -> Result<HistoryConfig, ConfigError> {
+        let mb =
+            validate_range_or_default(source, &self.history_mb, 256, (8, 65_536), "history_mb")?;
+        Ok(HistoryConfig {
+            days: validate_range_or_default(
+                source,
+                &self.history_days,
+                30,
+                (1, 3_650),
+                "history_days",
+            )?,
+            max_bytes: u64::from(mb) << 20,
+        })
+    }
+
     /// Returns the validated `node.pop`.
     pub(super) fn parse_pop(&self, source: &Source) -> Result<Option<String>, ConfigError> {
         let Some(pop) = &self.pop else {

@@ -24,6 +24,11 @@ pub fn wall_ms() -> u64 {
     read_clock_ns(ClockId::CLOCK_REALTIME) / 1_000_000
 }
 
+/// Returns the time of `CLOCK_BOOTTIME` in milliseconds, which includes any suspension of the server.
+pub(crate) fn boot_ms() -> u64 {
+    read_clock_ns(ClockId::CLOCK_BOOTTIME) / 1_000_000
+}
+
 /// Returns the wall-clock time that corresponds to monotonic time zero, and whether the wall clock
 /// is synchronized.
 pub(crate) fn wall_clock_at_monotonic_zero() -> watchfire_core::overrides::Wall {

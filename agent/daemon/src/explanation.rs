@@ -88,6 +88,16 @@ fn format_headline(why: &Why) -> String {
             format_expiry_suffix(it.until_ms),
             format_reason_suffix(&it.reason)
         ),
+        None if let Some(held) = why
+            .held_verdict
+            .as_ref()
+            .filter(|it| **it != decides.verdict) =>
+        {
+            format!(
+                "{origin} is {held} (held), although its probes say {}: {}",
+                decides.verdict, decides.explanation
+            )
+        }
         None if !why.local.down.is_empty() => format!(
             "{origin} is {} in the POP, but a check of it is down on this server",
             decides.verdict

@@ -151,14 +151,13 @@ const _: () = assert!(
 pub(crate) const WALL_CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent connections to each admin API listener. At the limit, the agent
-/// closes the oldest connection that has not received a response yet. If there is none, the agent
-/// closes the new connection.
-pub(crate) const ADMIN_CONNECTIONS: usize = 32;
+/// closes the oldest connection of a browser, or else the oldest one that has not received a response
+/// yet. If there is none, the agent closes the new connection.
+pub(crate) const ADMIN_CONNECTIONS: usize = 80;
 
 /// Maximum number of concurrent admin API connections from one local user or IP address. At the
-/// limit, the agent closes that client's oldest connection that has not received a response yet, or
-/// else the new connection.
-pub(crate) const ADMIN_PER_USER: usize = 16;
+/// limit, the agent closes one of that client's connections in the same order.
+pub(crate) const ADMIN_PER_USER: usize = 64;
 
 /// Maximum number of concurrent connections to the metrics listener. At the limit, the agent closes
 /// the oldest connection that has not received a response yet. If there is none, the agent closes
@@ -252,29 +251,36 @@ pub(crate) const DELIVERY_SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// transitions are not delivered again.
 pub(crate) const RESEND_WINDOW_MS: u64 = 600_000;
 
-/// Maximum number of past overrides that the agent keeps for `watchfire why --at`, counting one for
-/// each affected origin. At the limit, the oldest are dropped.
-pub(crate) const DECISIONS: usize = 16_384;
+/// Maximum number of past overrides that one query of the history reads, or that wait for a write, counting one for
+/// each affected origin. At the limit, the answer is marked as incomplete.
+pub(crate) const DECISIONS: usize = 131_072;
 
 /// Size at which the agent rotates the file that persists its transition history, in bytes. The
 /// agent keeps one rotated file.
 pub(crate) const HISTORY_BYTES: u64 = 6 << 20;
 
-/// Size at which the agent compacts the file that persists its outages, avoidances and overrides, in
-/// bytes.
-pub(crate) const SPAN_FILE_BYTES: u64 = 4 << 20;
+/// Maximum number of ended outages that the agent keeps in memory while it cannot write its history. At the limit,
+/// further ones are dropped when they end, and their time is marked as incomplete.
+pub(crate) const UNWRITTEN_SPANS: usize = 131_072;
 
-/// Maximum stored size of the history of outages, in bytes, which is enough for about 16,000. At the
-/// limit, the oldest outages of flapping origins are dropped, and then the oldest of all origins.
-pub(crate) const OUTAGE_SPAN_BYTES: usize = 2 << 20;
+/// Free space in the state directory below which the history is not written, so that overrides can still be, in bytes.
+/// On a small file system, it is a quarter of the size.
+pub(crate) const HISTORY_RESERVE_BYTES: u64 = 32 << 20;
 
-/// Maximum stored size of the history of avoidances, in bytes, which is enough for about 3,000. Origins
-/// whose first verdict is Down have a separate limit of this size. At the limit, the oldest are dropped.
-pub(crate) const MINOR_SPAN_BYTES: usize = 384 << 10;
+/// Maximum number of spans in one `/v1/history` response. At the limit, the oldest are omitted.
+pub(crate) const SPANS_PER_RESPONSE: usize = 50_000;
 
-/// Maximum size of the past overrides that a compaction of the history keeps, in bytes. At the limit,
-/// the oldest are dropped.
-pub(crate) const STORED_OVERRIDE_BYTES: usize = 512 << 10;
+/// Maximum number of spans in one transaction of the history's database.
+pub(crate) const SPANS_PER_TRANSACTION: usize = 1_000;
+
+/// Minimum time between two writes of the history's database.
+pub(crate) const HISTORY_WRITE_GAP: Duration = Duration::from_millis(250);
+
+/// Interval at which the agent deletes the expired part of its history.
+pub(crate) const HISTORY_EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Smallest jump of the wall clock that the history treats as a step.
+pub(crate) const CLOCK_STEP_MS: u64 = 2_000;
 
 /// Maximum length of the error that the history stores for a Down, in characters.
 pub(crate) const SPAN_DETAIL_CHARS: usize = 120;
@@ -283,11 +289,15 @@ pub(crate) const SPAN_DETAIL_CHARS: usize = 120;
 /// recorded. After that, the response omits them.
 pub(crate) const DETAIL_WAIT: Duration = Duration::from_millis(700);
 
+/// Maximum number of Down origins whose status code their owner compares with the last probe, per heartbeat of the
+/// history. The others follow in turn.
+pub(crate) const DETAILS_PER_SCAN: usize = 500;
+
 /// Minimum time between two requests to another member for the status code of the same Down.
 pub(crate) const DETAIL_RETRY_MS: u64 = 5_000;
 
 /// Maximum number of an agent's runs that its history covers. At the limit, the oldest is dropped.
-pub(crate) const RECORDED_PERIODS: usize = 256;
+pub(crate) const RECORDED_PERIODS: usize = 1_024;
 
 /// Interval at which the agent records that it is running. After a crash, up to this much time before
 /// it counts as not recorded.

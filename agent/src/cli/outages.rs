@@ -37,6 +37,9 @@ pub(super) struct Options {
     /// List every outage of a group and every row of the summary, up to 10,000 of each
     #[arg(long)]
     all: bool,
+    /// Skip the first N outages, to page through a long list with --all and a fixed --until
+    #[arg(long, value_name = "N")]
+    offset: Option<usize>,
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -46,6 +49,7 @@ pub(super) fn run_outages_command(options: &Options) -> Result<(), Failure> {
     (query.since_ms, query.until_ms) = options.period.validate()?;
     (query.name, query.local) = (options.name.clone(), options.local);
     query.limit = options.all.then_some(OUTAGES_PER_RESPONSE);
+    query.offset = options.offset;
     let socket = options.client.agent.resolve_socket_path()?;
     let report = watchfire_api::fetch_outages(&socket, &query)?;
     if let Some(name) = options
@@ -58,7 +62,10 @@ pub(super) fn run_outages_command(options: &Options) -> Result<(), Failure> {
     if options.client.format.json {
         return print_json(&report);
     }
-    outln!("{}", format_report(&report, options.all).trim_end());
+    outln!(
+        "{}",
+        format_report(&report, options.all || options.offset.is_some()).trim_end()
+    );
     Ok(())
 }
 
@@ -66,7 +73,7 @@ fn format_report(report: &OutageReport, lists_all: bool) -> String {
     let mut parts = vec![format_coverage(report)];
     if !report.outages.is_empty() {
         parts.push(format_outages(report, lists_all));
-    } else if !report.recorded.is_empty() {
+    } else if !report.recorded.is_empty() && report.outages_omitted == 0 {
         parts.push("No outage was recorded.\n".to_owned());
     }
     let rows = if lists_all { usize::MAX } else { SUMMARY_ROWS };
@@ -120,7 +127,7 @@ fn format_coverage(report: &OutageReport) -> String {
     }
     if !report.truncated.is_empty() {
         text += &format!(
-            "The history of {} has reached a size limit, so outages and downtime may be missing.\n",
+            "The history of {} is incomplete for this period, so outages and downtime may be missing.\n",
             join_names(&report.truncated)
         );
     }
@@ -162,8 +169,8 @@ fn format_outages(report: &OutageReport, lists_all: bool) -> String {
     let mut text = format_columns(&rows);
     let older = (report.outages.len() + report.outages_omitted).saturating_sub(listed);
     if older > 0 {
-        let older = count_with_noun(older, "older outage");
-        text += &format!("Not listed: {older}; use --all, --until or --name.\n");
+        let older = count_with_noun(older, "other outage");
+        text += &format!("Not listed: {older}; use --all, --offset, --until or --name.\n");
     }
     text
 }

@@ -11,6 +11,8 @@ use serde_json::json;
 use watchfire_origin::OriginFault;
 use watchfire_table::TableVerdict::{Down, Up};
 
+mod incidents;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MANY: u32 = 20_000;
 
@@ -235,6 +237,17 @@ fn times_are_local_and_bars_show_only_what_was_recorded() {
     let outages = "partial 14+1, failed 15+1, partial 16+1, 91.66 %";
     assert_eq!(bars[0], format!("healthy 12+12, {outages}"));
     assert_eq!(bars[1], outages, "an omitted outage may lie anywhere");
+
+    // No agent ran from 2 to 20 o'clock, while an origin stayed Down.
+    let bar = browser.run(
+        "return import('/timeline.js').then(({ drawOrigin }) => {
+           const hour = 3600000, recorded = [[0, 2], [20, 24]].map(([from, to]) => ({ start_ms: from * hour, end_ms: to * hour - 1 }));
+           const outages = [{ origin: 'a', kind: 'down', start_ms: hour, end_ms: null }];
+           const [bar] = drawOrigin({ report: { until_ms: 24 * hour, recorded }, outages, isComplete: true }, {});
+           return [...bar.querySelectorAll('.failed')].map((it) => [it.getAttribute('x') / 4, it.getAttribute('width') / 4]);
+         })",
+    );
+    assert_eq!(bar, json!([[1, 1], [20, 4]]));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::support::{Agent, Pop, origin_toml};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends `report` to `reporter`, as a proxy under traffic would, until `is_done`.
-fn report_until(reporter: &Agent, report: &str, is_done: impl Fn() -> bool) {
+pub(crate) fn report_until(reporter: &Agent, report: &str, is_done: impl Fn() -> bool) {
     let (socket, deadline) = (UnixDatagram::unbound().unwrap(), Instant::now() + TIMEOUT);
     while !is_done() {
         assert!(Instant::now() < deadline, "{}", reporter.status());
@@ -24,7 +24,7 @@ fn report_until(reporter: &Agent, report: &str, is_done: impl Fn() -> bool) {
 }
 
 /// Starts the owner and the reporter of the origin `shop`, whose check has the further `keys`.
-fn start_pop(origin: &Origin, keys: &str) -> Pop {
+pub(crate) fn start_pop(origin: &Origin, keys: &str) -> Pop {
     let mut pop = Pop::new(2);
     pop.agents[1].edit("[node]", "[node]\ncapacity = 0");
     for agent in &mut pop.agents {
@@ -86,14 +86,15 @@ fn only_a_triggered_probe_decides_and_the_reporter_is_shown() {
 }
 
 /// The name in the `User-Agent` of the reporter's probes.
-const REPORTER: &str = "node-1";
+pub(crate) const REPORTER: &str = "node-1";
 
-const SUSTAINED_REPORT: &str = "<11>1 - - - - watchfire-sustained [watchfire origin=\"shop\"]";
+pub(crate) const SUSTAINED_REPORT: &str =
+    "<11>1 - - - - watchfire-sustained [watchfire origin=\"shop\"]";
 
 /// The keys of a check with a guessed health path.
 const GUESSED_PATH: &str = "interval = '200ms'\nrise = 3\ndegraded_status = '400-499'";
 
-fn start_origin(reply: Reply) -> (Origin, Arc<Mutex<Reply>>) {
+pub(crate) fn start_origin(reply: Reply) -> (Origin, Arc<Mutex<Reply>>) {
     let reply = Arc::new(Mutex::new(reply));
     let current = Arc::clone(&reply);
     (

@@ -78,8 +78,12 @@ fn the_time_after_a_crash_has_no_record() {
     let agent = &mut pop.agents[0];
     agent.cli_ok(&["origin", "drain", "a", "--why", "deploy"]);
     agent.wait("the persisted override", TIMEOUT, || {
-        let history = std::fs::read_to_string(agent.home.join("state/node-0.history"));
-        history.is_ok_and(|text| text.contains("deploy"))
+        let files = ["history", "db-wal"]
+            .map(|it| std::fs::read(agent.home.join(format!("state/node-0.{it}"))));
+        (files.iter()).all(|it| {
+            it.as_ref()
+                .is_ok_and(|it| String::from_utf8_lossy(it).contains("deploy"))
+        })
     });
     agent.kill();
     std::thread::sleep(Duration::from_millis(2));
@@ -108,5 +112,73 @@ fn the_time_after_a_crash_has_no_record() {
     agent.wait("the end of the Down", TIMEOUT, || {
         let events = list_events(agent, "down");
         events.iter().rfind(|it| it["origin"] == "b").unwrap()["phase"] == "ended"
+    });
+}
+
+#[test]
+fn why_at_names_the_present_owner() {
+    let (farm, mut pop) = (start_farm(1), Pop::new(2));
+    pop.start_with(&farm_origins(&farm, 1, "o", "interval = \"200ms\""));
+    pop.wait_for(Up, 1, TIMEOUT);
+    pop.wait_until_converged(["o0"]);
+    farm.set_fault(0..1, OriginFault::Status(503)).unwrap();
+    pop.wait_for(Down, 1, TIMEOUT);
+    let (down, owner) = (
+        format_time(now_ms()),
+        pop.agents[0].why("o0")["owner"].clone(),
+    );
+    pop.agents.sort_by_key(|agent| owner != *agent.name);
+    let (former, present) = (&pop.agents[0], &pop.agents[1]);
+    former.cli_ok(&["drain", "--wait"]);
+    former.wait("the advice", TIMEOUT, || {
+        let text = former.text(&["why", "o0", "--at", &down]);
+        ["the current owner is", "on its owner,"]
+            .iter()
+            .any(|it| text.contains(&format!("{it} {}", present.name)))
+    });
+}
+
+#[test]
+fn a_full_disk_is_reported_and_loses_no_outage() {
+    watchfire_testkit::in_sandbox(|| {
+        let (farm, mut pop) = (start_farm(1), Pop::new(1));
+        let (state, metrics) = (
+            pop.agents[0].home.join("state"),
+            pop.agents[0].serve_metrics(""),
+        );
+        std::fs::create_dir_all(&state).unwrap();
+        let mut mount = std::process::Command::new("mount");
+        watchfire_testkit::run_ok(
+            mount
+                .args(["-t", "tmpfs", "-o", "size=4m,mode=755", "none"])
+                .arg(&state),
+        );
+        pop.start_with(&farm_origins(&farm, 1, "o", "interval = \"200ms\""));
+        pop.wait_for(Up, 1, TIMEOUT);
+        std::fs::write(state.join("filler"), vec![1; 3_300 << 10]).unwrap();
+        farm.set_fault(0..1, OriginFault::Status(503)).unwrap();
+        pop.wait_for(Down, 1, TIMEOUT);
+        farm.clear_fault(0..1).unwrap();
+        pop.wait_for(Up, 1, TIMEOUT);
+
+        let (agent, text) = (&mut pop.agents[0], "its file system is almost full");
+        agent.wait_for_log(text, TIMEOUT);
+        assert!(agent.text(&["status"]).contains(text) && agent.text(&["doctor"]).contains(text));
+        assert!(
+            crate::support::scrape(metrics, "text/plain")
+                .contains("\nwatchfire_history_problem 1\n")
+        );
+        agent.cli_ok(&["origin", "up", "o0"]);
+        let list = |agent: &Agent| agent.json(&["outages"])["outages"].clone();
+        let before = list(agent);
+        assert_eq!(before[0]["detail"], "status 503");
+
+        std::fs::remove_file(state.join("filler")).unwrap();
+        agent.wait_for_log("without a problem again", TIMEOUT);
+        agent.kill();
+        std::fs::remove_file(state.join("node-0.history")).unwrap();
+        agent.start();
+        assert_eq!(list(agent), before);
+        assert!(agent.cli_ok(&["origin", "list"]).contains("o0"));
     });
 }

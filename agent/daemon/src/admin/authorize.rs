@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use nix::unistd::geteuid;
 
 use super::browser;
-use super::connection_limits::Caller;
+use super::connection_limits::{Caller, Client};
 use crate::credentials::admin_token::{AccessLevel, AdminToken};
 use crate::limits::{ADMIN_BODY_BYTES, REFUSED_BODY_BYTES};
 
@@ -32,7 +32,7 @@ const BEARER: &[u8] = b"Bearer ";
 /// limit, with the peer's [`AccessLevel`] as an extension. Otherwise responds with an error.
 pub(super) async fn authorize_request(
     State(token): State<Option<Arc<AdminToken>>>,
-    ConnectInfo(peer): ConnectInfo<Caller>,
+    ConnectInfo(Client { caller: peer, .. }): ConnectInfo<Client>,
     request: Request,
     next: Next,
 ) -> Response {

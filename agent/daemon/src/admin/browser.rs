@@ -3,7 +3,37 @@
 
 use std::net::IpAddr;
 
-use axum::http::{HeaderMap, header};
+use axum::extract::{ConnectInfo, Request};
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::middleware::Next;
+use axum::response::Response;
+
+use super::connection_limits::Client;
+
+pub(super) fn is_browser(headers: &HeaderMap) -> bool {
+    let agent = headers.get(header::USER_AGENT);
+    headers.contains_key("sec-fetch-site")
+        || headers.contains_key(header::ORIGIN)
+        || agent.is_some_and(|it| it.as_bytes().starts_with(b"Mozilla/"))
+}
+
+/// Gives a browser's connection the lowest priority, and closes it after one response. Through a forwarded socket,
+/// browsers have the same user as the operator's commands.
+pub(super) async fn limit_browsers(
+    ConnectInfo(client): ConnectInfo<Client>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if !is_browser(request.headers()) {
+        return next.run(request).await;
+    }
+    client.mark_as_browser();
+    let mut response = next.run(request).await;
+    response
+        .headers_mut()
+        .insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
+}
 
 /// Returns an error message if `headers` belong to a browser request that is cross-site or does not
 /// address a loopback host. Returns `None` for other browser requests and for clients that are not
@@ -12,10 +42,7 @@ pub(super) fn cross_site_rejection(headers: &HeaderMap) -> Option<&'static str> 
     let text = |name: &str| headers.get(name).map(|it| it.to_str().unwrap_or_default());
     let site = text("sec-fetch-site");
     let origin = text(header::ORIGIN.as_str());
-    let agent = text(header::USER_AGENT.as_str());
-    let is_browser =
-        site.is_some() || origin.is_some() || agent.is_some_and(|it| it.starts_with("Mozilla/"));
-    if !is_browser {
+    if !is_browser(headers) {
         return None;
     }
     if site.is_some_and(|site| !matches!(site, "same-origin" | "none")) {

@@ -91,8 +91,8 @@ type SlotTable = Arc<Mutex<VecDeque<Arc<OpenConnection>>>>;
 
 /// An HTTP listener that limits the number of connections and applies timeouts to them.
 ///
-/// At a limit, a new connection evicts the oldest one that has never received a response, so that
-/// incomplete requests cannot lock out legitimate clients.
+/// At a limit, a new connection evicts the oldest one of a browser, or else the oldest one that has never received a
+/// response. Neither viewers nor incomplete requests can therefore lock out a command.
 pub(crate) struct LimitedListener<D> {
     listener: D,
     slots: SlotTable,
@@ -152,9 +152,26 @@ impl<D: Acceptor> axum::serve::Listener for LimitedListener<D> {
     }
 }
 
-impl<D: Acceptor> Connected<IncomingStream<'_, LimitedListener<D>>> for Caller {
+/// The caller of a request, and its connection.
+#[derive(Clone)]
+pub(crate) struct Client {
+    pub(crate) caller: Caller,
+    connection: Arc<OpenConnection>,
+}
+
+impl Client {
+    /// Makes the connection the first to be closed at a limit.
+    pub(crate) fn mark_as_browser(&self) {
+        self.connection.is_browser.store(true, Ordering::Relaxed);
+    }
+}
+
+impl<D: Acceptor> Connected<IncomingStream<'_, LimitedListener<D>>> for Client {
     fn connect_info(stream: IncomingStream<'_, LimitedListener<D>>) -> Self {
-        *stream.remote_addr()
+        Self {
+            caller: *stream.remote_addr(),
+            connection: Arc::clone(&stream.io().slot.connection),
+        }
     }
 }
 
@@ -164,6 +181,7 @@ struct OpenConnection {
     /// The connection's file descriptor, which stays open while this entry is in the [`SlotTable`].
     socket: RawFd,
     answered: AtomicBool,
+    is_browser: AtomicBool,
 }
 
 /// Holds a connection's slot in the [`SlotTable`], and releases the slot when dropped.
@@ -173,8 +191,8 @@ struct SlotGuard {
 }
 
 impl SlotGuard {
-    /// Reserves a slot for a connection from `peer`. If a limit is reached, evicts the oldest
-    /// connection that has received no response, or returns `None` if there is no such connection.
+    /// Reserves a slot for a connection from `peer`. If a limit is reached, evicts another
+    /// connection, or returns `None` if none can be evicted.
     fn try_acquire(
         slots: &SlotTable,
         (max_total, max_per_peer): (usize, usize),
@@ -185,10 +203,11 @@ impl SlotGuard {
         let of_peer = held.iter().filter(|it| it.peer == peer).count();
         let is_peer_full = of_peer >= max_per_peer;
         if is_peer_full || held.len() >= max_total {
-            let is_evictable = |it: &Arc<OpenConnection>| {
-                (it.peer == peer || !is_peer_full) && !it.answered.load(Ordering::Relaxed)
+            let find_oldest = |is_evictable: fn(&OpenConnection) -> bool| {
+                (held.iter()).position(|it| (it.peer == peer || !is_peer_full) && is_evictable(it))
             };
-            let oldest = held.iter().position(is_evictable)?;
+            let oldest = find_oldest(|it| it.is_browser.load(Ordering::Relaxed))
+                .or_else(|| find_oldest(|it| !it.answered.load(Ordering::Relaxed)))?;
             let evicted = held.remove(oldest)?;
             // The task that serves the evicted connection reads end-of-file and closes the socket.
             let _ = shutdown(evicted.socket, Shutdown::Both);
@@ -197,6 +216,7 @@ impl SlotGuard {
             peer,
             socket,
             answered: AtomicBool::new(false),
+            is_browser: AtomicBool::new(false),
         });
         held.push_back(Arc::clone(&connection));
         Some(Self {

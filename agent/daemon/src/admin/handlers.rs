@@ -16,7 +16,7 @@ use watchfire_api::{
 use watchfire_table::EntryName;
 
 use super::authorize::ApiError;
-use super::connection_limits::Caller;
+use super::connection_limits::Client;
 use super::extract::{JsonResult, QueryResult, bad_request, extract_query};
 use super::handles::Handles;
 use crate::credentials::admin_token::AccessLevel;
@@ -165,13 +165,22 @@ pub(super) async fn explain_verdict(
         .inspector
         .add_history(&mut explanation, at_ms.unwrap_or(u64::MAX), access);
     let (mut why, entry_of) = (explanation.why, explanation.entry_of.as_deref());
+    let present_owner = at_ms.map(|_| why.deciding_check.owner.clone());
+    let recorder = &handles.inspector.recorder;
+    let mut query = HistoryQuery {
+        name: Some(glob::Pattern::escape(&origin)),
+        until_ms: at_ms,
+        ..HistoryQuery::default()
+    };
     if let Some(at_ms) = at_ms {
-        rewind_explanation(
-            &mut why,
-            entry_of,
-            at_ms,
-            &handles.inspector.recorder.lock_override_history(),
-        );
+        // An address entry inherits the overrides of its origin, whose name is the start of its own.
+        let query = HistoryQuery {
+            name: Some(glob::Pattern::escape(entry_of.unwrap_or(&origin)) + "*"),
+            since_ms: at_ms,
+            ..query.clone()
+        };
+        let overrides = recorder.read(query, |snapshot| snapshot.overrides).await;
+        rewind_explanation(&mut why, entry_of, at_ms, &overrides);
     }
     let configured = entry_of.unwrap_or(&origin);
     let generated = handles.config.borrow().generated.clone();
@@ -180,18 +189,14 @@ pub(super) async fn explain_verdict(
         why.local.avoidance_obstacle = generated.find_avoidance_obstacle(configured);
     }
     let mut details = WhyDetails::from(why);
-    let mut query = HistoryQuery {
-        name: Some(glob::Pattern::escape(&origin)),
-        until_ms: at_ms,
-        ..HistoryQuery::default()
-    };
+    details.present_owner = present_owner.filter(|it| !it.is_empty());
     let mut history = handles.query_history_with_details(&query).await;
     if history.truncated
         && let Some(at_ms) = at_ms
     {
         // Only spans that are missing at the explained time matter.
         query.since_ms = at_ms;
-        history.truncated = handles.inspector.recorder.query_history(&query).truncated;
+        history.truncated = recorder.query_history(&query).await.truncated;
     }
     apply_recorded_spans(&mut details, history, at_ms);
     let integrations = handles.inspector.sync_monitor.integrations().into_iter();
@@ -203,6 +208,14 @@ pub(super) async fn explain_verdict(
             EntryName::parse(&dispute.origin).is_some_and(|entry| entry.origin == origin);
         at_ms.is_none() && (dispute.origin == origin || is_entry)
     });
+    let entry = handles
+        .inspector
+        .table
+        .get(origin.as_bytes(), crate::clock::now_ns())
+        .entry();
+    let held =
+        entry.filter(|it| at_ms.is_none() && it.flags.contains(watchfire_table::Flags::FROZEN));
+    details.why.held_verdict = held.map(|it| it.verdict.as_str().to_owned());
     details.explanation = at_ms.is_none().then(|| explain_details(&details));
     Ok(Json(details))
 }
@@ -272,7 +285,7 @@ pub(super) async fn probe_from_all_members(
 )]
 pub(super) async fn apply_override(
     State(handles): State<Handles>,
-    ConnectInfo(peer): ConnectInfo<Caller>,
+    ConnectInfo(Client { caller: peer, .. }): ConnectInfo<Client>,
     body: Result<Json<OverrideRequest>, JsonRejection>,
 ) -> JsonResult<OverrideResponse> {
     let Json(request) = body.map_err(|rejection| bad_request(rejection.body_text()))?;

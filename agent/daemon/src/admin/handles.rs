@@ -78,6 +78,7 @@ impl Handles {
         status.local.trials = self.inspector.sync_monitor.links.trials();
         status.local.declared = self.inspector.sync_monitor.links.declarations.summarize();
         status.local.slow_write = crate::state::latency::find_slow_write();
+        status.local.history_problem = self.inspector.recorder.find_problem();
         self.config.borrow().add_to_status(status);
         Some(snapshot)
     }
@@ -147,8 +148,10 @@ pub(crate) struct OutageService {
     pub(super) next_round: Mutex<Instant>,
     /// The slots for reports of the whole POP, which hold the members' responses.
     pub(super) rounds: Semaphore,
-    /// The slot for building a report, which takes a thread and a copy of this agent's history.
+    /// The slot for building a report, which takes a thread and some memory for each outage.
     pub(super) builder: Arc<Semaphore>,
+    /// The last report for all origins that a status page has requested.
+    pub(super) for_pages: Mutex<Option<super::outages::SharedReport>>,
 }
 
 impl Default for OutageService {
@@ -157,6 +160,7 @@ impl Default for OutageService {
             next_round: Mutex::new(Instant::now()),
             rounds: Semaphore::new(OUTAGES_REPORTS),
             builder: Arc::new(Semaphore::new(1)),
+            for_pages: Mutex::default(),
         }
     }
 }

@@ -40,7 +40,7 @@ impl Handles {
     /// their owners, and waits up to [`DETAIL_WAIT`] for them.
     pub(super) async fn query_history_with_details(&self, query: &HistoryQuery) -> ServerHistory {
         let recorder = &self.inspector.recorder;
-        let request = |owner: String| {
+        let request = |(owner, missing): (String, _)| {
             let query = query.clone();
             let (members, recorder) = (self.members.clone(), recorder.clone());
             tokio::spawn(async move {
@@ -48,21 +48,29 @@ impl Handles {
                     .fetch_member_history(Some(&owner), &query, Share::Decided)
                     .await;
                 let spans = fetched.answered.first().map(|it| it.spans.as_slice());
-                recorder.store_details(&owner, &query, spans.unwrap_or_default());
+                recorder.store_details(missing, spans.unwrap_or_default());
             })
         };
+        let mut history = recorder.query_history(query).await;
         let tasks = Vec::from_iter(
             recorder
-                .plan_detail_requests(query)
+                .plan_detail_requests(&history.spans)
                 .into_iter()
                 .map(request),
         );
-        let deadline = tokio::time::Instant::now() + DETAIL_WAIT;
-        for task in tasks {
-            // A late response is still stored, and serves the next request.
-            let _ = tokio::time::timeout_at(deadline, task).await;
+        if !tasks.is_empty() {
+            drop(history);
+            let deadline = tokio::time::Instant::now() + DETAIL_WAIT;
+            for task in tasks {
+                // A late response is still stored, and serves the next request.
+                let _ = tokio::time::timeout_at(deadline, task).await;
+            }
+            history = recorder.query_history(query).await;
         }
-        recorder.query_history(query)
+        for span in &mut history.spans {
+            span.detail.take_if(|detail| detail.is_empty());
+        }
+        history
     }
 }
 
@@ -89,7 +97,7 @@ pub(super) async fn list_events(
     let (records, last) = recorder.lock_journal().find_records(&journal_query);
     let downs = records
         .iter()
-        .filter(|it| it.to == "down")
+        .filter(|it| it.to == "down" && it.detail.is_none())
         .map(|it| it.since_ms);
     let mut details = HashMap::new();
     if let Some(since_ms) = downs.clone().min() {

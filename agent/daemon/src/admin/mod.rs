@@ -22,14 +22,14 @@ pub(crate) mod socket;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use axum::middleware::{from_fn_with_state, map_response};
+use axum::middleware::{from_fn, from_fn_with_state, map_response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use tokio::task::AbortHandle;
 use utoipa::OpenApi;
 
 use self::authorize::{ApiError, authorize_request};
-use self::connection_limits::{Acceptor, Caller, LimitedListener};
+use self::connection_limits::{Acceptor, Client, LimitedListener};
 use self::handlers as h;
 use self::handles::Handles;
 use crate::credentials::admin_token::AdminToken;
@@ -75,7 +75,7 @@ pub(crate) fn serve_admin_api<D: Acceptor>(
     handles: Handles,
     token: Option<AdminToken>,
 ) -> AbortHandle {
-    let app = api_router(handles, token).into_make_service_with_connect_info::<Caller>();
+    let app = api_router(handles, token).into_make_service_with_connect_info::<Client>();
     let serving = tokio::spawn(async move {
         // The server runs until the task is aborted.
         let _ = axum::serve(limited, app).await;
@@ -131,6 +131,7 @@ fn api_router(handles: Handles, token: Option<AdminToken>) -> Router {
         .with_state(handles)
         .merge(page::static_file_router())
         .layer(map_response(page::add_security_headers))
+        .layer(from_fn(browser::limit_browsers))
 }
 
 #[cfg(test)]

@@ -46,6 +46,8 @@ pub(super) fn member_statuses(node: &Node) -> Vec<MemberStatus> {
             },
             answered_ms_ago: clock_sample(member.actor.node)
                 .map(|(_, at)| now.saturating_duration_since(at).as_millis() as u64),
+            gone_ms_ago: (!member.state.is_living())
+                .then(|| now.saturating_duration_since(member.since).as_millis() as u64),
             protocol: Some(member.profile.protocol_max),
         })
         .collect();

@@ -13,7 +13,7 @@ use super::members::member_name;
 use super::reports;
 use crate::clock;
 use crate::history::{Notes, RecorderMessage, SpanChange};
-use crate::limits::{HISTORY_HEARTBEAT, SPAN_DETAIL_CHARS};
+use crate::limits::{DETAILS_PER_SCAN, HISTORY_HEARTBEAT, SPAN_DETAIL_CHARS};
 
 /// The maximum age of a series of failure reports that counts as the start of a failure. An older
 /// series is the origin's background.
@@ -94,6 +94,8 @@ pub(super) struct SpanTracker {
     held: BTreeSet<CheckId>,
     is_braked: bool,
     next_removal_scan: Option<Time>,
+    /// The position among the Down origins at which the next comparison of their details starts.
+    next_detail: usize,
 }
 
 fn submit(driver: &mut GossipDriver, change: SpanChange) {
@@ -273,6 +275,33 @@ impl SpanTracker {
         self.next_removal_scan = Some(Time::ZERO);
     }
 
+    /// Reports the latest status codes of some of the `down` origins, as far as this agent probes them.
+    fn refresh_details(&mut self, driver: &mut GossipDriver, down: &[Arc<str>]) {
+        let first = if self.next_detail < down.len() {
+            self.next_detail
+        } else {
+            0
+        };
+        self.next_detail = first + DETAILS_PER_SCAN;
+        let find_detail = |origin: &Arc<str>| match driver.host.catalogue().checks_of(origin)?.ids()
+        {
+            &[check] if driver.host.node().is_probing(check) => Some((
+                Arc::clone(origin),
+                collect_evidence(driver, check, clock::wall_ms()).detail?,
+            )),
+            _ => None,
+        };
+        let details = Vec::from_iter(
+            down[first..]
+                .iter()
+                .take(DETAILS_PER_SCAN)
+                .filter_map(find_detail),
+        );
+        if !details.is_empty() {
+            submit(driver, SpanChange::Details(details));
+        }
+    }
+
     /// Ends the spans whose end the host does not announce.
     pub(super) fn poll(&mut self, now: Time, driver: &mut GossipDriver) {
         self.update_brake(driver);
@@ -303,6 +332,7 @@ impl SpanTracker {
             && let Some(mut origins) = driver.recorder.recorder().try_list_down_origins()
         {
             self.next_removal_scan = None;
+            self.refresh_details(driver, &origins);
             origins.retain(|name| driver.host.catalogue().checks_of(name).is_none());
             if !origins.is_empty() {
                 submit(driver, SpanChange::Removed(origins, clock::wall_ms()));

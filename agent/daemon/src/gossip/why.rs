@@ -186,6 +186,7 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
         combine,
         checks: all,
         active_override: operator.map(|it| describe_override(overridden, it, true, host)),
+        held_verdict: None,
         frozen: frozen.map(|it| describe_override("", it, true, host)),
         told_by: None,
         history: Vec::new(),

@@ -1,78 +1,83 @@
 //! Completes the Downs that other members decided with the status codes or errors that they recorded.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, PoisonError};
 
-use watchfire_api::{HistoryQuery, HistorySpan, SpanKind};
+use watchfire_api::{HistorySpan, SpanKind};
 
 use super::Recorder;
-use super::query::NameFilter;
 use super::spans::{Notes, Span};
 use crate::clock;
 use crate::limits::{DETAIL_RETRY_MS, SPAN_DETAIL_CHARS};
 
-/// Selects the Downs in `query` that have no detail.
-fn select_incomplete(query: &HistoryQuery) -> impl Fn(&Span) -> bool {
-    let names = NameFilter::new(query);
-    move |span| {
-        span.notes.kind == SpanKind::Down
-            && span.notes.detail.is_none()
-            && span.began_ms <= query.until_ms.unwrap_or(u64::MAX)
-            && span
-                .ended_ms
-                .is_none_or(|ended_ms| ended_ms >= query.since_ms)
-            && names.matches(&span.origin)
-    }
-}
-
 impl Recorder {
-    /// Returns the other members that decided Downs in `query` whose detail is missing. The same
-    /// Down causes no further request for [`DETAIL_RETRY_MS`].
-    pub(crate) fn plan_detail_requests(&self, query: &HistoryQuery) -> BTreeSet<String> {
-        let (now_ms, is_incomplete) = (clock::wall_ms(), select_incomplete(query));
-        let mut owners = BTreeSet::new();
-        for span in self.shared.spans().spans_mut() {
-            if span.next_request_ms <= now_ms
-                && span.notes.decided_by != self.shared.node
-                && is_incomplete(span)
+    /// Returns the Downs among `spans` whose detail is missing or can still change, by the other member that decided them. The same
+    /// newest Down causes no further request to its member for [`DETAIL_RETRY_MS`].
+    pub(crate) fn plan_detail_requests(
+        &self,
+        spans: &[HistorySpan],
+    ) -> BTreeMap<String, Vec<HistorySpan>> {
+        let mut planned = BTreeMap::<_, Vec<_>>::new();
+        for span in spans {
+            if span.kind == SpanKind::Down
+                && (span.detail.is_none() || span.ended_ms.is_none())
+                && span.decided_by != self.shared.node
             {
-                span.next_request_ms = now_ms + DETAIL_RETRY_MS;
-                owners.insert(span.notes.decided_by.clone());
+                planned
+                    .entry(span.decided_by.clone())
+                    .or_default()
+                    .push(span.clone());
             }
         }
-        owners
+        let now_ms = clock::now().as_millis();
+        let mut requested = self
+            .shared
+            .detail_requests
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        requested.retain(|_, at_ms| now_ms < *at_ms + DETAIL_RETRY_MS);
+        planned.retain(|_, spans: &mut Vec<HistorySpan>| {
+            let newest = spans
+                .last()
+                .map(|it| (it.origin.clone(), it.began_ms))
+                .unwrap_or_default();
+            !requested.contains_key(&newest) && requested.insert(newest, now_ms).is_none()
+        });
+        planned
     }
 
-    /// Stores the details from `response`, which `owner` has sent for `query`.
-    pub(crate) fn store_details(
-        &self,
-        owner: &str,
-        query: &HistoryQuery,
-        response: &[HistorySpan],
-    ) {
+    /// Stores the details of the `missing` Downs, from the `response` of the member that decided them.
+    pub(crate) fn store_details(&self, missing: Vec<HistorySpan>, response: &[HistorySpan]) {
         let downs = response.iter().filter(|it| it.kind == SpanKind::Down);
         let theirs: HashMap<_, _> = downs.map(|it| ((&*it.origin, it.began_ms), it)).collect();
-        let is_incomplete = select_incomplete(query);
-        let mut log = self.shared.spans();
-        let ours = log
-            .spans()
-            .iter()
-            .filter(|it| it.notes.decided_by == owner && is_incomplete(it));
-        for mut span in Vec::from_iter(ours.cloned()) {
-            let Some(&found) = theirs.get(&(&*span.origin, span.began_ms)) else {
+        for span in missing {
+            let Some(found) = theirs
+                .get(&(&*span.origin, span.began_ms))
+                .map(|it| it.detail.clone())
+            else {
                 continue;
             };
-            span.next_request_ms = u64::MAX;
-            if let Some(detail) = &found.detail {
-                let printable = detail.chars().filter(|it| !it.is_control());
-                let detail = Some(printable.take(SPAN_DETAIL_CHARS).collect());
-                span.notes = Arc::new(Notes {
-                    detail,
-                    ..Notes::clone(&span.notes)
-                });
-                log.mark_changed(span.id);
-            }
-            log.store(span);
+            let printable = found
+                .iter()
+                .flat_map(|it| it.chars())
+                .filter(|it| !it.is_control());
+            let notes = Notes {
+                kind: span.kind,
+                reason: span.reason,
+                decided_by: span.decided_by,
+                ..Notes::default()
+            };
+            let read = Span {
+                notes: Arc::new(notes),
+                ended_ms: span.ended_ms,
+                first_failure_ms: span.first_failure_ms,
+            };
+            let key = (span.origin.into(), span.kind, span.began_ms);
+            (self.shared.spans()).set_detail(
+                key,
+                read,
+                printable.take(SPAN_DETAIL_CHARS).collect(),
+            );
         }
     }
 }

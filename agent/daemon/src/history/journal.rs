@@ -287,6 +287,7 @@ mod tests {
             latency_us: 10,
             opinions: Vec::new(),
             reported_by: None,
+            detail: None,
         }
     }
 

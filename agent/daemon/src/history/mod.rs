@@ -2,28 +2,32 @@
 //! queries, writes and delivers events, and logs transitions.
 //!
 //! The gossip thread passes its observations through a bounded queue and never waits. The
-//! recorder's own thread does all blocking work. Observations that do not fit in the queue are
-//! dropped and counted.
+//! recorder's own thread does the blocking work, and a further one writes the database. Observations
+//! that do not fit in the queue are dropped and counted.
 
 pub(crate) mod batch;
+mod coverage;
 mod deliveries;
 mod delivery;
 mod details;
 mod journal;
 mod log_limiter;
+mod migration;
 mod overrides;
 mod packed;
 mod probes;
 mod query;
 mod rotating_file;
-mod span_file;
 mod spans;
+mod store;
+mod store_writer;
 #[cfg(test)]
 mod tests;
 mod timeline;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -32,7 +36,7 @@ use crossbeam::channel::{Receiver, Sender, after, bounded, unbounded};
 use crossbeam::select;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
-use watchfire_api::{HistoryQuery, MemberVote, Record, ServerHistory, SpanKind};
+use watchfire_api::{HistoryProblem, HistoryQuery, MemberVote, Record, ServerHistory, SpanKind};
 use watchfire_config::AgentConfig;
 use watchfire_wire::{Cause, CheckId, Verdict};
 
@@ -42,16 +46,18 @@ pub(crate) use self::journal::{Journal, Query};
 use self::log_limiter::LogLimiter;
 pub(crate) use self::overrides::{OverrideHistory, OverrideRecord};
 pub(crate) use self::probes::trace_to_api_records;
+pub(crate) use self::query::Snapshot;
 use self::rotating_file::RotatingFile;
-use self::span_file::SpanFile;
 pub(crate) use self::spans::Notes;
 use self::spans::SpanLog;
+use self::store_writer::{StoreWriter, append_suffix};
+use self::timeline::Clocks;
 pub(crate) use self::timeline::SpanChange;
 use crate::clock;
 use crate::labels::Labels;
 use crate::limits::{
-    FIRST_VERDICTS_PER_MINUTE, HISTORY_BYTES, HISTORY_HEARTBEAT, RECORDER_QUEUE_MESSAGES,
-    RESEND_WINDOW_MS, STATE_FLUSH_TIMEOUT, TRANSITIONS,
+    FIRST_VERDICTS_PER_MINUTE, HISTORY_BYTES, HISTORY_HEARTBEAT, RECORDER_BATCH_MESSAGES,
+    RECORDER_QUEUE_MESSAGES, RESEND_WINDOW_MS, STATE_FLUSH_TIMEOUT, TRANSITIONS,
 };
 
 /// The interval at which failed writes are retried, and the log summary is emitted.
@@ -123,7 +129,16 @@ struct Shared {
     node: String,
     journal: Mutex<Journal>,
     spans: Mutex<SpanLog>,
-    decisions: Mutex<OverrideHistory>,
+    /// The database, and the file of the transitions.
+    store_path: PathBuf,
+    history_path: PathBuf,
+    /// Whether the store has been opened, whether a query has found it damaged, and whether its next write is the last.
+    is_loaded: AtomicBool,
+    is_damaged: AtomicBool,
+    is_stopping: AtomicBool,
+    problem: Mutex<Option<HistoryProblem>>,
+    /// The monotonic time of each recent request for details, by the origin and the start of its newest Down.
+    detail_requests: Mutex<HashMap<(String, u64), u64>>,
     /// The number of messages that were dropped because the recorder's queue was full.
     lost: AtomicU64,
     /// The number of events that were dropped because the buffer of the events file was full.
@@ -169,30 +184,44 @@ impl Recorder {
             node: node.to_owned(),
             posts,
             labels: Labels::new(config),
+            store_path: state_dir.join(format!("{node}.db")),
+            history_path: history.clone(),
             ..Shared::default()
         });
         let (quit, quits) = bounded(1);
-        let mut thread = RecorderWorker {
+        let (write_signal, write_signals) = bounded(1);
+        let thread = RecorderWorker {
             shared: Arc::clone(&shared),
             history: RotatingFile::new(&history, HISTORY_BYTES, 1),
             events: events.file.as_ref().map(|file| {
                 let lines = RotatingFile::new(&file.path, file.max_bytes, file.keep);
                 (lines, file.all)
             }),
-            span_file: SpanFile::new(state_dir.join(format!("{node}.spans"))),
+            write_signal,
+            clocks: Clocks::read(),
+            known_lost: 0,
             log_limiter: LogLimiter::default(),
             opinions: HashMap::new(),
             deliveries: Deliveries::default(),
             first_verdicts: (0, 0),
         };
-        let started_ms = clock::wall_ms();
+        let (span_file, limits) = (state_dir.join(format!("{node}.spans")), config.history);
+        let run = move || {
+            let writer = StoreWriter::open(Arc::clone(&thread.shared), limits);
+            thread
+                .shared
+                .load_history(&span_file, thread.clocks.wall_ms);
+            std::thread::scope(|scope| {
+                let builder = std::thread::Builder::new().name("history".into());
+                if let Err(error) = builder.spawn_scoped(scope, || writer.run(&write_signals)) {
+                    tracing::error!(%error, "failed to start the thread that writes the history");
+                }
+                thread.run(&receiver, &quits);
+            });
+        };
         let thread = std::thread::Builder::new()
             .name("recorder".into())
-            .spawn(move || {
-                thread.load_history(&history, started_ms);
-                thread.write_spans(false);
-                thread.run(&receiver, &quits);
-            })?;
+            .spawn(run)?;
         let recording = Recording {
             quit,
             thread: Some(thread),
@@ -216,28 +245,55 @@ impl Recorder {
         self.shared.journal()
     }
 
+    /// Returns the recorded periods, without spans.
+    pub(crate) fn list_periods(&self) -> ServerHistory {
+        self.shared.list_periods(clock::wall_ms())
+    }
+
+    /// Calls `read` with the history that matches `query`, on a thread that may block.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        query: HistoryQuery,
+        read: impl FnOnce(Snapshot<'_>) -> T + Send + 'static,
+    ) -> T {
+        let shared = Arc::clone(&self.shared);
+        let task = move || read(shared.take_snapshot(&query, clock::wall_ms()));
+        match tokio::task::spawn_blocking(task)
+            .await
+            .map_err(|it| it.try_into_panic())
+        {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down, and will drop the caller.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+
     /// Returns the recorded periods, and the spans that match `query`.
-    pub(crate) fn query_history(&self, query: &HistoryQuery) -> ServerHistory {
-        self.shared.query_history(query, clock::wall_ms())
+    pub(crate) async fn query_history(&self, query: &HistoryQuery) -> ServerHistory {
+        let limit = query.limit;
+        self.read(query.clone(), move |it| it.collect(limit, |_| true))
+            .await
+    }
+
+    /// Returns the reason why the history may be incomplete, if the store has a problem.
+    pub(crate) fn find_problem(&self) -> Option<HistoryProblem> {
+        self.shared.problem().clone()
     }
 
     /// Returns the origins whose shared Down has not ended, or `None` if that would have to wait.
     pub(crate) fn try_list_down_origins(&self) -> Option<Vec<Arc<str>>> {
         let log = self.shared.spans.try_lock().ok()?;
-        let open = log.spans().iter().filter(|span| span.ended_ms.is_none());
-        let down = open.filter(|span| span.notes.kind == SpanKind::Down);
-        Some(down.map(|span| Arc::clone(&span.origin)).collect())
+        let down = log
+            .list_from("")
+            .filter(|(key, it)| key.1 == SpanKind::Down && it.ended_ms.is_none());
+        Some(down.map(|(key, _)| Arc::clone(&key.0)).collect())
     }
 
     /// Returns the memory that the transitions and the spans use, in bytes.
     pub(crate) fn allocated_bytes(&self) -> usize {
         let journal_bytes = self.shared.journal().allocated_bytes();
         journal_bytes + self.shared.spans().allocated_bytes()
-    }
-
-    /// Locks and returns the history of overrides.
-    pub(crate) fn lock_override_history(&self) -> MutexGuard<'_, OverrideHistory> {
-        self.shared.decisions()
     }
 
     pub(crate) fn labels(&self) -> &Labels {
@@ -266,15 +322,22 @@ impl Shared {
         self.spans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn decisions(&self) -> MutexGuard<'_, OverrideHistory> {
-        let decisions = self.decisions.lock();
-        decisions.unwrap_or_else(PoisonError::into_inner)
+    fn problem(&self) -> MutexGuard<'_, Option<HistoryProblem>> {
+        self.problem.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn damaged_path(&self) -> PathBuf {
+        append_suffix(&self.store_path, ".damaged")
     }
 }
 
 struct RecorderWorker {
     shared: Arc<Shared>,
-    span_file: SpanFile,
+    /// Makes the other thread write the changes.
+    write_signal: Sender<()>,
+    /// The clocks and the number of lost messages when the current period was last extended.
+    clocks: Clocks,
+    known_lost: u64,
     history: RotatingFile,
     events: Option<(RotatingFile, bool)>,
     log_limiter: LogLimiter,
@@ -286,38 +349,57 @@ struct RecorderWorker {
 }
 
 impl RecorderWorker {
-    fn run(&mut self, receiver: &Receiver<RecorderMessage>, quits: &Receiver<()>) {
-        let mut next_heartbeat = clock::now() + HISTORY_HEARTBEAT;
+    fn run(mut self, receiver: &Receiver<RecorderMessage>, quits: &Receiver<()>) {
+        let mut next_heartbeat = clock::now();
         loop {
             let again = after(match self.is_flushed() {
                 true => next_heartbeat.saturating_duration_since(clock::now()),
                 false => FLUSH_INTERVAL,
             });
-            let mut last = false;
-            select! {
-                recv(receiver) -> message => match message {
-                    Ok(message) => self.handle_message(message),
-                    Err(_) => last = true,
-                },
-                recv(quits) -> _ => last = true,
-                recv(again) -> _ => {}
-            }
-            while let Ok(message) = receiver.try_recv() {
+            let (first, last) = select! {
+                recv(receiver) -> message => message.map_or((None, true), |it| (Some(it), false)),
+                recv(quits) -> _ => (None, true),
+                recv(again) -> _ => (None, false),
+            };
+            self.extend_period();
+            // During a flood, the files are written between the batches.
+            let count = if last {
+                usize::MAX
+            } else {
+                16 * RECORDER_BATCH_MESSAGES
+            };
+            for message in first.into_iter().chain(receiver.try_iter().take(count)) {
                 self.handle_message(message);
             }
-            // The spans precede the history file, whose later transitions the next start would import.
-            let has_changes = self.history.has_unwritten() || self.shared.spans().has_changes();
-            if last || clock::now() >= next_heartbeat || has_changes && !self.span_file.is_failing()
-            {
-                next_heartbeat = clock::now() + HISTORY_HEARTBEAT;
-                self.write_spans(last);
+            self.extend_period();
+            let mut log = self.shared.spans();
+            if let Some(period) = log.coverage.periods.last_mut() {
+                period.interrupted = !last;
             }
+            if std::mem::take(&mut log.has_changes) || last || clock::now() >= next_heartbeat {
+                next_heartbeat = clock::now() + HISTORY_HEARTBEAT;
+                self.shared.is_stopping.store(last, Ordering::Relaxed);
+                // A full channel means that a write is already due.
+                let _ = self.write_signal.try_send(());
+            }
+            drop(log);
             if !self.is_flushed() {
                 self.flush();
             }
             if last {
                 return;
             }
+        }
+    }
+
+    fn extend_period(&mut self) {
+        let (now, mut log) = (Clocks::read(), self.shared.spans());
+        let before = std::mem::replace(&mut self.clocks, now);
+        log.advance(before, now);
+        let lost = self.shared.lost.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.known_lost, lost) != lost {
+            log.coverage
+                .mark_incomplete(before.wall_ms.min(now.wall_ms), now.wall_ms);
         }
     }
 
@@ -350,8 +432,7 @@ impl RecorderWorker {
                 for line in decided.to_json_lines() {
                     self.history.push(line);
                 }
-                self.span_file.push_override(&decided);
-                self.shared.decisions().push(decided);
+                self.shared.spans().push_override(decided);
             }
             RecorderMessage::TookOver(origins) => {
                 for origin in &origins {
@@ -384,7 +465,7 @@ impl RecorderWorker {
                     .last_verdict(origin)
                     .unwrap_or_default(),
             };
-            self.shared.spans().apply_verdict(origin, from, transition);
+            self.shared.spans().apply_verdict(origin, transition);
             let is_first = from == Verdict::Unknown;
             if from == transition.to || is_first && self.skips_first_verdict(transition) {
                 continue;
@@ -401,6 +482,7 @@ impl RecorderWorker {
                 latency_us: transition.latency_us,
                 opinions: opinions.clone(),
                 reported_by: transition.reported_by.clone(),
+                detail: transition.detail.clone(),
             };
             self.log_transition(&record, transition);
             if let Some((events, all)) = &mut self.events

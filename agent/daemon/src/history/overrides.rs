@@ -1,5 +1,4 @@
-//! Keeps the POP's recent overrides, so that a query about a past time includes overrides that
-//! have since ended.
+//! Derives the spans of overrides, so that a query about a past time includes those that have since ended.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,11 +31,13 @@ pub(crate) struct OverrideRecord {
 /// longest names.
 const NAMES_PER_LINE: usize = 256;
 
-/// The recent overrides of the POP, including those that have ended.
+/// The overrides that a query has selected, including those that have ended.
 #[derive(Debug, Default)]
 pub(crate) struct OverrideHistory {
     /// One entry for each name of each override, in the order in which they were received.
     all: VecDeque<(Arc<str>, Arc<OverrideRecord>)>,
+    /// Whether there were too many.
+    pub(super) is_truncated: bool,
 }
 
 impl OverrideRecord {
@@ -54,42 +55,29 @@ impl OverrideRecord {
 }
 
 impl OverrideHistory {
-    /// Stores the override `decided`. At the limit, the oldest entries are evicted.
+    /// Stores the override `decided`. At the limit, the first entries are evicted.
     pub(super) fn push(&mut self, mut decided: OverrideRecord) {
         let names = std::mem::take(&mut decided.names);
-        let decided = Arc::new(decided);
+        let same = self
+            .all
+            .back()
+            .map(|it| &it.1)
+            .filter(|it| ***it == decided);
+        let decided = same.map_or_else(|| Arc::new(decided), Arc::clone);
         let each = names
             .into_iter()
             .map(|name| (name.into(), Arc::clone(&decided)));
         self.all.extend(each);
         let over = self.all.len().saturating_sub(DECISIONS);
         self.all.drain(..over);
+        self.is_truncated |= over > 0;
     }
 
-    /// Returns the stored overrides with their names, the last received first.
-    pub(super) fn list_newest_first(&self) -> Vec<OverrideRecord> {
-        let all = Vec::from_iter(self.all.iter().rev());
-        let restore = |group: &[&(Arc<str>, Arc<OverrideRecord>)]| OverrideRecord {
-            names: group.iter().rev().map(|it| it.0.to_string()).collect(),
-            ..OverrideRecord::clone(&group[0].1)
-        };
-        let groups = all.chunk_by(|a, b| Arc::ptr_eq(&a.1, &b.1));
-        groups
-            .flat_map(|it| it.chunks(NAMES_PER_LINE))
-            .map(restore)
-            .collect()
-    }
-
-    /// Returns the overrides of the names that `is_wanted` selects, as of `now_ms`. Each ends when it
-    /// expires, or with the next override of its name.
-    pub(super) fn list_spans(
-        &self,
-        is_wanted: impl Fn(&str) -> bool,
-        now_ms: u64,
-    ) -> Vec<HistorySpan> {
-        let mut all = Vec::from_iter(self.all.iter().filter(|it| is_wanted(&it.0)));
+    /// Returns the overrides as of `now_ms`. Each ends when it expires, or with the next override of its name.
+    pub(super) fn list_spans(&self, now_ms: u64) -> Vec<HistorySpan> {
+        let mut all = Vec::from_iter(&self.all);
         all.sort_by(|a, b| (&a.0, a.1.at_ms).cmp(&(&b.0, b.1.at_ms)));
-        all.dedup();
+        all.dedup_by_key(|it| (&it.0, it.1.at_ms, &it.1.op));
         let to_span = |index: usize| {
             let (name, decided) = all[index];
             let mut span = HistorySpan {

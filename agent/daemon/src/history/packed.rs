@@ -23,12 +23,13 @@ pub(super) struct PackedRecord {
 }
 
 /// The members that were involved in a transition: the check's owner, the members that gave second
-/// opinions, and the member whose proxy reported the failure.
+/// opinions, and the member whose proxy reported the failure. It also has the owner's detail.
 #[derive(Debug)]
 struct Authors {
     owner: Box<str>,
     opinions: Box<[MemberVote]>,
     reported_by: Option<String>,
+    detail: Option<String>,
 }
 
 /// The size of the cache of interned owner names at which unreferenced names are evicted.
@@ -69,6 +70,7 @@ impl PackedRecord {
             latency_us: self.latency_us,
             opinions: self.authors.opinions.to_vec(),
             reported_by: self.authors.reported_by.clone(),
+            detail: self.authors.detail.clone(),
         }
     }
 }
@@ -96,28 +98,31 @@ fn parse_verdict(text: &str) -> Option<Verdict> {
 }
 
 /// Returns the members that were involved in `record`. Records without second opinions or a failure
-/// report share one allocation per owner.
+/// report share one allocation per owner and detail.
 fn intern_authors(record: &Record) -> Arc<Authors> {
-    static BY_OWNER: LazyLock<Mutex<HashMap<String, Arc<Authors>>>> = LazyLock::new(Mutex::default);
+    type Interned = HashMap<(String, Option<String>), Arc<Authors>>;
+    static BY_OWNER: LazyLock<Mutex<Interned>> = LazyLock::new(Mutex::default);
     let create = || {
         Arc::new(Authors {
             owner: record.owner.as_str().into(),
             opinions: record.opinions.as_slice().into(),
             reported_by: record.reported_by.clone(),
+            detail: record.detail.clone(),
         })
     };
     if !record.opinions.is_empty() || record.reported_by.is_some() {
         return create();
     }
     let mut shared = BY_OWNER.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(known) = shared.get(&record.owner) {
+    let key = (record.owner.clone(), record.detail.clone());
+    if let Some(known) = shared.get(&key) {
         return Arc::clone(known);
     }
     if shared.len() >= INTERNED_OWNERS_MAX {
         shared.retain(|_, authors| Arc::strong_count(authors) > 1);
     }
     let fresh = create();
-    shared.insert(record.owner.clone(), Arc::clone(&fresh));
+    shared.insert(key, Arc::clone(&fresh));
     fresh
 }
 
@@ -147,6 +152,7 @@ mod tests {
                     vote: "fail".into(),
                 }],
                 reported_by: Some("edge-3".into()),
+                detail: Some("status 503".into()),
             };
             let packed = PackedRecord::from_record(&record).unwrap();
             assert_eq!(packed.unpack("shop-1"), record);
@@ -167,6 +173,7 @@ mod tests {
             latency_us: 0,
             opinions: Vec::new(),
             reported_by: None,
+            detail: None,
         };
         assert!(PackedRecord::from_record(&record).is_none());
         let id = format!("{}-e-1", CheckId([1; 16]));

@@ -1,296 +1,306 @@
-//! Keeps the spans in which origins were Down or avoided, and the periods in which the agent ran.
-//!
-//! Each [`Class`] of spans has its own size limit, so a flood of one class evicts no other.
+//! Keeps the part of the history that is in memory: the spans that are still open, and the changes that the
+//! [store](super::store) has not written yet. A slow, full or damaged disk therefore hides no current outage.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-use watchfire_api::{HistorySpan, RecordedPeriod, SpanKind};
+use watchfire_api::{HistorySpan, SpanKind};
 
-use crate::limits::{
-    MINOR_SPAN_BYTES, OUTAGE_SPAN_BYTES, RECORDED_PERIODS, TRANSITIONS_PER_ORIGIN,
-};
-
-/// An upper bound on the stored size of a span without its texts.
-const FIXED_SPAN_BYTES: usize = 80;
-
-/// A group of spans that share a size limit.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
-pub(super) enum Class {
-    Outage,
-    /// A Down that was the origin's first verdict.
-    New,
-    Avoidance,
-}
-
-impl Class {
-    const fn limit_bytes(self) -> usize {
-        match self {
-            Self::Outage => OUTAGE_SPAN_BYTES,
-            Self::New | Self::Avoidance => MINOR_SPAN_BYTES,
-        }
-    }
-}
+use super::OverrideRecord;
+use super::coverage::{ClockStep, Coverage};
+use crate::limits::{DECISIONS, UNWRITTEN_SPANS};
 
 /// The properties that many spans have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Notes {
     pub(crate) kind: SpanKind,
     pub(crate) reason: String,
+    /// An empty text means that the deciding member has no detail either.
     pub(crate) detail: Option<String>,
     pub(crate) decided_by: String,
     pub(crate) is_local: bool,
 }
 
-/// The compact form of a [`HistorySpan`].
+/// The origin, the kind and the start of a span, which identify it.
+pub(super) type Key = (Arc<str>, SpanKind, u64);
+
 #[derive(Clone, Debug)]
 pub(super) struct Span {
-    pub(super) id: u64,
-    pub(super) class: Class,
-    pub(super) origin: Arc<str>,
     pub(super) notes: Arc<Notes>,
-    pub(super) began_ms: u64,
     pub(super) ended_ms: Option<u64>,
     pub(super) first_failure_ms: Option<u64>,
-    /// Whether earlier spans of this origin were evicted because it had too many.
-    pub(super) follows_eviction: bool,
-    /// Whether this process has seen the state, which is not so for a span that it has only loaded.
-    pub(super) is_confirmed: bool,
-    /// The earliest time at which a missing detail is requested from the deciding member.
-    pub(super) next_request_ms: u64,
 }
 
 impl Span {
-    fn stored_bytes(&self) -> usize {
-        let notes = &self.notes;
-        let detail = notes.detail.as_ref().map_or(0, String::len);
-        FIXED_SPAN_BYTES + self.origin.len() + notes.reason.len() + notes.decided_by.len() + detail
-    }
-
-    fn key(&self) -> (SpanKind, Arc<str>) {
-        (self.notes.kind, Arc::clone(&self.origin))
-    }
-
-    pub(super) fn unpack(&self) -> HistorySpan {
-        let (mut span, notes) = (HistorySpan::default(), Notes::clone(&self.notes));
-        (span.kind, span.origin) = (notes.kind, self.origin.to_string());
-        (span.began_ms, span.ended_ms) = (self.began_ms, self.ended_ms);
-        (span.reason, span.detail) = (notes.reason, notes.detail);
-        (span.decided_by, span.local) = (notes.decided_by, notes.is_local);
-        span.first_failure_ms = self.first_failure_ms;
-        span
+    pub(super) fn unpack(self, (origin, kind, began_ms): &Key) -> HistorySpan {
+        let notes = Arc::unwrap_or_clone(self.notes);
+        HistorySpan {
+            kind: *kind,
+            origin: origin.to_string(),
+            began_ms: *began_ms,
+            ended_ms: self.ended_ms,
+            reason: notes.reason,
+            detail: notes.detail,
+            first_failure_ms: self.first_failure_ms,
+            decided_by: notes.decided_by,
+            local: notes.is_local,
+            expires_ms: None,
+        }
     }
 }
 
-/// The spans and the recorded periods of this server.
+#[derive(Debug)]
+struct Entry {
+    span: Span,
+    /// Whether this process has seen the state, which is not so for a span that it has only loaded.
+    is_confirmed: bool,
+    /// Whether the store may have a version of the span, and whether that lacks a change.
+    is_stored: bool,
+    is_changed: bool,
+}
+
+/// The changes of one transaction.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    pub(super) steps: Vec<ClockStep>,
+    pub(super) spans: Vec<(Key, Span)>,
+    pub(super) overrides: Vec<OverrideRecord>,
+    pub(super) coverage: Coverage,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct SpanLog {
-    /// The spans, ordered by their IDs.
-    spans: Vec<Span>,
-    /// The ID of each origin's latest span of each kind.
-    latest: HashMap<(SpanKind, Arc<str>), u64>,
+    entries: BTreeMap<Key, Entry>,
     notes: HashSet<Arc<Notes>>,
-    /// The stored size of each class.
-    bytes: [usize; 3],
-    next_id: u64,
-    /// For each class, the time before which spans may have been evicted.
-    pub(super) horizons_ms: [u64; 3],
-    /// The periods, oldest first. While the agent runs, the last one is the current one.
-    pub(super) periods: Vec<RecordedPeriod>,
-    /// The spans that have changed since the last call of `take_changes`.
-    changed: Vec<u64>,
+    /// The overrides and the steps of the clock that have not been written, oldest first.
+    overrides: Vec<OverrideRecord>,
+    steps: Vec<ClockStep>,
+    /// The number of names in those overrides.
+    override_names: usize,
+    pub(super) coverage: Coverage,
+    /// The number of entries that have ended.
+    ended: usize,
+    /// Whether anything has changed since the caller has last reset this.
+    pub(super) has_changes: bool,
 }
 
 impl SpanLog {
-    pub(super) fn spans(&self) -> &[Span] {
-        &self.spans
+    /// Returns the spans of the origins from `first` on, in the order of their keys.
+    pub(super) fn list_from(&self, first: &str) -> impl Iterator<Item = (&Key, &Span)> {
+        let entries = self.entries.range((first.into(), SpanKind::Down, 0)..);
+        entries.map(|(key, entry)| (key, &entry.span))
     }
 
-    /// Returns the spans, for changes that affect neither their IDs nor their stored size.
-    pub(super) fn spans_mut(&mut self) -> &mut [Span] {
-        &mut self.spans
+    pub(super) fn unwritten_overrides(&self) -> &[OverrideRecord] {
+        &self.overrides
     }
 
-    pub(super) fn mark_changed(&mut self, id: u64) {
-        self.changed.push(id);
+    pub(super) fn push_override(&mut self, decided: OverrideRecord) {
+        if self.override_names < DECISIONS {
+            self.override_names += decided.names.len();
+            self.overrides.push(decided);
+        } else {
+            self.coverage.mark_incomplete(decided.at_ms, decided.at_ms);
+        }
+        self.has_changes = true;
     }
 
-    fn index_of(&self, id: u64) -> Option<usize> {
-        self.spans.binary_search_by_key(&id, |span| span.id).ok()
-    }
-
-    fn find_latest(&self, kind: SpanKind, origin: &Arc<str>) -> Option<usize> {
-        self.index_of(*self.latest.get(&(kind, Arc::clone(origin)))?)
-    }
-
-    /// Inserts `span`, or replaces the span with its ID. A new ID must be the highest one.
-    pub(super) fn store(&mut self, mut span: Span) {
+    /// Inserts or replaces a span that this process has not observed. `is_stored` means that the store has this version.
+    pub(super) fn insert(&mut self, key: Key, mut span: Span, is_stored: bool) {
         match self.notes.get(&span.notes) {
             Some(known) => span.notes = Arc::clone(known),
             None => _ = self.notes.insert(Arc::clone(&span.notes)),
         }
-        let (class, bytes) = (span.class, span.stored_bytes());
-        if let Some(index) = self.index_of(span.id) {
-            let old = std::mem::replace(&mut self.spans[index], span);
-            self.bytes[old.class as usize] -= old.stored_bytes();
-        } else if span.id >= self.next_id {
-            self.next_id = span.id.saturating_add(1);
-            self.latest.insert(span.key(), span.id);
-            watchfire_core::compact::push_with_small_growth(&mut self.spans, span);
-        } else {
-            return;
+        self.ended += usize::from(span.ended_ms.is_some());
+        self.has_changes |= !is_stored;
+        let entry = Entry {
+            span,
+            is_confirmed: false,
+            is_stored: true,
+            is_changed: !is_stored,
+        };
+        let old = self.entries.insert(key, entry);
+        self.ended -= usize::from(old.is_some_and(|it| it.span.ended_ms.is_some()));
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<&Span> {
+        self.entries.get(key).map(|entry| &entry.span)
+    }
+
+    /// Sets the `detail` of a span, of which the caller has read the version `read`.
+    pub(super) fn set_detail(&mut self, key: Key, read: Span, detail: String) {
+        let is_confirmed = self.entries.get(&key).is_some_and(|it| it.is_confirmed);
+        // An open span that has left the memory has ended since the caller read it.
+        let is_current = read.ended_ms.is_some() && self.ended < UNWRITTEN_SPANS;
+        if let Some(mut span) = self.get(&key).cloned().or(is_current.then_some(read))
+            && span.notes.detail.as_ref() != Some(&detail)
+        {
+            Arc::make_mut(&mut span.notes).detail = Some(detail);
+            self.insert(key.clone(), span, false);
+            self.entries
+                .entry(key)
+                .and_modify(|it| it.is_confirmed = is_confirmed);
         }
-        self.bytes[class as usize] += bytes;
-        if self.bytes[class as usize] > class.limit_bytes() {
-            self.evict(class);
+    }
+
+    /// Replaces the detail of the open Down of `origin`, if it has one.
+    pub(super) fn update_detail(&mut self, origin: &Arc<str>, detail: String) {
+        if let Some((key, open)) = self.find_open(SpanKind::Down, origin) {
+            self.set_detail(key.clone(), open.span.clone(), detail);
         }
+    }
+
+    fn find_open(&self, kind: SpanKind, origin: &Arc<str>) -> Option<(&Key, &Entry)> {
+        let [first, last] = [0, u64::MAX].map(|ms| (Arc::clone(origin), kind, ms));
+        (self.entries.range(first..=last)).rfind(|(_, entry)| entry.span.ended_ms.is_none())
     }
 
     /// Starts a span of `origin`, unless one of the same kind is still open.
     pub(super) fn begin(
         &mut self,
-        class: Class,
         origin: &Arc<str>,
         notes: &Arc<Notes>,
         began_ms: u64,
         first_failure_ms: Option<u64>,
     ) {
-        let mut earliest_ms = 0;
-        if let Some(index) = self.find_latest(notes.kind, origin) {
-            let last = &mut self.spans[index];
-            let is_same_verdict = notes.kind == SpanKind::Down && last.began_ms == began_ms;
-            if is_same_verdict || last.ended_ms.is_none() && last.is_confirmed {
-                last.is_confirmed = true;
-                if last.ended_ms.take().is_some() {
-                    self.changed.push(last.id);
-                }
-                return;
-            }
-            // If the span is still open, it has ended while the agent was not running.
-            self.abandon(notes.kind, origin, began_ms);
-            earliest_ms = self.spans[index].ended_ms.unwrap_or(0);
+        let key = (Arc::clone(origin), notes.kind, began_ms);
+        match self.find_open(notes.kind, origin) {
+            Some((_, open)) if open.is_confirmed => return,
+            // That span has ended while the agent was not running.
+            Some((open, _)) if *open != key => self.abandon(notes.kind, origin, began_ms),
+            _ => {}
         }
-        let began_ms = began_ms.max(earliest_ms);
-        self.changed.push(self.next_id);
-        self.store(Span {
-            id: self.next_id,
-            class,
-            origin: Arc::clone(origin),
+        let known = self.get(&key).cloned();
+        let is_stored = known.is_some();
+        let mut span = known.unwrap_or_else(|| Span {
             notes: Arc::clone(notes),
-            began_ms,
             ended_ms: None,
-            first_failure_ms: first_failure_ms.filter(|it| (earliest_ms..=began_ms).contains(it)),
-            follows_eviction: false,
-            is_confirmed: true,
-            next_request_ms: 0,
+            first_failure_ms: first_failure_ms.filter(|it| *it <= began_ms),
         });
+        span.ended_ms = None;
+        self.insert(key.clone(), span, false);
+        (self.entries.entry(key))
+            .and_modify(|it| (it.is_confirmed, it.is_stored) = (true, is_stored));
     }
 
     /// Ends the open span of `origin` with `kind`, if there is one.
     pub(super) fn end(&mut self, kind: SpanKind, origin: &Arc<str>, ended_ms: u64) {
-        if let Some(index) = self.find_latest(kind, origin)
-            && let span = &mut self.spans[index]
-            && span.ended_ms.is_none()
-        {
-            span.ended_ms = Some(ended_ms.max(span.began_ms));
-            self.changed.push(span.id);
+        let Some((key, entry)) = self.find_open(kind, origin) else {
+            return;
+        };
+        let (key, is_stored) = (key.clone(), entry.is_stored);
+        let ended_ms = ended_ms.max(key.2);
+        self.has_changes = true;
+        // A span that the store has must stay, or it would never end there.
+        if self.ended >= UNWRITTEN_SPANS && !is_stored {
+            self.entries.remove(&key);
+            return self.coverage.mark_incomplete(key.2, ended_ms);
         }
+        self.ended += 1;
+        (self.entries.entry(key))
+            .and_modify(|it| (it.span.ended_ms, it.is_changed) = (Some(ended_ms), true));
     }
 
     /// Ends a span whose end was not observed, at the last time up to `now_ms` at which it is known
     /// to have applied.
     pub(super) fn abandon(&mut self, kind: SpanKind, origin: &Arc<str>, now_ms: u64) {
-        let latest = self.find_latest(kind, origin);
-        let ended_ms = match self.periods.iter().nth_back(1) {
-            Some(previous) if latest.is_some_and(|at| !self.spans[at].is_confirmed) => {
-                previous.ended_ms.min(now_ms)
-            }
-            _ => now_ms,
-        };
-        self.end(kind, origin, ended_ms);
-    }
-
-    /// Starts a period after a restart. Only shared verdicts outlast the previous period.
-    pub(super) fn restart(&mut self, period: RecordedPeriod) {
-        let stopped_ms = self.periods.last().map_or(0, |last| last.ended_ms);
-        for span in &mut self.spans {
-            span.is_confirmed = false;
-            if span.notes.kind != SpanKind::Down && span.ended_ms.is_none() {
-                span.ended_ms = Some(stopped_ms.max(span.began_ms));
-                self.changed.push(span.id);
-            }
-        }
-        self.push_period(period);
-    }
-
-    pub(super) fn push_period(&mut self, period: RecordedPeriod) {
-        if self.periods.len() >= RECORDED_PERIODS {
-            self.periods.remove(0);
-        }
-        self.periods.push(period);
-    }
-
-    pub(super) const fn has_changes(&self) -> bool {
-        !self.changed.is_empty()
-    }
-
-    /// Returns the spans that have changed since the last call, ordered by their IDs.
-    pub(super) fn take_changes(&mut self) -> Vec<Span> {
-        let mut ids = std::mem::take(&mut self.changed);
-        ids.sort_unstable();
-        ids.dedup();
-        let indices = ids.into_iter().filter_map(|id| self.index_of(id));
-        indices.map(|index| self.spans[index].clone()).collect()
-    }
-
-    /// Frees an eighth of `class`. The old spans of flapping origins are evicted first, then other
-    /// spans that have ended, and then open spans.
-    fn evict(&mut self, class: Class) {
-        let mut counts = HashMap::<&str, usize>::new();
-        let mut candidates = Vec::new();
-        let spans = self.spans.iter().enumerate().rev();
-        for (index, span) in spans.filter(|it| it.1.class == class) {
-            let count = counts.entry(&span.origin).or_default();
-            *count += 1;
-            let is_excess = *count > TRANSITIONS_PER_ORIGIN;
-            candidates.push((!is_excess, span.ended_ms.unwrap_or(u64::MAX), index));
-        }
-        candidates.sort_unstable();
-        let (mut is_evicted, mut flapping) = (vec![false; self.spans.len()], HashSet::new());
-        let (bytes, horizon_ms) = (
-            &mut self.bytes[class as usize],
-            &mut self.horizons_ms[class as usize],
-        );
-        for (is_regular, _, index) in candidates {
-            if *bytes <= class.limit_bytes() / 8 * 7 {
-                break;
-            }
-            let span = &self.spans[index];
-            (*bytes, is_evicted[index]) = (*bytes - span.stored_bytes(), true);
-            match is_regular {
-                true => *horizon_ms = span.ended_ms.unwrap_or(span.began_ms).max(*horizon_ms),
-                false => _ = flapping.insert(Arc::clone(&span.origin)),
-            }
-        }
-        let mut is_evicted = is_evicted.into_iter();
-        self.spans.retain(|_| is_evicted.next() == Some(false));
-        for span in self.spans.iter_mut().filter(|span| span.class == class) {
-            span.follows_eviction |= flapping.remove(&span.origin);
-        }
-        self.latest = self
-            .spans
+        let is_loaded = self
+            .find_open(kind, origin)
+            .is_some_and(|it| !it.1.is_confirmed);
+        let previous = self
+            .coverage
+            .periods
             .iter()
-            .map(|span| (span.key(), span.id))
-            .collect();
-        self.notes.retain(|notes| Arc::strong_count(notes) > 1);
+            .nth_back(1)
+            .filter(|_| is_loaded);
+        self.end(
+            kind,
+            origin,
+            previous.map_or(now_ms, |it| it.ended_ms.min(now_ms)),
+        );
+    }
+
+    /// Ends the spans that cannot outlast the last period, which are all but the shared verdicts.
+    pub(super) fn stop(&mut self) {
+        let stopped_ms = self.coverage.ended_ms();
+        for (key, entry) in &mut self.entries {
+            entry.is_confirmed = false;
+            if key.1 != SpanKind::Down && entry.span.ended_ms.is_none() {
+                (entry.span.ended_ms, entry.is_changed) = (Some(stopped_ms.max(key.2)), true);
+                self.ended += 1;
+            }
+        }
+    }
+
+    /// Moves the current period and its spans to the clock's new reading.
+    pub(super) fn apply_step(&mut self, step: ClockStep) {
+        let moved = Vec::from_iter(self.entries.extract_if(.., |key, _| step.moves(key.2)));
+        for ((origin, kind, began_ms), mut entry) in moved {
+            for time in [&mut entry.span.ended_ms, &mut entry.span.first_failure_ms] {
+                *time = time.map(|it| step.apply(it));
+            }
+            entry.is_changed = true;
+            self.entries
+                .insert((origin, kind, step.apply(began_ms)), entry);
+        }
+        if let Some(period) = self.coverage.periods.last_mut() {
+            (period.began_ms, period.ended_ms) =
+                (step.apply(period.began_ms), step.apply(period.ended_ms));
+        }
+        self.steps.push(step);
+    }
+
+    /// Makes the next writes include every span, because the store is a new one.
+    pub(super) fn mark_all_changed(&mut self) {
+        self.entries
+            .values_mut()
+            .for_each(|it| it.is_changed = true);
+    }
+
+    /// Returns the changes, with at most `limit` spans that follow the key `after`. The caller must
+    /// [report the result](Self::finish_write) of their write.
+    pub(super) fn begin_write(&mut self, after: Option<&Key>, limit: usize) -> Changes {
+        let start = after.map_or(Unbounded, Excluded);
+        let changed = self
+            .entries
+            .range_mut::<Key, _>((start, Unbounded))
+            .filter(|it| it.1.is_changed);
+        let take = |(key, entry): (&Key, &mut Entry)| {
+            (entry.is_stored, entry.is_changed) = (true, false);
+            (key.clone(), entry.span.clone())
+        };
+        Changes {
+            spans: changed.take(limit).map(take).collect(),
+            steps: self.steps.clone(),
+            overrides: self.overrides.clone(),
+            coverage: self.coverage.clone(),
+        }
+    }
+
+    /// Forgets the `changes` if they are written, and otherwise keeps them for the next write.
+    pub(super) fn finish_write(&mut self, changes: &Changes, is_written: bool) {
+        if !is_written {
+            for (key, _) in &changes.spans {
+                self.entries
+                    .entry(key.clone())
+                    .and_modify(|it| it.is_changed = true);
+            }
+            return;
+        }
+        self.steps.drain(..changes.steps.len());
+        let written = self.overrides.drain(..changes.overrides.len());
+        self.override_names -= written.map(|it| it.names.len()).sum::<usize>();
+        if let (Some((first, _)), Some((last, _))) = (changes.spans.first(), changes.spans.last()) {
+            let is_done = |_: &Key, it: &mut Entry| !it.is_changed && it.span.ended_ms.is_some();
+            let range = (Included(first.clone()), Included(last.clone()));
+            self.ended -= self.entries.extract_if(range, is_done).count();
+            self.notes.retain(|notes| Arc::strong_count(notes) > 1);
+        }
     }
 
     /// Returns the approximate allocated memory in bytes.
     pub(super) fn allocated_bytes(&self) -> usize {
-        let texts = self.bytes.iter().sum::<usize>() - self.spans.len() * FIXED_SPAN_BYTES;
-        self.spans.capacity() * size_of::<Span>()
-            + self.latest.capacity() * size_of::<((SpanKind, Arc<str>), u64)>()
-            + texts
+        self.entries.len() * size_of::<(Key, Entry)>() * 3 / 2
     }
 }

@@ -1,17 +1,16 @@
 //! Turns the recorder's messages into spans, and tracks the periods in which the agent runs.
 
-use std::collections::HashSet;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use watchfire_api::{Record, RecordedPeriod, SpanKind};
+use watchfire_api::SpanKind;
 use watchfire_wire::Verdict;
 
-use super::spans::{Class, Notes, SpanLog};
-use super::{OverrideRecord, RecorderWorker, Transition};
-use crate::clock;
-use crate::limits::HISTORY_STALL_MS;
+use super::coverage::ClockStep;
+use super::migration::{self, Event, SpanFile};
+use super::spans::{Notes, SpanLog};
+use super::{Shared, Transition};
+use crate::limits::{CLOCK_STEP_MS, HISTORY_STALL_MS};
 
 /// The start or the end of a state other than a shared verdict or an override.
 #[derive(Debug)]
@@ -23,15 +22,10 @@ pub(crate) enum SpanChange {
         first_failure_ms: Option<u64>,
     },
     Ended(SpanKind, Vec<Arc<str>>, u64),
+    /// The last probes of these origins, which are Down, had these status codes or errors.
+    Details(Vec<(Arc<str>, String)>),
     /// These origins, which were Down, are no longer configured.
     Removed(Vec<Arc<str>>, u64),
-}
-
-pub(super) fn start_period(began_ms: u64) -> RecordedPeriod {
-    let mut period = RecordedPeriod::default();
-    // The period counts as interrupted until the agent stops in good order.
-    (period.began_ms, period.ended_ms, period.interrupted) = (began_ms, began_ms, true);
-    period
 }
 
 impl SpanLog {
@@ -43,17 +37,18 @@ impl SpanLog {
                 at_ms,
                 first_failure_ms,
             } => {
-                let class = match notes.kind {
-                    SpanKind::Avoided => Class::Avoidance,
-                    _ => Class::Outage,
-                };
                 let notes = Arc::new(notes);
                 for origin in &origins {
-                    self.begin(class, origin, &notes, at_ms, first_failure_ms);
+                    self.begin(origin, &notes, at_ms, first_failure_ms);
                 }
             }
             SpanChange::Ended(kind, origins, at_ms) => {
                 origins.iter().for_each(|it| self.end(kind, it, at_ms));
+            }
+            SpanChange::Details(details) => {
+                details
+                    .into_iter()
+                    .for_each(|(origin, detail)| self.update_detail(&origin, detail));
             }
             SpanChange::Removed(origins, at_ms) => {
                 origins
@@ -63,15 +58,15 @@ impl SpanLog {
         }
     }
 
-    /// Applies the shared verdict in `transition` to `origin`, whose previous verdict was `from`.
-    pub(super) fn apply_verdict(
-        &mut self,
-        origin: &Arc<str>,
-        from: Verdict,
-        transition: &Transition,
-    ) {
+    /// Applies the shared verdict in `transition` to `origin`.
+    pub(super) fn apply_verdict(&mut self, origin: &Arc<str>, transition: &Transition) {
+        // A verdict was decided before it arrived here, even if the owner's clock is far ahead.
+        let since_ms = match transition.since_ms.saturating_sub(transition.at_ms) {
+            ..CLOCK_STEP_MS => transition.since_ms,
+            _ => transition.at_ms,
+        };
         if transition.to != Verdict::Down {
-            return self.end(SpanKind::Down, origin, transition.since_ms);
+            return self.end(SpanKind::Down, origin, since_ms);
         }
         let notes = Arc::new(Notes {
             kind: SpanKind::Down,
@@ -80,97 +75,73 @@ impl SpanLog {
             decided_by: transition.owner.clone(),
             is_local: false,
         });
-        let class = if from == Verdict::Unknown {
-            Class::New
-        } else {
-            Class::Outage
-        };
-        self.begin(
-            class,
-            origin,
-            &notes,
-            transition.since_ms,
-            transition.first_failure_ms,
-        );
+        self.begin(origin, &notes, since_ms, transition.first_failure_ms);
     }
 
-    /// Applies a transition that a release without spans has recorded.
-    fn import_record(&mut self, record: Record) {
-        match self.periods.last_mut() {
-            Some(period) if period.verdicts_only => period.ended_ms = record.at_ms,
-            _ => {
-                let mut period = start_period(record.at_ms);
-                (period.verdicts_only, period.interrupted) = (true, false);
-                self.restart(period);
-            }
+    /// Extends the current period until `now`. The clocks were last read at `before`.
+    pub(super) fn advance(&mut self, before: Clocks, now: Clocks) {
+        let expected_ms = before.wall_ms + now.boot_ms.saturating_sub(before.boot_ms);
+        if now.wall_ms.abs_diff(expected_ms) >= CLOCK_STEP_MS {
+            self.apply_step(ClockStep {
+                from_ms: self.coverage.periods.last().map_or(0, |it| it.began_ms),
+                to_ms: expected_ms + CLOCK_STEP_MS,
+                delta_ms: now.wall_ms.wrapping_sub(expected_ms).cast_signed(),
+            });
         }
-        let origin = Arc::from(record.origin);
-        if record.to != "down" {
-            return self.end(SpanKind::Down, &origin, record.since_ms);
+        if now.wall_ms.saturating_sub(self.coverage.ended_ms()) > HISTORY_STALL_MS {
+            self.coverage.start_period(now.wall_ms, false);
         }
-        let notes = Arc::new(Notes {
-            kind: SpanKind::Down,
-            reason: record.reason,
-            decided_by: record.owner,
-            ..Notes::default()
-        });
-        let class = if record.from == "unknown" {
-            Class::New
-        } else {
-            Class::Outage
-        };
-        self.begin(class, &origin, &notes, record.since_ms, None);
+        if let Some(period) = self.coverage.periods.last_mut() {
+            period.ended_ms = now.wall_ms.max(period.began_ms);
+        }
     }
 }
 
-impl RecorderWorker {
-    /// Loads the spans, the `history` file and its rotated predecessor, and starts a period at
-    /// `started_ms`. Skips lines that a crash truncated or another version wrote.
-    pub(super) fn load_history(&mut self, history: &Path, started_ms: u64) {
-        let mut older = history.as_os_str().to_owned();
-        older.push(".1");
-        let (mut journal, mut log) = (self.shared.journal(), self.shared.spans());
-        let mut overrides = self.span_file.load(&mut log);
-        let recorded_ms = log.periods.last().map_or(0, |period| period.ended_ms);
-        for file in [Path::new(&older), history] {
-            let text = fs::read_to_string(file).unwrap_or_default();
-            for line in text.lines() {
-                if let Ok(record) = serde_json::from_str::<Record>(line) {
-                    journal.push(&record, record.owner == self.shared.node);
-                    if record.at_ms > recorded_ms && record.at_ms < started_ms {
-                        log.import_record(record);
-                    }
-                } else if let Ok(decided) = serde_json::from_str::<OverrideRecord>(line) {
-                    overrides.push(decided);
-                }
-            }
-        }
-        log.restart(start_period(started_ms));
-        // Most overrides are in both files.
-        overrides.sort_by_key(|decided| decided.at_ms);
-        let (mut seen, mut decisions) = (HashSet::new(), self.shared.decisions());
-        for mut decided in overrides {
-            let OverrideRecord {
-                names, op, at_ms, ..
-            } = &mut decided;
-            names.retain(|name| seen.insert((name.clone(), op.clone(), *at_ms)));
-            decisions.push(decided);
+/// One reading of the wall clock, and of a clock that has no steps and also runs during a suspension.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Clocks {
+    pub(super) wall_ms: u64,
+    pub(super) boot_ms: u64,
+}
+
+impl Clocks {
+    pub(super) fn read() -> Self {
+        Self {
+            wall_ms: crate::clock::wall_ms(),
+            boot_ms: crate::clock::boot_ms(),
         }
     }
+}
 
-    /// Extends the current period until now, and writes the spans.
-    pub(super) fn write_spans(&mut self, is_stopping: bool) {
-        let (now_ms, mut log) = (clock::wall_ms(), self.shared.spans());
-        let stall = |period: &RecordedPeriod| now_ms.saturating_sub(period.ended_ms);
-        if log.periods.last().map(stall) > Some(HISTORY_STALL_MS) {
-            log.push_period(start_period(now_ms));
-            self.span_file.request_snapshot();
+impl Shared {
+    /// Adds the records that only the older files have to those of the store, and starts a period at `started_ms`.
+    pub(super) fn load_history(&self, span_file: &Path, started_ms: u64) {
+        if let Some(file) =
+            SpanFile::read(span_file).filter(|file| !file.is_migrated(&self.spans()))
+        {
+            let restored = migration::restore(&self.history_path);
+            file.migrate(&mut self.spans(), restored);
         }
-        if let Some(period) = log.periods.last_mut() {
-            (period.ended_ms, period.interrupted) = (now_ms.max(period.ended_ms), !is_stopping);
-        }
-        drop(log);
-        let path = self.span_file.path.clone();
-        crate::state::latency::measure(&path, || self.span_file.flush(&self.shared));
+        let (recorded_ms, mut unrecorded) = (self.spans().coverage.ended_ms(), Vec::new());
+        migration::read_events(&self.history_path, |event| match event {
+            Event::Transition(record) => {
+                self.journal().push(&record, record.owner == self.node);
+                // Only the end of the file can be unrecorded. An earlier line may have the time of a wrong clock.
+                if record.at_ms <= recorded_ms {
+                    unrecorded.clear();
+                } else if record.at_ms < started_ms {
+                    unrecorded.push(record);
+                }
+            }
+            // An override has the time of its author's clock, and may have arrived much later.
+            Event::Override(decided) => self.spans().push_override(decided),
+        });
+        let mut log = self.spans();
+        unrecorded
+            .into_iter()
+            .for_each(|record| log.import_transition(record));
+        log.stop();
+        log.coverage.start_period(started_ms, false);
+        log.coverage.created_ms.get_or_insert(started_ms);
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use watchfire_api::ServerHistory;
 
-use super::{Request, Share};
+use super::Request;
 use crate::gossip::command::CommandSender;
 use crate::gossip::history_requests::Inbound;
 use crate::history::Recorder;
@@ -50,20 +50,16 @@ async fn answer(connection: Inbound, gossip: CommandSender, recorder: Recorder) 
     let (exchange, request) = timeout(MEMBER_HANDSHAKE_TIMEOUT, handshake).await??;
     let Request { query, share } = serde_json::from_slice(&request)?;
     gossip.wait_for_history().await;
-    let response = tokio::task::spawn_blocking(move || {
-        let history = recorder.query_history(&query);
-        encode_response(history, &share, MEMBER_RESPONSE_BYTES - FRAMING_BYTES)
+    let limit = query.limit;
+    let response = recorder.read(query, move |snapshot| {
+        let history = snapshot.collect(limit, |span| share.includes(snapshot.node(), span));
+        encode_response(history, MEMBER_RESPONSE_BYTES - FRAMING_BYTES)
     });
-    exchange.respond(&response.await??).await
+    exchange.respond(&response.await?).await
 }
 
-/// Serializes the part `share` of `history`. Omits the oldest spans to fit `max_bytes`.
-fn encode_response(
-    mut history: ServerHistory,
-    share: &Share,
-    max_bytes: usize,
-) -> io::Result<Vec<u8>> {
-    history.spans.retain(|it| share.includes(&history.node, it));
+/// Serializes `history`. Omits the oldest spans to fit `max_bytes`.
+fn encode_response(mut history: ServerHistory, max_bytes: usize) -> io::Result<Vec<u8>> {
     loop {
         let bytes = serde_json::to_vec(&history)?;
         if bytes.len() <= max_bytes || history.spans.is_empty() {
@@ -81,6 +77,7 @@ fn encode_response(
 mod tests {
     use serde_json::json;
 
+    use super::super::Share;
     use super::*;
 
     fn respond(share: &Share, max_bytes: usize) -> (Vec<String>, bool) {
@@ -90,8 +87,9 @@ mod tests {
             {"origin": "ours", "kind": "down", "decided_by": "a", "began_ms": 6, "ended_ms": 7},
             {"origin": "local", "kind": "local_down", "local": true, "began_ms": 8},
         ]});
-        let history = serde_json::from_value(history).unwrap();
-        let bytes = encode_response(history, share, max_bytes).unwrap();
+        let mut history: ServerHistory = serde_json::from_value(history).unwrap();
+        history.spans.retain(|span| share.includes("a", span));
+        let bytes = encode_response(history, max_bytes).unwrap();
         assert!(bytes.len() <= max_bytes);
         let history: ServerHistory = serde_json::from_slice(&bytes).unwrap();
         let origins = history.spans.into_iter().map(|it| it.origin);

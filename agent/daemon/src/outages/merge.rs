@@ -80,6 +80,16 @@ impl<'a> Episode<'a> {
             && milder.end_ms.saturating_sub(self.end_ms) <= OVERHANG_MS
     }
 
+    /// Returns whether this Down of a combined entry only repeats `part`, which belongs to one of its addresses.
+    pub(super) fn repeats(&self, part: &Episode<'_>) -> bool {
+        let is_down = matches!(self.kind(), SpanKind::Down | SpanKind::LocalDown);
+        is_down
+            && self.kind() == part.kind()
+            && self.servers == part.servers
+            && part.start_ms.saturating_sub(self.start_ms) <= OVERHANG_MS
+            && self.end_ms.saturating_sub(part.end_ms) <= OVERHANG_MS
+    }
+
     pub(super) fn to_outage(&self, now_ms: u64) -> Outage {
         let (mut outage, span) = (Outage::default(), self.cause);
         outage.origin.clone_from(&span.origin);

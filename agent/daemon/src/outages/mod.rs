@@ -3,6 +3,7 @@
 mod groups;
 mod intervals;
 mod merge;
+mod sources;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -12,7 +13,9 @@ use std::collections::BTreeSet;
 use watchfire_api::{HistoryQuery, OutageReport, RecordedRange, ServerHistory};
 
 pub use self::groups::LISTED_PER_GROUP;
+use self::groups::Listing;
 use self::intervals::Intervals;
+pub(crate) use self::sources::Sources;
 pub(crate) use self::summary::Pools;
 use self::summary::Summarizer;
 
@@ -52,15 +55,16 @@ pub(crate) fn select_gap_filler<'a>(
     (gaps.total_ms() >= GAPS_MS_MIN).then_some((member.node.as_str(), newest))
 }
 
-/// Builds the report from the `histories` that match `query`, with at most `limit` items per list.
-/// A server may have several histories.
+/// Builds the report from the `sources` that match `query`, with at most `limit` items per list. The list of outages
+/// skips `offset` of them.
 pub(crate) fn build_report(
-    histories: &[ServerHistory],
+    sources: &Sources<'_>,
     pools: &Pools,
     query: &HistoryQuery,
-    limit: usize,
+    (offset, limit): (usize, usize),
     now_ms: u64,
 ) -> OutageReport {
+    let histories = sources.histories;
     let mut report = OutageReport::default();
     let recorded = find_recorded(histories, query, now_ms);
     report.until_ms = query.until_ms.map_or(now_ms, |it| it.min(now_ms));
@@ -79,22 +83,22 @@ pub(crate) fn build_report(
     };
     (report.servers, report.truncated) = (list_names(|_| true), list_names(|it| it.truncated));
 
-    let mut spans = Vec::new();
-    for history in histories {
-        let outages = history.spans.iter().filter(|it| merge::is_outage(it.kind));
-        spans.extend(outages.map(|span| (span, history)));
-    }
-    spans.sort_by(|a, b| a.0.origin.cmp(&b.0.origin));
-    let (mut summarizer, mut episodes) = (Summarizer::new(&recorded, pools), Vec::new());
-    for spans in spans.chunk_by_mut(|a, b| a.0.origin == b.0.origin) {
-        let (first, mut merged) = (spans[0].0, merge::merge_spans(spans));
-        summarizer.add_origin(&first.origin, &merged);
-        episodes.append(&mut merged);
-    }
-    (report.origins, report.pools) = summarizer.finish();
-    report.origins_omitted = report.origins.len().saturating_sub(limit);
-    report.origins.truncate(limit);
-    report.pools.truncate(limit);
-    groups::list_outages(&mut report, episodes, limit, now_ms);
+    let (mut summarizer, mut listing) =
+        (Summarizer::new(&recorded, pools, limit), Listing::default());
+    sources.visit_origins(None, |origin, episodes| {
+        summarizer.add_origin(origin, episodes);
+        // A failure is one outage, although a combined entry is Down together with its addresses.
+        let mut own = Vec::from_iter((0..).zip(episodes));
+        for part in pools.parts_of(origin) {
+            if !own.is_empty() {
+                sources.visit_origins(Some(part), |_, parts| {
+                    own.retain(|it| !parts.iter().any(|part| it.1.repeats(part)))
+                });
+            }
+        }
+        listing.add_origin(origin, &own);
+    });
+    summarizer.finish(&mut report);
+    listing.finish(&mut report, sources, (offset, limit), now_ms);
     report
 }

@@ -18,9 +18,23 @@ fn history(node: &str, periods_s: &[(u64, u64)], spans: &[Value]) -> ServerHisto
     serde_json::from_value(json!({"node": node, "periods": periods, "spans": spans})).unwrap()
 }
 
+/// Builds a report in which the spans of the last of `histories` are the stored ones.
+fn report_page(histories: &[ServerHistory], pools: &Pools, page: (usize, usize)) -> OutageReport {
+    let mut histories = histories.to_vec();
+    let mut stored = std::mem::take(&mut histories.last_mut().unwrap().spans);
+    stored.sort_by(|a, b| a.origin.cmp(&b.origin));
+    let sources = Sources::new(&histories, |only, visit| {
+        let rest = stored[stored.partition_point(|it| Some(&*it.origin) < only)..].iter();
+        rest.take_while(|it| only.is_none_or(|name| name == it.origin))
+            .cloned()
+            .for_each(visit);
+    });
+    build_report(&sources, pools, &HistoryQuery::default(), page, NOW_MS)
+}
+
 fn report(histories: &[ServerHistory], limit: usize) -> OutageReport {
     let pools = Pools::new(&["p/a", "p/b", "p/b/192.0.2.1:80", "x"], |_| true);
-    build_report(histories, &pools, &HistoryQuery::default(), limit, NOW_MS)
+    report_page(histories, &pools, (0, limit))
 }
 
 fn report_one(spans: &[Value]) -> OutageReport {
@@ -83,7 +97,7 @@ fn a_pool_has_downtime_while_none_of_its_origins_is_used() {
 
     let histories = [history("a", &[(0, 9)], &[span("p/a", "down", 1, 2)])];
     let partial = Pools::new(&["p/a", "p/b"], |name| name == "p/a");
-    let report = build_report(&histories, &partial, &HistoryQuery::default(), 9, NOW_MS);
+    let report = report_page(&histories, &partial, (0, 9));
     assert!(report.pools.is_empty());
 }
 
@@ -122,4 +136,40 @@ fn the_member_with_the_longest_record_fills_the_gaps() {
     let select = |own| select_gap_filler(own, &members, &HistoryQuery::default(), NOW_MS);
     assert_eq!(select(&own), Some(("c", vec![(100_000, 500_000)])));
     assert_eq!(select(&members[1]), None);
+}
+
+#[test]
+fn the_pages_have_each_outage_of_all_members_once() {
+    let list = |step: usize| {
+        Vec::from_iter(
+            (0..60)
+                .step_by(step)
+                .map(|n| span(&format!("o{}", n % 30), "down", 100 + n, 101 + n)),
+        )
+    };
+    let histories = [
+        history("a", &[(0, 1_000)], &list(1)),
+        history("b", &[(0, 1_000)], &list(4)),
+    ];
+    let pages = (0..70)
+        .step_by(7)
+        .map(|offset| report_page(&histories, &Pools::default(), (offset, 7)));
+    let mut starts = Vec::from_iter(
+        pages
+            .flat_map(|page| page.outages)
+            .map(|it| it.start_ms / 1_000),
+    );
+    starts.sort_unstable();
+    assert_eq!(starts, Vec::from_iter(100..160));
+}
+
+#[test]
+fn a_combined_entry_repeats_no_outage_of_its_addresses() {
+    let report = report_one(&[
+        span("p/b/192.0.2.1:80", "down", 100, 200),
+        span("p/b", "down", 101, 200),
+        span("p/b", "down", 300, 400),
+    ]);
+    assert_eq!(list(&report), [("down", 100, 100), ("down", 300, 100)]);
+    assert_eq!((report.outages_omitted, report.pools[0].outages), (0, 2));
 }

@@ -27,6 +27,7 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
         name,
         pop,
         state_dir,
+        history,
         gossip,
         probe,
         resolver,
@@ -63,6 +64,11 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
         ("node.name", old.name != *name),
         ("node.pop", old.pop != *pop),
         ("node.state_dir", old.state_dir != *state_dir),
+        ("node.history_days", old.history.days != history.days),
+        (
+            "node.history_mb",
+            old.history.max_bytes != history.max_bytes,
+        ),
         ("probe", old.probe != probe),
         ("probe.join_patience", old.join_patience != *join_patience),
         (
@@ -84,7 +90,7 @@ pub(super) fn keys_needing_restart(old: &AgentConfig, new: &AgentConfig) -> Vec<
             old.agent_check_listen != *agent_check_listen,
         ),
     ];
-    let (node, rest) = changed.split_at(3);
+    let (node, rest) = changed.split_at(5);
     let changed = [node, &compare_gossip_settings(&old.gossip, gossip), rest].concat();
     let changed = changed.into_iter().filter(|(_, changed)| *changed);
     changed.map(|(key, _)| key).collect()

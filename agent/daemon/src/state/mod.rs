@@ -10,7 +10,7 @@
 //! | `.drains`, `.downs` | origins that were reported to HAProxy as draining or down | [`agent_check`] |
 //! | `.origins/` | the last valid content of each origins file | [`last_good`] |
 //! | `.added.toml`, `.remote.toml`, `.haproxy-HASH.toml`, `.envoy-HASH.toml` | generated origins files | [`crate::sources`] |
-//! | `.history`, `.spans`, `.webhook/`, `.nats/` | transitions, outages and undelivered events | [`crate::history`] |
+//! | `.history`, `.db`, `.webhook/`, `.nats/` | transitions, outages and undelivered events | [`crate::history`] |
 //!
 //! The names and formats are stable: every release must read the files of every earlier one.
 //!

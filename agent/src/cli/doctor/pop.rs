@@ -392,6 +392,7 @@ mod tests {
             epoch: 1,
             clock_off_ms: Some(3),
             answered_ms_ago: Some(100),
+            gone_ms_ago: None,
             protocol: Some(7),
         }
     }

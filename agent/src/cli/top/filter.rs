@@ -1,8 +1,8 @@
 //! The search filter of `watchfire top`. An origin must match every term: a substring of its name,
 //! a pattern with `*`, `owner:NAME`, `reason:SUBSTRING` or `is:VERDICT-OR-FLAG`. The status page
-//! accepts the same terms.
+//! accepts the same terms. Letter case is ignored.
 
-use glob::{MatchOptions, Pattern};
+use glob::Pattern;
 
 use super::origin::OriginDetail;
 
@@ -21,7 +21,12 @@ enum SearchTerm {
 
 impl Filter {
     pub(super) fn parse(text: &str) -> Self {
-        Self(text.split_whitespace().map(parse_term).collect())
+        Self(
+            text.to_lowercase()
+                .split_whitespace()
+                .map(parse_term)
+                .collect(),
+        )
     }
 
     /// Returns `true` if the filter has no terms and therefore matches every origin.
@@ -31,9 +36,9 @@ impl Filter {
 
     pub(super) fn matches_origin(&self, name: &str, origin: &OriginDetail) -> bool {
         self.0.iter().all(|term| match term {
-            SearchTerm::Substring(part) => name.contains(part.as_str()),
-            SearchTerm::Glob(pattern) => pattern.matches_with(name, MatchOptions::new()),
-            SearchTerm::Owner(owner) => origin.owner == *owner,
+            SearchTerm::Substring(part) => name.to_lowercase().contains(part.as_str()),
+            SearchTerm::Glob(pattern) => pattern.matches(&name.to_lowercase()),
+            SearchTerm::Owner(owner) => origin.owner.to_lowercase() == *owner,
             SearchTerm::Reason(part) => origin.reason.contains(part.as_str()),
             SearchTerm::VerdictOrFlag(message) => {
                 origin.verdict.as_str() == message

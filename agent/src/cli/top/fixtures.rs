@@ -60,6 +60,7 @@ pub(super) fn member_status(name: &str, state: &str) -> MemberStatus {
         epoch: 1,
         clock_off_ms: Some(3),
         answered_ms_ago: Some(400),
+        gone_ms_ago: None,
         protocol: Some(7),
     }
 }
@@ -77,6 +78,7 @@ pub(super) fn transition_record(origin: &str, to: &str) -> Record {
         latency_us: 1,
         opinions: Vec::new(),
         reported_by: None,
+        detail: None,
     }
 }
 

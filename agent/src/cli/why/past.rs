@@ -59,8 +59,10 @@ pub(super) fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<S
         );
         lines.insert(1, format_field("FROZEN", &by));
     }
+    let mut check = last.clone();
+    check.owner = details.present_owner.clone().unwrap_or_default();
     lines.extend(probe_history::format_probe_history(
-        &why.deciding_check,
+        &check,
         HistoryLimits::PAGE.probes,
     ));
     lines.extend(format_transitions(

@@ -110,6 +110,12 @@ impl Browser {
         self.post("/url", &json!({ "url": url }));
     }
 
+    /// Opens a tab that has no opener, and switches to it.
+    pub(crate) fn open_tab(&self) {
+        let tab = self.post("/window/new", &json!({ "type": "tab" }));
+        self.post("/window", &json!({ "handle": tab["handle"] }));
+    }
+
     /// Runs `script` as a function body in the page, and returns its result.
     pub(crate) fn run(&self, script: &str) -> Value {
         self.post("/execute/sync", &json!({ "script": script, "args": [] }))

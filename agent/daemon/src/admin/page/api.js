@@ -4,10 +4,24 @@ import { $ } from "./dom.js";
 
 const TIMEOUT_MS = 10000;
 
+// A new tab gets the read-only key from an open one. Storing it would expose it to any later service on this port.
+const tabs = new BroadcastChannel("key");
+let onSharedKey = () => {};
+tabs.onmessage = ({ data }) => {
+  if (data === null && sessionStorage.getItem("isShared")) tabs.postMessage(sessionStorage.getItem("key"));
+  else if (data !== null) onSharedKey(data);
+};
+
+// Only a key from the URL of `watchfire page` is shared, because a typed one may be the admin token.
+function storeKey(key, isShared) {
+  sessionStorage.setItem("key", key);
+  sessionStorage.setItem("isShared", isShared ? "yes" : "");
+}
+
 function readKey() {
   const fragment = location.hash.slice(1);
   if (fragment) {
-    sessionStorage.setItem("key", fragment);
+    storeKey(fragment, true);
     // The key must not remain in the address bar, from which links are copied.
     history.replaceState(null, "", location.pathname + location.search);
   }
@@ -26,22 +40,32 @@ export async function request(path, query) {
   return body;
 }
 
-// Shows the key form, and resolves when a key has been entered there or in the URL.
+// Shows the key form, and resolves when a key has been entered there or in the URL, or has come from another tab.
 export function promptForKey() {
   const form = $("key-form");
   form.hidden = false;
   return new Promise((resolve) => {
     const listeners = new AbortController();
-    const accept = (event) => {
-      event.preventDefault();
-      if (event.type === "submit") sessionStorage.setItem("key", $("key").value.trim());
+    const accept = () => {
       $("key").value = "";
       form.hidden = true;
+      onSharedKey = () => {};
       listeners.abort();
       resolve();
     };
-    form.addEventListener("submit", accept, { signal: listeners.signal });
+    form.addEventListener("submit", (event) => {
+      event.preventDefault();
+      const text = $("key").value.trim(), key = text.replace(/^http:[^#]*#/, "");
+      storeKey(key, key !== text);
+      accept();
+    }, { signal: listeners.signal });
     addEventListener("hashchange", accept, { signal: listeners.signal });
+    if (readKey()) return;
+    onSharedKey = (key) => {
+      storeKey(key, true);
+      accept();
+    };
+    tabs.postMessage(null);
   });
 }
 

@@ -1,8 +1,8 @@
 // Shows one origin's explanation, outages and probes, and refreshes them while the dialog is open.
 
 import { pause, request } from "./api.js";
-import { $, badge, formatCount, make, note, row, table, update } from "./dom.js";
-import { escapeGlob, findRecord, indexReport } from "./history.js";
+import { $, badge, formatCount, kindBadge, make, note, row, table, update } from "./dom.js";
+import { escapeGlob, findOutages, findRecord, indexReport } from "./history.js";
 import { state } from "./state.js";
 import { age, formatPreciseDuration, formatTime, localizeTimes, timestamp } from "./time.js";
 import { drawOrigin } from "./timeline.js";
@@ -11,12 +11,13 @@ const WHY_REFRESH_MS = 2000;
 // A request for outages goes to every member, so it is repeated early only if the entry changes.
 const OUTAGES_REFRESH_MS = 30000;
 const OUTAGES_MAX = 1000, OUTAGES_SHOWN = 50, PROBES_SHOWN = 20;
-const KINDS = { down: "✕ down", local_down: "✕ local down", forced_down: "✕ forced down", avoided: "! avoided", drained: "◐ drained" };
 
 // The origin of the open dialog, and the last responses or errors about it.
 let current = null;
 
 const heading = (text) => make("h3", null, text);
+// Without a response, the dialog keeps its content, and the page shows that the agent is lost.
+const keepUnlessRefused = (previous) => (error) => error.status || !previous ? error : previous;
 const alarm = (error) => make("p", { class: "alarm" }, error.message);
 
 // Returns a table whose rows wrap on a phone, where the cells under `labelled` then show their heading.
@@ -32,10 +33,9 @@ function renderFact({ label, text }) {
 }
 
 function renderOutage(outage, name) {
-  const color = { avoided: "unknown", drained: "draining" }[outage.kind] || "down";
   const duration = outage.end_ms == null ? [age(outage.start_ms), ", ongoing"]
     : (outage.end_unrecorded ? "at least " : "") + formatPreciseDuration(outage.duration_ms);
-  return row(timestamp(outage.start_ms), make("span", { class: "verdict " + color }, KINDS[outage.kind] || outage.kind), duration,
+  return row(timestamp(outage.start_ms), kindBadge(outage.kind), duration,
     (outage.origin === name ? "" : outage.origin + ": ") + outage.cause + (outage.operator ? " by " + outage.operator : "") + (outage.detail ? " (" + outage.detail + ")" : ""),
     outage.all_servers ? "all" : outage.servers.join(", "),
     outage.detection_ms == null ? "" : formatPreciseDuration(outage.detection_ms));
@@ -53,7 +53,7 @@ function renderOutages({ name, outages: report }) {
     note(`${rows.length ? "The availability is " + availability : "There is no outage"} in the record of `
       + `${formatCount(report.servers.length, "server")} since ${formatTime(report.since_ms)}.`
       + (isShortened ? " The command watchfire outages also lists the older outages." : "")
-      + (report.truncated.length ? " The history is full, so older outages may be missing." : "")),
+      + (report.truncated.length ? " The history is incomplete, so outages may be missing." : "")),
     ...report.unanswered.map((it) => make("p", { class: "alarm notice" }, `The history of ${it.name} is missing: ${it.detail}`)),
   ];
 }
@@ -100,17 +100,17 @@ function render(shown) {
 
 async function followExplanation(shown) {
   for (; shown === current; await pause(WHY_REFRESH_MS)) {
-    shown.why = await request("/v1/why", { origin: shown.name }).catch((error) => error);
+    shown.why = await request("/v1/why", { origin: shown.name }).catch(keepUnlessRefused(shown.why));
     render(shown);
   }
 }
 
 async function followOutages(shown) {
   for (let requestedAt = 0, previous = null; shown === current; await pause(WHY_REFRESH_MS)) {
-    const entry = JSON.stringify([state.entries.get(shown.name), state.avoided.has(shown.name)]);
+    const entry = JSON.stringify([state.entries.get(shown.name), state.avoided.has(shown.name), findOutages(shown.name).map((it) => [it.end_ms, it.detail])]);
     if (entry === previous && Date.now() - requestedAt < OUTAGES_REFRESH_MS) continue;
     [previous, requestedAt] = [entry, Date.now()];
-    shown.outages = await request("/v1/outages", { name: escapeGlob(shown.name), limit: OUTAGES_MAX }).catch((error) => error);
+    shown.outages = await request("/v1/outages", { name: escapeGlob(shown.name), limit: OUTAGES_MAX }).catch(keepUnlessRefused(shown.outages));
     render(shown);
   }
 }

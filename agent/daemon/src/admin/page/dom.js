@@ -40,6 +40,8 @@ export function setText(element, text) {
 
 export const formatCount = (count, noun) => count + " " + noun + (count === 1 ? "" : "s");
 export const badge = (verdict) => make("span", { class: "verdict " + verdict }, (MARKS[verdict] || "") + " " + verdict);
+const KINDS = { down: "✕ down", local_down: "✕ local down", forced_down: "✕ forced down", avoided: "! avoided", drained: "◐ drained" };
+export const kindBadge = (kind) => make("span", { class: "verdict " + ({ avoided: "unknown", drained: "draining" }[kind] || "down") }, KINDS[kind] || kind);
 export const note = (text) => make("p", { class: "note" }, text);
 export const originButton = (name) => make("button", { type: "button", class: "name", "data-origin": name }, name);
 export const searchButton = (name, query) => make("button", { type: "button", class: "name", "data-search": query }, name);

@@ -11,6 +11,7 @@ const NOTICES = ["AVOIDED", "DRAINING", "FROZEN", "OUTDATED", "PATH", "STAGED"];
 
 export function showConnection(text, isLost) {
   setText($("link"), text);
+  setText($("record-lost"), isLost ? text : "");
   document.body.classList.toggle("lost", isLost);
 }
 
@@ -35,6 +36,11 @@ function renderBanners(problems) {
   setText($("folded-head"), "More problems: " + [...new Set(folded.map((it) => it.label))].join(", "));
 }
 
+function describeMembers(members) {
+  const gone = members.filter((it) => it.gone_ms_ago != null).length;
+  return formatCount(members.length - gone, "member") + (gone ? ` (and ${gone} gone)` : "");
+}
+
 export function renderHeader() {
   const { screen, counts } = state;
   const { pop } = screen;
@@ -43,7 +49,7 @@ export function renderHeader() {
   const total = counts.reduce((sum, count) => sum + count);
   setText($("about"), [
     (screen.left_out ? total + " of " : "") + formatCount(total + screen.left_out, "origin"), formatCount(pop.checks, "check"),
-    formatCount(pop.members.length, "member"), "uptime " + formatDuration(pop.uptime_s * 1000), "version " + pop.version,
+    describeMembers(pop.members), "uptime " + formatDuration(pop.uptime_s * 1000), "version " + pop.version,
   ].join(" · "));
   VERDICTS.forEach((verdict, code) => {
     setText($("show-" + verdict), `${MARKS[verdict]} ${counts[code]} ${verdict}`);

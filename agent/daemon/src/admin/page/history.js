@@ -1,17 +1,18 @@
-// Polls this server's outages of the last 24 hours, and indexes them by origin and pool.
+// Polls the POP's outages of the last 24 hours, and indexes them by origin and pool.
 //
 // One request normally covers all origins. If its response omits outages, as after a mass failure,
-// the origins and pools that are on the screen are requested individually.
+// the origins and pools that are on the screen are requested individually, from this server's record.
 
 import { pause, request } from "./api.js";
-import { state } from "./state.js";
+import { DOWN, FORCED, state } from "./state.js";
 import { now } from "./time.js";
 
 export const PERIOD_MS = 24 * 3600 * 1000;
 const OUTAGES_MAX = 2000, ROW_OUTAGES_MAX = 10000;
 // The number of individual requests between two pauses.
 const ROW_REQUESTS_MAX = 24;
-const REFRESH_MS = 30000;
+// Only a report shows the outages that other servers have alone.
+const REFRESH_MS = 30000, REPORT_REFRESH_MS = 10000;
 // The minimum time between requests for all origins. It grows with the size of the response.
 const PAUSE_MS = 2000, PAUSE_PER_OUTAGE_MS = 2;
 
@@ -40,7 +41,9 @@ export function indexReport(report, limit) {
 // Returns the part of `history` about `name`, which is one of the "origins" or "pools".
 export function findRecord(history, kind, name) {
   const { outages = [], summary = null } = history[kind].get(name) || {};
-  const isComplete = !history.report.outages_omitted || (!summary && history.hasAll[kind]);
+  // A report omits the outages of a combined entry if it has those of its addresses.
+  const isCombined = kind === "origins" && summary?.outages > outages.length;
+  const isComplete = (!history.report.outages_omitted && !isCombined) || (!summary && history.hasAll[kind]);
   return { report: history.report, outages, summary, isComplete };
 }
 
@@ -53,11 +56,30 @@ export function findRecentRecord(kind, { name, since }) {
   return rows.has(pattern) ? findRecord(rows.get(pattern).history, kind, name) : record;
 }
 
-const requestRecent = (query) => request("/v1/outages", { since_ms: Math.max(0, now() - PERIOD_MS), local: true, ...query });
+export const findOutages = (name) => recent.history?.origins.get(name)?.outages || [];
+
+// Returns the reason for the verdict of `entry`, with the status code or the error of a Down.
+export function describeReason(entry) {
+  const detail = entry.verdict === DOWN && !(entry.flags & FORCED)
+    && findOutages(entry.name).findLast((it) => it.end_ms == null && it.cause === entry.reason)?.detail;
+  return detail ? `${entry.reason} (${detail})` : entry.reason;
+}
+
+// Returns whether `outage` has changed a table without a transition of the shared verdict.
+export const isExceptional = (outage) => !["down", "avoided"].includes(outage.kind);
+
+// Returns the time since which the proxies have had the verdict of `entry`. The table has only that of the probes.
+export function findSince(entry) {
+  const own = findOutages(entry.name).filter((it) => isExceptional(it) && (it.all_servers || it.servers.includes(state.screen.pop.node)));
+  return Math.max(entry.since, ...own.map((it) => it.end_ms ?? 0));
+}
+
+// The period starts at a full minute, so that the agent can give all pages the same response.
+const requestRecent = (query) => request("/v1/outages", { since_ms: Math.max(0, Math.floor(now() / 60000) * 60000 - PERIOD_MS), ...query });
 
 // Starts the first request, so that the agent answers it while the page loads the origins.
 export function prefetchHistory() {
-  prefetched = requestRecent({ limit: OUTAGES_MAX }).catch(() => null);
+  prefetched = requestRecent({ local: true, limit: OUTAGES_MAX }).catch(() => null);
 }
 
 async function loadRows(onRow) {
@@ -65,27 +87,28 @@ async function loadRows(onRow) {
   const loadedAt = ([name, since]) => rows.get(name)?.since === since ? rows.get(name).requestedAt : 0;
   const due = [...recent.wanted].filter((it) => Date.now() - loadedAt(it) >= REFRESH_MS).sort((a, b) => loadedAt(a) - loadedAt(b));
   for (const [name, since] of due.slice(0, ROW_REQUESTS_MAX)) {
-    rows.set(name, { since, requestedAt: Date.now(), history: indexReport(await requestRecent({ name, limit: ROW_OUTAGES_MAX }), ROW_OUTAGES_MAX) });
+    rows.set(name, { since, requestedAt: Date.now(), history: indexReport(await requestRecent({ name, local: true, limit: ROW_OUTAGES_MAX }), ROW_OUTAGES_MAX) });
     onRow();
   }
 }
 
 // Calls `onAll` after a response for all origins, and `onRow` after any other response or an error.
 export async function followHistory(onAll, onRow) {
-  for (let requestedAt = 0; ; await pause(PAUSE_MS + PAUSE_PER_OUTAGE_MS * (recent.history?.report.outages.length || 0))) {
+  for (let requestedAt = 0, tookMs = 0; ; await pause(PAUSE_MS + PAUSE_PER_OUTAGE_MS * (recent.history?.report.outages.length || 0))) {
     try {
-      if (recent.isOutdated || Date.now() - requestedAt >= REFRESH_MS) {
-        // The first response may be older than the origins, so it is requested again.
+      if (recent.isOutdated || Date.now() - requestedAt >= REPORT_REFRESH_MS + 10 * tookMs) {
+        // The first response has only this server's record, and may be older than the origins, so it is requested again.
         [recent.isOutdated, requestedAt] = [prefetched !== null, Date.now()];
         const report = await prefetched || await requestRecent({ limit: OUTAGES_MAX });
-        prefetched = null;
+        [prefetched, tookMs] = [null, Date.now() - requestedAt];
         recent.history = indexReport(report, OUTAGES_MAX);
         recent.error = "";
         onAll();
       }
       await loadRows(onRow);
     } catch (error) {
-      recent.error = "Failed to load the history: " + error.message;
+      // The header reports a lost agent.
+      if (error.status || error.name === "TimeoutError") recent.error = "Failed to load the history: " + error.message;
       recent.isOutdated = true;
       onRow();
     }

@@ -1,7 +1,7 @@
 // Renders the lists of origins and pools.
 
 import { $, MARKS, badge, make, originButton, row, searchButton, setText, update } from "./dom.js";
-import { PERIOD_MS, findRecentRecord, recent } from "./history.js";
+import { PERIOD_MS, describeReason, escapeGlob, findRecentRecord, findSince, recent } from "./history.js";
 import { DOWN, DRAINING, UNKNOWN, UP, flagsOf, state, verdictOf } from "./state.js";
 import { age, formatDuration } from "./time.js";
 import { drawOrigin, drawPool } from "./timeline.js";
@@ -23,7 +23,7 @@ function renderOrigin(entry) {
   // Only an override drains an origin.
   const flags = flagsOf(entry).filter((flag) => flag !== "forced" || entry.verdict !== DRAINING);
   return row(originButton(entry.name), [badge(verdictOf(entry)), flags.length ? " (" + flags.join(", ") + ")" : ""],
-    entry.since ? age(entry.since) : "–", entry.reason, entry.owner, ...drawOrigin(findRecentRecord("origins", entry), entry));
+    entry.since ? age(findSince(entry)) : "–", describeReason(entry), entry.owner, ...drawOrigin(findRecentRecord("origins", entry), entry));
 }
 
 function renderPool(pool) {
@@ -31,7 +31,7 @@ function renderPool(pool) {
   const isPartial = verdict === "down" && pool.counts[UP] > 0;
   const title = [UP, DOWN, DRAINING, UNKNOWN].filter((code) => pool.counts[code]).map((code) => pool.counts[code] + " " + verdictOf({ verdict: code })).join(", ");
   // A space would separate two terms of the search.
-  const name = searchButton(pool.name, pool.name.replace(/\s/g, "*") + "/*");
+  const name = searchButton(pool.name, escapeGlob(pool.name).replace(/\s/g, "?") + "/*");
   return row(make("span", { class: "verdict " + (isPartial ? "unknown" : verdict), title }, isPartial ? "!" : MARKS[verdict]),
     [name, ": ", make("span", { class: "count", title }, pool.counts[UP] + " of " + pool.size)], ...drawPool(findRecentRecord("pools", pool), pool));
 }
@@ -51,15 +51,17 @@ function describeRecord() {
   if (recent.error || !recent.history) return recent.error;
   const { recorded, until_ms: end, truncated } = recent.history.report;
   const ms = recorded.reduce((sum, it) => sum + Math.max(0, it.end_ms - Math.max(it.start_ms, end - PERIOD_MS)), 0);
-  return `This server has recorded ${ms > PERIOD_MS - 60000 ? "all" : formatDuration(ms)} of the last 24 hours.`
-    + (truncated.length ? " Its history is full, so older outages were dropped." : "");
+  return `The POP has recorded ${ms > PERIOD_MS - 60000 ? "all" : formatDuration(ms)} of the last 24 hours.`
+    + (truncated.length ? " Its history is incomplete, so outages may be missing." : "");
 }
 
 export function renderLists({ entries, pools }) {
   recent.wanted.clear();
   renderTable("list", entries, renderOrigin);
   renderTable("pools", pools, renderPool);
-  setText($("shown"), describeSelection(entries.length, state.entries.size, limits.list, "entries"));
+  const unlisted = entries.slice(limits.list).filter((it) => it.verdict === DOWN).length;
+  setText($("shown"), describeSelection(entries.length, state.entries.size, limits.list, "entries")
+    + (unlisted ? ` Of the others, ${unlisted} ${unlisted === 1 ? "is" : "are"} down.` : ""));
   setText($("pools-shown"), describeSelection(pools.length, state.pools.size, limits.pools, "pools"));
   $("pools-section").hidden = state.pools.size === 0;
   setText($("recorded"), describeRecord());

@@ -10,15 +10,14 @@ import { renderLists, resetRows, showMoreRows } from "./lists.js";
 import { listenToMap, showInMap } from "./map.js";
 import { select } from "./search.js";
 import { VERDICTS, applyScreen, state } from "./state.js";
-import { advanceAges, formatTime, setAgentTime } from "./time.js";
+import { advanceAges, formatTime, setAgentTime, stopTime } from "./time.js";
 import { drawLegend } from "./timeline.js";
 
 const RETRY_MIN_MS = 1000, RETRY_MAX_MS = 5000;
-const hiddenVerdicts = new Set();
-let selection = null;
+let selection = null, onlyVerdict = null;
 
 function reselect() {
-  selection = select($("search").value, hiddenVerdicts, $("order").value);
+  selection = select($("search").value, onlyVerdict, $("order").value);
   renderLists(selection);
   showInMap(selection.entries);
 }
@@ -57,9 +56,11 @@ function listen() {
     showDialog(null);
     writeUrl("origin", null, "replaceState");
   });
-  VERDICTS.forEach((verdict, code) => $("show-" + verdict).addEventListener("click", (event) => {
-    if (!hiddenVerdicts.delete(code)) hiddenVerdicts.add(code);
-    event.currentTarget.setAttribute("aria-pressed", String(!hiddenVerdicts.has(code)));
+  VERDICTS.forEach((verdict, code) => $("show-" + verdict).addEventListener("click", () => {
+    onlyVerdict = onlyVerdict === code ? null : code;
+    VERDICTS.forEach((other, index) => $("show-" + other).setAttribute("aria-pressed", String(index === onlyVerdict)));
+    resetRows();
+    if (onlyVerdict !== null) showMoreRows("list");
     reselect();
   }));
   addEventListener("click", ({ target }) => {
@@ -89,9 +90,8 @@ function start() {
   $("legend").append(...drawLegend());
   listen();
   applyUrl();
-  followHistory(reselect, () => renderLists(selection));
-  // Without a connection, nothing shows that a state has lasted.
-  setInterval(() => document.hidden || document.body.classList.contains("lost") || advanceAges(), 1000);
+  followHistory(() => { reselect(); renderActivity(); }, () => renderLists(selection));
+  setInterval(() => document.hidden || advanceAges(), 1000);
 }
 
 function showScreen(screen) {
@@ -114,8 +114,10 @@ async function followScreen() {
     try {
       screen = await request("/v1/screen", life ? { life, version, last, follow: true } : {});
     } catch (error) {
+      stopTime();
+      advanceAges();
       const needsKey = error.status === 401 || error.status === 403;
-      showConnection(needsKey ? error.message : `No response from the agent since ${formatTime(lastResponseAt)}; retrying`, true);
+      showConnection(error.status === 401 ? "The access key is missing or invalid" : needsKey ? error.message : `No response from the agent since ${formatTime(lastResponseAt)}; retrying`, true);
       await (needsKey ? promptForKey() : pause(retryMs));
       retryMs = Math.min(retryMs * 2, RETRY_MAX_MS);
       continue;

@@ -1,27 +1,43 @@
 // Selects and sorts the entries and pools that the page shows.
 
-import { recent } from "./history.js";
+import { describeReason, recent } from "./history.js";
 import { DOWN, DRAINING, FORCED, UNKNOWN, UP, compareNames, flagsOf, state, verdictOf } from "./state.js";
 
-function matchesGlob(pieces, name) {
-  if (!name.startsWith(pieces[0])) return false;
-  let offset = pieces[0].length;
-  for (let index = 1; index < pieces.length - 1; index++) {
-    const found = name.indexOf(pieces[index], offset);
-    if (found < 0) return false;
-    offset = found + pieces[index].length;
+// Converts a pattern of `watchfire top`, with *, ? and [...], to regular expressions for the pieces between its stars.
+// A single expression could take exponential time.
+function parseGlob(glob) {
+  const escape = (text) => text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+  const pieces = [""];
+  for (const [token, not, set] of glob.matchAll(/\[(!?)(.[^\]]*)\]|./gsu)) {
+    if (token === "*") pieces.push("");
+    else pieces[pieces.length - 1] += token === "?" ? "." : set ? `[${not && "^"}${escape(set)}]` : escape(token);
   }
-  return name.endsWith(pieces.at(-1)) && name.length - pieces.at(-1).length >= offset;
+  return pieces.map((piece, index) => new RegExp((index ? "" : "^") + piece + (index === pieces.length - 1 ? "$" : ""), "gsu"));
 }
 
-// Parses one term: a part of a name, a name with *, owner:NAME, reason:PART or is:VERDICT-OR-FLAG.
+function matchesGlob(pieces, name) {
+  let offset = 0;
+  return pieces.every((piece) => {
+    piece.lastIndex = offset;
+    const isFound = piece.test(name);
+    offset = piece.lastIndex;
+    return isFound;
+  });
+}
+
+// Parses one lowercase term: a part of a name, a status code, a pattern with *, owner:NAME, reason:PART or is:VERDICT-OR-FLAG.
 function parseTerm(term) {
   const [, kind, value] = term.match(/^(owner|reason|is):(.*)$/) || [null, "name", term];
-  if (kind === "owner") return (it) => it.owner === value;
-  if (kind === "reason") return (it) => it.reason.includes(value);
+  if (kind === "owner") return (it) => it.owner.toLowerCase() === value;
+  if (kind === "reason") return (it) => describeReason(it).toLowerCase().includes(value);
   if (kind === "is") return (it) => verdictOf(it) === value || flagsOf(it).some((flag) => flag.includes(value));
-  const pieces = value.split("*");
-  return pieces.length === 1 ? (it) => it.name.includes(value) : (it) => matchesGlob(pieces, it.name);
+  try {
+    const pieces = parseGlob(value);
+    if (pieces.length > 1) return (it) => matchesGlob(pieces, it.name.toLowerCase());
+  } catch {
+    // A pattern with an invalid range matches as a part of a name.
+  }
+  return (it) => it.name.toLowerCase().includes(value) || describeReason(it).endsWith(`(status ${value})`);
 }
 
 function rankEntry(entry) {
@@ -36,6 +52,8 @@ const ORDERS = {
   verdict(entries) {
     const ranks = [[], [], [], [], [], [], []];
     for (const entry of entries) ranks[rankEntry(entry)].push(entry);
+    // The longest outages come first.
+    ranks[0].sort((a, b) => a.since - b.since);
     return [].concat(...ranks);
   },
   name: (entries) => entries,
@@ -50,10 +68,10 @@ function comparePools(a, b) {
   return unusable(b) - unusable(a) || share(DOWN) || share(UNKNOWN) || degraded(b) - degraded(a) || compareNames(a, b);
 }
 
-// Returns the entries that match `query` and have none of `hiddenVerdicts`, and their pools, worst first.
-export function select(query, hiddenVerdicts, order) {
-  const terms = query.split(/\s+/).filter(Boolean).map(parseTerm);
-  const entries = state.sorted.filter((it) => !hiddenVerdicts.has(it.verdict) && terms.every((term) => term(it)));
+// Returns the entries that match `query` and have `onlyVerdict` unless that is null, and their pools, worst first.
+export function select(query, onlyVerdict, order) {
+  const terms = query.toLowerCase().split(/\s+/).filter(Boolean).map(parseTerm);
+  const entries = state.sorted.filter((it) => (onlyVerdict ?? it.verdict) === it.verdict && terms.every((term) => term(it)));
   const pools = new Set();
   for (const entry of entries) if (entry.isOrigin && entry.pool !== null) pools.add(state.pools.get(entry.pool));
   return { entries: ORDERS[order](entries), pools: [...pools].sort(comparePools) };

@@ -50,7 +50,8 @@ export function applyScreen(screen) {
   if (screen.whole) entries.clear();
   if (state.screen?.life !== screen.life) state.events = [];
   state.screen = screen;
-  state.events = state.events.concat(screen.events).slice(-EVENTS_MAX);
+  // The first verdicts of new origins would displace all others.
+  state.events = state.events.concat(screen.events.filter((it) => it.from !== "unknown" || it.to !== "up")).slice(-EVENTS_MAX);
   const rows = screen.origins;
   const local = screen.pop.local;
   const groups = new Set(local.groups);

@@ -3,13 +3,18 @@
 import { make, setText } from "./dom.js";
 
 const ZONE = new Intl.DateTimeFormat(undefined, { timeZoneName: "short" });
-let agentOffsetMs = 0;
+let agentOffsetMs = 0, lastResponseMs = null, isStopped = false;
 
 export function setAgentTime(ms) {
-  agentOffsetMs = ms - Date.now();
+  [agentOffsetMs, lastResponseMs, isStopped] = [ms - Date.now(), ms, false];
 }
 
-export const now = () => Date.now() + agentOffsetMs;
+// Keeps the time at that of the last response, because nothing shows that a state has lasted since.
+export function stopTime() {
+  isStopped = lastResponseMs !== null;
+}
+
+export const now = () => isStopped ? lastResponseMs : Date.now() + agentOffsetMs;
 
 export function formatDuration(ms) {
   const s = Math.max(0, Math.floor(ms / 1000));

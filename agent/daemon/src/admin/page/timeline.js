@@ -47,6 +47,11 @@ function findLevels(outages, size, start, end) {
   return levels;
 }
 
+// Returns the parts of `outage` in which an agent was running.
+const clipToRecord = (outage, { recorded }) => recorded
+  .map((it) => ({ ...outage, start_ms: Math.max(outage.start_ms, it.start_ms), end_ms: Math.min(outage.end_ms ?? Infinity, it.end_ms) }))
+  .filter((it) => it.start_ms <= it.end_ms);
+
 // Rounds down, so that a period with downtime never reads 100 %.
 const formatAvailability = (fraction) => fraction >= 1 ? "100 %" : (Math.floor(fraction * 10000) / 100).toFixed(2) + " %";
 
@@ -64,7 +69,7 @@ function draw(record, size, unknownSince) {
     rects.push(drawRect(HEALTHY, Math.min((from - start) / CELL_MS, right - .5), right, `recorded from ${formatTime(from)} to ${formatTime(to)}`));
   }
   const hasRecord = rects.length > 0;
-  const levels = findLevels(outages, size, start, end);
+  const levels = findLevels(outages.flatMap((it) => clipToRecord(it, report)), size, start, end);
   for (let from = 0, to = 1; to <= CELLS; to++) {
     if (levels[to] === levels[from]) continue;
     if (levels[from] !== HEALTHY) {

@@ -10,6 +10,10 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
         "1 if a write to the state directory has taken at least 2 s and no later test write was \
          faster, otherwise 0.",
         usize::from(local.slow_write.is_some()),
+    ), (
+        "history_problem",
+        "1 if the agent cannot write its history, or if a damaged one has not been deleted yet, otherwise 0.",
+        usize::from(local.history_problem.is_some()),
     )])?;
     let series = local.duplicate_names.iter().map(|it| {
         let labels = [
