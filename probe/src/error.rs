@@ -48,9 +48,6 @@ pub enum StartError {
         /// A description of the read or parse error.
         cause: String,
     },
-    /// The TLS library rejected its default configuration.
-    #[error("failed to set up TLS: {0}")]
-    Tls(String),
 }
 
 /// The reason why io_uring is unavailable on this host.

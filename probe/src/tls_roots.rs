@@ -66,7 +66,6 @@ impl TrustedRoots {
             Arc::clone(&certificates),
             clock::wall_clock_us() / 1_000_000,
         )
-        .map_err(|error| StartError::Tls(error.to_string()))?
         .with_system_roots(system_roots)
         .with_resumption(tls_session::resume_session)
         .verifying_by(tls_verify::install_verify_callback);
@@ -82,9 +81,10 @@ impl TrustedRoots {
         self.certificates.len()
     }
 
-    /// Returns the trusted certificates in DER encoding.
-    pub fn certificates(&self) -> impl Iterator<Item = &[u8]> {
-        self.certificates.iter().map(AsRef::as_ref)
+    /// Returns the trusted certificates.
+    #[must_use]
+    pub fn certificates(&self) -> Arc<[CertificateDer<'static>]> {
+        Arc::clone(&self.certificates)
     }
 
     /// Returns whether `self` and `other` contain the same certificates in the same order.

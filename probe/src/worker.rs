@@ -342,7 +342,7 @@ mod tests {
     #[test]
     fn the_engine_is_freed_only_after_an_orderly_shutdown() {
         for exit_mode in [ExitMode::Panics, ExitMode::Fails, ExitMode::ShutsDown] {
-            let tls = Arc::new(TlsContext::new([].into(), 1_700_000_000).unwrap());
+            let tls = Arc::new(TlsContext::new([].into(), 1_700_000_000));
             let mailbox = Mailbox::new(1).unwrap();
             let config = EngineConfig {
                 slots: 4,

@@ -87,7 +87,7 @@ pub use skipped::{Skipped, format_skipped_line};
 pub use source::{ConfigError, ConfigErrors, Source, is_operators_file};
 pub use stamp::{FileStamp, ReferencedFiles};
 pub use table::{TABLE, TableConfig};
-pub use text::decode_text;
+pub use text::{decode_text, shorten};
 pub use timeout::DEFAULT_TIMEOUT;
 pub use toml_value::to_key_value;
 pub use url_key::CheckUrl;

@@ -5,6 +5,12 @@ use std::time::Duration;
 /// Maximum size of `agent.toml` or of one origins file, in bytes. A larger file is rejected.
 pub const FILE_BYTES: u64 = 64 * 1_024 * 1_024;
 
+/// Maximum number of tokens, such as words, values and separators, in a proxy's configuration, in a
+/// list of targets in YAML, or in a TOML file. An included file counts each time that it is
+/// included. Larger input is rejected. An origins file whose `[[origin]]` tables follow all other
+/// tables is exempt, because it is parsed in parts.
+pub const TOKENS: usize = 5_000_000;
+
 /// Maximum number of origins that one agent loads from all sources together. The origins file that
 /// exceeds the limit is rejected. An agent accepts as many declared checks in addition.
 pub const ORIGINS: usize = 500_000;

@@ -108,8 +108,7 @@ impl NatsIdentity {
         let key = read_secret_file(&self.key_file).map_err(|error| error.message)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
         let key = key.map_err(|_| format!("{key_file} contains no unencrypted PEM private key"))?;
-        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
         CertifiedKey::from_der(chain, key, &provider)
             .map_err(|error| format!("{key_file} cannot be used with {cert_file}: {error}"))
     }

@@ -14,9 +14,10 @@ use nix::fcntl::OFlag;
 use nix::unistd::Uid;
 use serde::de::DeserializeOwned;
 
-use super::limits::FILE_BYTES;
+use super::limits::{FILE_BYTES, TOKENS};
 use super::redacted::Redacted;
 use super::stamp::ReferencedFiles;
+use super::text::shorten;
 
 /// The reason why a configuration was rejected, with its location and a remedy. A rejected
 /// configuration does not change the agent's state.
@@ -36,11 +37,12 @@ impl ConfigError {
     /// Creates an error that concerns all of `file` and has no line number. The values of any query
     /// that `message` or `hint` quotes are hidden.
     pub fn for_file(file: &Path, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        let hint = Redacted(&hint.into()).to_string();
         Self {
             file: file.to_owned(),
             line: None,
-            message: Redacted(&message.into()).to_string(),
-            hint: Redacted(&hint.into()).to_string(),
+            message: shorten(Redacted(&message.into()).to_string()),
+            hint: Vec::from_iter(hint.lines().map(|line| shorten(line.to_owned()))).join("\n"),
         }
     }
 
@@ -228,6 +230,7 @@ impl Source {
     /// The text is not TOML, a key is unknown or missing, or a value is of
     /// another type.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
+        self.check_tokens(0..self.text.len())?;
         toml::from_str(&self.text).map_err(|e| {
             let message = e.message().trim_end().to_owned();
             let is_in_last_line = e.span().is_some_and(|span| {
@@ -254,6 +257,20 @@ impl Source {
                 None => ConfigError::for_file(&self.path, message, hint),
             }
         })
+    }
+
+    /// Fails if `range` of the text exceeds [`TOKENS`]. The TOML parser needs about 100 bytes for each.
+    pub(super) fn check_tokens(&self, range: Range<usize>) -> Result<(), ConfigError> {
+        let mut tokens = toml_parser::Source::new(&self.text[range.clone()]).lex();
+        let Some(token) = (range.len() > TOKENS).then(|| tokens.nth(TOKENS)).flatten() else {
+            return Ok(());
+        };
+        let at = range.start + token.span().start();
+        Err(self.error(
+            at..at,
+            format!("the file has more than {TOKENS} tokens"),
+            "split the file, or define each origin in an [[origin]] table after all other tables",
+        ))
     }
 
     /// Creates an error at the line that contains the start of the byte range `span`.

@@ -15,11 +15,12 @@ const NUMBERS: [&str; 7] = [
 ];
 
 /// The origin keys whose value is a boolean.
-const FLAGS: [&str; 7] = [
+const FLAGS: [&str; 8] = [
     "avoid",
     "half_open",
     "sni",
     "starttls",
+    "tls_hybrid_first",
     "tls_resumption",
     "verify",
     "verify_name",

@@ -3,16 +3,13 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
-use watchfire_config::Redacted;
-
-/// Maximum length of a message, in characters. The middle of a longer message is left out, because
-/// a message can quote input of any length.
-const MESSAGE_CHARS: usize = 600;
+use watchfire_config::limits::TOKENS;
+use watchfire_config::{Redacted, shorten};
 
 /// Returns `text` as one line of bounded length that contains no terminal control characters.
 pub(super) fn printable(text: &str) -> String {
     let mut escaped = String::new();
-    for c in shortened(text.to_owned()).chars() {
+    for c in shorten(text.to_owned()).chars() {
         if c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
             escaped.extend(c.escape_default());
         } else {
@@ -20,17 +17,6 @@ pub(super) fn printable(text: &str) -> String {
         }
     }
     escaped
-}
-
-fn shortened(text: String) -> String {
-    let head = text.char_indices().nth(MESSAGE_CHARS / 2);
-    let tail = text.char_indices().nth_back(MESSAGE_CHARS / 2);
-    match head.zip(tail) {
-        Some(((head, _), (tail, _))) if head < tail => {
-            format!("{}[...]{}", &text[..head], &text[tail..])
-        }
-        _ => text,
-    }
 }
 
 /// The consequence of a [`Remark`] for the operator, in ascending order.
@@ -68,7 +54,7 @@ impl Remark {
         Self {
             file: None,
             line,
-            message: shortened(Redacted(&message.into()).to_string()),
+            message: shorten(Redacted(&message.into()).to_string()),
             help: Redacted(&help.into()).to_string(),
             severity: Severity::Warning,
         }
@@ -95,5 +81,24 @@ impl ConvertError {
             message: message.into(),
             hint: hint.into(),
         }
+    }
+}
+
+/// Counts the tokens of one configuration, including those of its included files.
+#[derive(Debug, Default)]
+pub(super) struct TokenCount(usize);
+
+impl TokenCount {
+    /// Adds `tokens` from `line`, and fails if the total exceeds [`TOKENS`].
+    pub(super) fn add(&mut self, tokens: usize, line: usize) -> Result<(), ConvertError> {
+        self.0 += tokens;
+        if self.0 <= TOKENS {
+            return Ok(());
+        }
+        Err(ConvertError::new(
+            line,
+            format!("the configuration has more than {TOKENS} tokens"),
+            "split the configuration, and convert each part",
+        ))
     }
 }

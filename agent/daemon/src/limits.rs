@@ -311,6 +311,9 @@ pub(crate) const HISTORY_STALL_MS: u64 = 30_000;
 /// are summarized in one log line, with a count for each reason.
 pub(crate) const TRANSITION_LINES_PER_SECOND: u32 = 50;
 
+/// Maximum length of the `name` pattern of a request, in bytes. A longer one gets status 400.
+pub(crate) const NAME_PATTERN_BYTES: usize = 512;
+
 /// Maximum number of entries in one response from `/v1/events` or `/v1/flapping`. The agent omits
 /// the oldest transitions or the origins with the fewest transitions.
 pub(crate) const EVENTS_PER_RESPONSE: usize = 1_000;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use watchfire_config::limits::FILE_BYTES;
+use watchfire_config::limits::{FILE_BYTES, TOKENS};
 
 use crate::support::WATCHFIRE;
 use crate::support::program::{assert_fails, json};
@@ -162,4 +162,36 @@ fn a_large_inherited_value_is_written_once() {
     let toml = result["toml"].as_str().unwrap();
     assert_eq!(toml.matches(&body).count(), 1);
     assert_eq!(toml.matches("\nuse = \"shared-1\"").count(), 100);
+}
+
+#[test]
+fn dense_input_is_refused_before_it_is_expanded() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: String| fs::write(dir.path().join(name), text).unwrap();
+    write("small.conf", "a;".repeat(5_000));
+    write("small.vcl", ";".repeat(10_000));
+    for (program, text) in [
+        ("nginx", "include small.conf;\n".repeat(TOKENS / 9_000)),
+        ("varnish", "include \"small.vcl\";\n".repeat(TOKENS / 9_000)),
+        ("envoy", format!("[{}0]", "0,".repeat(TOKENS))),
+    ] {
+        write("main", text);
+        assert_fails(&run(program, dir.path(), "main", b""), "000 tokens");
+    }
+}
+
+#[test]
+fn a_dense_origins_file_gets_a_short_error() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (value, expected) in [
+        (format!("[{}]", "0,".repeat(TOKENS / 2 + 1)), "000 tokens"),
+        (format!("'{}'", "x".repeat(100_000)), "[...]"),
+    ] {
+        let text = format!("\n[[origin]]\nname = 'a'\naddress = '192.0.2.1:80'\nkind = {value}\n");
+        fs::write(file.path(), text).unwrap();
+        let output = crate::support::watchfire(&["config", "check", file.path().to_str().unwrap()]);
+        assert_fails(&output, expected);
+        assert_fails(&output, ":5: ");
+        assert!(output.stderr.len() < 2_000);
+    }
 }

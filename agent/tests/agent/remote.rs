@@ -152,6 +152,7 @@ fn a_control_plane_in_tls_must_be_one_that_checks_would_trust() {
     agent.wait("a word about its certificate", TIMEOUT, || {
         held(agent).contains("add its CA to probe.tls_roots")
     });
+    assert!(held(agent).contains("certificate was rejected: self"));
     let roots = format!(
         "[probe]\ntls_roots = \"{}\"\n",
         folder.join("cert").display()
@@ -160,4 +161,41 @@ fn a_control_plane_in_tls_must_be_one_that_checks_would_trust() {
     agent.reload();
     agent.wait("its origin", TIMEOUT, || agent.status()["origins"] == 1);
     assert_eq!(held(agent), "[]");
+}
+
+#[test]
+fn a_control_plane_may_have_any_certificate_that_a_probe_accepts() {
+    const SELF_SIGNED: &str = "req -x509 -nodes -subj /CN=127.0.0.1 -keyout key -out cert -newkey";
+    // The first four are marked as a CA, and the last has X.509 version 1.
+    let commands = [
+        ("-tls1_3", format!("openssl {SELF_SIGNED} rsa:2048")),
+        ("-tls1_3", format!("openssl {SELF_SIGNED} rsa-pss")),
+        ("-tls1_3", format!("openssl {SELF_SIGNED} ed448")),
+        (
+            "-tls1_2",
+            format!("openssl {SELF_SIGNED} ec -pkeyopt ec_paramgen_curve:P-256"),
+        ),
+        (
+            "-tls1_2",
+            "openssl req -nodes -subj /CN=127.0.0.1 -keyout key -newkey rsa:2048 | \
+             openssl x509 -req -key key -out cert"
+                .to_owned(),
+        ),
+    ];
+    for (version, command) in commands {
+        let mut pop = Pop::new(1);
+        let folder = pop.path().to_owned();
+        std::fs::write(folder.join("list"), r#"[{"targets": ["127.0.0.1:9"]}]"#).unwrap();
+        let mut shell = std::process::Command::new("sh");
+        watchfire_testkit::run_ok(shell.args(["-c", &command]).current_dir(&folder));
+        let (_server, port) = tls::serve(&folder, &["-WWW", version]);
+        let agent = &mut pop.agents[0];
+        let remote = format!("[origins.remote]\nurl = 'https://127.0.0.1:{port}/list'\n");
+        agent.edit("files = [\"origins.toml\"]\n", &remote);
+        let roots = format!("[probe]\ntls_roots = {:?}\n", folder.join("cert"));
+        agent.edit("[probe]\n", &roots);
+        agent.start();
+        agent.wait_for_status(TIMEOUT);
+        agent.wait(&command, TIMEOUT, || agent.status()["origins"] == 1);
+    }
 }

@@ -12,7 +12,7 @@ use rustls::client::{
     ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue,
     WebPkiServerVerifier,
 };
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
@@ -74,14 +74,9 @@ impl Https {
 }
 
 fn build_provider() -> CryptoProvider {
-    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-    let mut provider = ring::default_provider();
+    let mut provider = aws_lc_rs::default_provider();
     (provider.cipher_suites).retain(|it| it.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
-    provider.kx_groups = vec![ring::kx_group::X25519];
-    #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-    if graviola::util::is_cpu_supported() {
-        provider.kx_groups = vec![&rustls_graviola::kx::X25519];
-    }
+    provider.kx_groups = vec![aws_lc_rs::kx_group::X25519];
     provider
 }
 

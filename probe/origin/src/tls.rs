@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection};
 
@@ -36,15 +36,14 @@ impl FarmTls {
         (params.distinguished_name).push(DnType::CommonName, Self::SERVER_NAME);
         let key = generate_key()?;
         let chain = vec![params.signed_by(&key, &ca)?.der().clone()];
-        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-        let mut provider = ring::default_provider();
+        let mut provider = aws_lc_rs::default_provider();
         // Unlike most origins, rustls would select the slow P-384 whenever a client supports it.
-        provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
+        provider.kx_groups = vec![aws_lc_rs::kx_group::X25519, aws_lc_rs::kx_group::SECP256R1];
         let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;
-        config.ticketer = ring::Ticketer::new()?;
+        config.ticketer = aws_lc_rs::Ticketer::new()?;
         Ok(Self {
             config: Arc::new(config),
             ca_pem: ca.pem(),
@@ -82,7 +81,7 @@ mod tests {
             .add(CertificateDer::from_pem_slice(farm.ca_pem().as_bytes()).unwrap())
             .unwrap();
         let mut provider = (**farm.config.crypto_provider()).clone();
-        provider.kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP384R1];
+        provider.kx_groups = vec![aws_lc_rs::kx_group::X25519, aws_lc_rs::kx_group::SECP384R1];
         let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .unwrap()

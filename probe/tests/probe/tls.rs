@@ -30,10 +30,15 @@ enum Manner {
 }
 
 fn server_config(certified: &CertifiedKey<rcgen::KeyPair>) -> Arc<ServerConfig> {
-    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    server_config_with(certified, rustls::crypto::aws_lc_rs::default_provider())
+}
+
+fn server_config_with(
+    certified: &CertifiedKey<rcgen::KeyPair>,
+    provider: rustls::crypto::CryptoProvider,
+) -> Arc<ServerConfig> {
     let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
-    let config = ServerConfig::builder_with_provider(provider)
+    let config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
@@ -106,6 +111,53 @@ fn https(addr: SocketAddr, server_name: &str, verify: bool) -> CheckDraft {
         options: None,
     });
     spec
+}
+
+#[test]
+fn the_hybrid_group_is_used_if_the_origin_requires_it_and_only_then() {
+    use rustls::crypto::aws_lc_rs::kx_group::{X25519, X25519MLKEM768};
+
+    let certified = generate_simple_self_signed(vec!["origin.test".to_owned()]).unwrap();
+    // Each row has the origin's groups, whether it drops a large first record, the check's setting
+    // and the result.
+    for (groups, drops_large, is_first, passes) in [
+        (vec![X25519MLKEM768], false, false, true),
+        (vec![X25519MLKEM768], false, true, true),
+        (vec![X25519MLKEM768, X25519], true, false, true),
+        (vec![X25519MLKEM768, X25519], true, true, false),
+    ] {
+        let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+        provider.kx_groups = groups;
+        let config = server_config_with(&certified, provider);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let keys = vec![
+            ("verify", KeyValue::Flag(false)),
+            ("tls_hybrid_first", KeyValue::Flag(is_first)),
+        ];
+        let mut spec = check_of("https", listener.local_addr().unwrap(), keys);
+        if !passes {
+            spec.timeout = Duration::from_millis(300);
+        }
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let is_large = stream.peek(&mut [0; 2_000]).unwrap_or(0) > 1_216;
+                let manner = match drops_large && is_large {
+                    true => Manner::Hangs,
+                    false => Manner::Answers,
+                };
+                let config = Arc::clone(&config);
+                std::thread::spawn(move || serve(manner, stream, config));
+            }
+        });
+        for backend in backends() {
+            let outcome = Bench::new(options(backend)).ask(&spec).0;
+            let expected = match passes {
+                true => Outcome::Pass,
+                false => Outcome::Fail(Reason::TlsTimeout),
+            };
+            assert_eq!(outcome, expected, "{drops_large} {is_first}");
+        }
+    }
 }
 
 #[test]

@@ -167,7 +167,7 @@ pub(crate) fn all() -> Vec<FuzzTarget> {
 
 /// Returns the targets that feed an origin's response to a probe.
 fn probes() -> Vec<FuzzTarget> {
-    let tls = TlsContext::new([].into(), 1_700_000_000).expect("the libraries work");
+    let tls = TlsContext::new([].into(), 1_700_000_000);
     let tls = Arc::new(tls);
     let probe = |name, kind: &str, keys: &str, corpus| {
         let spec = check(&format!("kind = \"{kind}\"\n{keys}")).expect("it is valid");

@@ -16,6 +16,7 @@ use watchfire_table::EntryName;
 
 use super::checks;
 use super::parsed::{Annotations, FileOrigin, FileOrigins};
+use super::stored::SEGMENTED_BYTES;
 use crate::keys::{InheritedKeys, Layers, NamedChecks, OriginDefaults, RawOrigin};
 use crate::limits::{ERRORS_PER_FILE, EXPANDED_BYTES};
 use crate::source::{ConfigError, Source, is_terminal_control_char};
@@ -69,6 +70,9 @@ struct Chunk {
 /// top-level key other than `origin`, `reference`, `check` and `defaults`. If it has none of the
 /// first three, it must not be called `agent.toml`.
 pub fn is_origins_file(source: &Source) -> bool {
+    if source.text().len() >= SEGMENTED_BYTES && source.text().contains("\n[[origin]]") {
+        return true;
+    }
     let Ok(tables) = source.parse::<HashMap<String, IgnoredAny>>() else {
         return false;
     };
@@ -108,6 +112,7 @@ impl<'a> FileHead<'a> {
         bytes: usize,
         agent: &'a OriginDefaults,
     ) -> Option<(Self, ParsedPart)> {
+        source.check_tokens(0..bytes).ok()?;
         let tables = toml::de::DeTable::parse(&source.text()[..bytes]).ok()?;
         // TOML forbids extending an inline array, even an empty one.
         let [has_origins, has_references] =
@@ -133,6 +138,7 @@ impl<'a> FileHead<'a> {
 
     /// Parses the `[[origin]]` blocks in `range` of the file. Returns `None` on any error.
     pub(super) fn parse_blocks(&self, range: Range<usize>) -> Option<ParsedPart> {
+        self.source.check_tokens(range.clone()).ok()?;
         let chunk: Chunk = toml::from_str(&self.source.text()[range.clone()]).ok()?;
         let mut reader =
             OriginReader::new(self.source, &self.file, self.agent, Arc::clone(&self.own));

@@ -17,6 +17,7 @@ mod packed;
 mod parsed;
 mod reserved;
 mod scope;
+mod segments;
 mod spec;
 mod stored;
 #[cfg(test)]

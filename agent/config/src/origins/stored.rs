@@ -19,21 +19,12 @@ use super::file::{FileHead, parse_whole_file};
 use super::packed::PackedOrigins;
 use super::parsed::{Annotations, CONVERTED_FROM, FileOrigin, FileOrigins};
 use super::scope::{KeyList, Scope};
+use super::segments::{SEGMENT_BLOCKS, find_errors_in_segment, find_headers, find_segment_ends};
 use crate::compressed::Compressed;
 use crate::keys::OriginDefaults;
-use crate::limits::EXPANDED_BYTES;
+use crate::limits::{EXPANDED_BYTES, ORIGINS};
 use crate::source::{ConfigError, Source, effective_file_owner};
 use crate::stamp::ReferencedFiles;
-
-/// The header before which a segment may end, at the start of a line.
-const HEADER: &[u8] = b"[[origin]]";
-
-/// The mean number of blocks in a segment. The TOML parser's output is thirty times as large as its
-/// input, so short segments also let the parser reuse its memory.
-const SEGMENT_BLOCKS: u64 = 32;
-
-/// The size at which a segment ends whatever its content, in bytes.
-const SEGMENT_BYTES_MAX: usize = 16 << 10;
 
 /// The number of lines at the start of a file in which [`CONVERTED_FROM`] is recognized.
 const HEAD_LINES: usize = 10;
@@ -106,9 +97,17 @@ impl StoredOrigins {
         previous: Option<&Self>,
         packer: &mut CheckPacker,
     ) -> Result<Self, Vec<ConfigError>> {
+        if let Some(at) = find_headers(source.text().as_bytes()).nth(ORIGINS) {
+            let message = format!("the file defines more than {ORIGINS} origins");
+            let hint = "remove origins; one agent cannot check more than that";
+            return Err(vec![source.error(at..at, message, hint)]);
+        }
         let in_segments = parse_segments(source, defaults, previous, packer, SEGMENT_BLOCKS);
         if let Some(stored) = in_segments {
             return Ok(stored);
+        }
+        if let Err(error) = source.check_tokens(0..source.text().len()) {
+            return Err(find_errors_in_segment(source, defaults).unwrap_or(vec![error]));
         }
         let origins = parse_whole_file(source, defaults)?.origins;
         let whole = Segment::new(source, 0..source.text().len(), (origins, 0), packer);
@@ -476,23 +475,6 @@ impl Segment {
             ),
         })
     }
-}
-
-/// Returns the end of each segment of `text`, for segments of `blocks` blocks on average.
-fn find_segment_ends(text: &[u8], blocks: u64) -> Vec<usize> {
-    let headers = memchr::memmem::find_iter(text, HEADER);
-    let (mut ends, mut block_start) = (Vec::new(), 0);
-    for at in headers.filter(|&at| at == 0 || text[at - 1] == b'\n') {
-        let is_full = ends
-            .last()
-            .is_none_or(|start| at - start >= SEGMENT_BYTES_MAX);
-        if is_full || xxh3_64(&text[block_start..at]).is_multiple_of(blocks) {
-            ends.push(at);
-        }
-        block_start = at;
-    }
-    ends.push(text.len());
-    ends
 }
 
 /// Parses `source` segment by segment. Returns `None` on any error and if a name occurs in two

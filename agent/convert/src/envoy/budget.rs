@@ -13,12 +13,16 @@ const WORK_PER_BYTE: usize = 32;
 /// The units of work that a conversion may spend regardless of the input size. This is enough for
 /// about 20,000 endpoints that YAML aliases refer to.
 const WORK_BASE: usize = 1 << 22;
+/// The units of work that no conversion may exceed. This is enough for as many endpoints as an agent
+/// can load.
+const WORK_MAX: usize = 1 << 28;
 
 pub(super) struct Budget(Cell<usize>);
 
 impl Budget {
-    pub(super) const fn new(input_bytes: usize) -> Self {
-        Self(Cell::new(WORK_BASE + WORK_PER_BYTE * input_bytes))
+    pub(super) fn new(input_bytes: usize) -> Self {
+        let work = WORK_BASE + WORK_PER_BYTE * input_bytes;
+        Self(Cell::new(work.min(WORK_MAX)))
     }
 
     /// Subtracts `work` from the remaining budget. Returns `false` if the budget is exhausted.
@@ -36,7 +40,7 @@ impl Budget {
             line,
             format!(
                 "aliases and other shared values expand the file to more than {WORK_PER_BYTE} \
-                 times its size"
+                 times its size, or to more than an agent can load"
             ),
             "split the clusters into several files, or replace the aliases with their values",
         ))

@@ -39,7 +39,8 @@ pub fn yaml_to_json(path: &Path, text: &str) -> Result<Json, ConfigError> {
 
 fn convert_node(node: &Node, budget: &Budget) -> Result<Json, ConvertError> {
     // The charge for a node also limits the memory that nested aliases can take.
-    const NODE_WORK: usize = 32;
+    const NODE_WORK: usize = 64;
+    const MAP_WORK: usize = 400;
     budget.spend(NODE_WORK);
     budget.check(node.line).map_err(|error| ConvertError {
         hint: "replace the aliases with their values".to_owned(),
@@ -56,6 +57,7 @@ fn convert_node(node: &Node, budget: &Budget) -> Result<Json, ConvertError> {
             Json::Array(items.collect::<Result<_, _>>()?)
         }
         Value::Map(entries) => {
+            budget.spend(MAP_WORK);
             let mut fields = Map::new();
             for entry in entries {
                 budget.spend(entry.key.len());

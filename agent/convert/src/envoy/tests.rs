@@ -177,8 +177,17 @@ fn tls_trust_and_names_are_converted() {
     let ca = "trusted_ca: { filename: /ca.pem }";
     assert_keys(
         &tls(""),
-        r#"kind="https"; verify=false; server_name="192.0.2.1""#,
+        r#"kind="https"; verify=false; server_name="192.0.2.1"; tls_hybrid_first=false"#,
     );
+    for (curves, expected) in [
+        ("", "no tls_hybrid_first"),
+        ("X25519", "tls_hybrid_first=false"),
+        ("X25519MLKEM768, X25519", "tls_hybrid_first=true"),
+    ] {
+        let parameters = format!("tls_maximum_protocol_version: TLSv1_3, ecdh_curves: [{curves}]");
+        let context = format!("common_tls_context: {{ tls_params: {{ {parameters} }} }}");
+        assert_keys(&tls(&context), expected);
+    }
     assert_keys(
         &validation(ca),
         r#"verify=true; verify_name=false; ca_file="/ca.pem""#,

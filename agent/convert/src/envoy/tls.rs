@@ -30,6 +30,8 @@ impl Tls {
         let mut tls = Self::default();
         // Envoy verifies nothing unless it has a trusted CA.
         tls.keys.set("verify", false);
+        // By default, Envoy uses at most TLS 1.2, which has no hybrid groups.
+        tls.keys.set("tls_hybrid_first", false);
         let Some(context) = context else { return tls };
         context.ignore(&["@type", "allow_renegotiation", "enforce_rsa_key_usage"]);
         if let Some(sni) = context.text("sni") {
@@ -95,6 +97,15 @@ impl Tls {
         }
         if let Some(("TLSv1_0" | "TLSv1_1", field)) = version("tls_maximum_protocol_version") {
             field.disable(format!("{} is older than TLS 1.2", field.name), help);
+        }
+        if let Some(("TLSv1_3", _)) = version("tls_maximum_protocol_version") {
+            match parameters.list("ecdh_curves").first() {
+                Some(first) => {
+                    let is_hybrid = first.as_text() == Some("X25519MLKEM768");
+                    self.keys.set("tls_hybrid_first", is_hybrid);
+                }
+                None => self.keys.remove("tls_hybrid_first"),
+            }
         }
         for name in [
             "cipher_suites",

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError};
 
 use super::budget::Budget;
-use crate::remark::{ConvertError, Remark};
+use crate::remark::{ConvertError, Remark, TokenCount};
 
 /// Maximum nesting depth of lists and maps, which is also the limit of Envoy's protobuf parser.
 const DEPTH: usize = 100;
@@ -66,7 +66,22 @@ pub(super) struct Document {
 }
 
 pub(super) fn parse(text: &str, budget: &Budget) -> Result<Document, ConvertError> {
+    // The parser can buffer any number of tokens before its first event, so they are counted first.
+    let (mut tokens, mut line) = (TokenCount::default(), 1);
+    for pair in text.as_bytes().array_windows() {
+        match pair {
+            [b'\n', _] => line += 1,
+            [b',' | b':' | b'[' | b'{', _] | [b'-' | b'?', b' ' | b'\t' | b'\n'] => {
+                tokens.add(1, line)?
+            }
+            _ => {}
+        }
+    }
     let mut text = json_as_yaml(text);
+    // Without the marker, a JSON document could be a key, and the parser would buffer all of it.
+    if text.starts_with(['{', '[']) {
+        text = format!("--- {text}").into();
+    }
     let mut first_error = None;
     loop {
         let error = match Builder::new(budget).build(&text)? {

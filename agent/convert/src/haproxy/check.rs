@@ -261,6 +261,9 @@ impl CheckedServer<'_> {
         if tls.requires_tls13.or(global.tls.requires_tls13) == Some(true) {
             keys.set("tls_min_version", "1.3");
         }
+        if let Some(is_first) = tls.is_hybrid_first.or(global.tls.is_hybrid_first) {
+            keys.set("tls_hybrid_first", is_first);
+        }
         if tls.resumption.or(global.tls.resumption) == Some(false) {
             keys.set("tls_resumption", false);
         }

@@ -5,7 +5,10 @@ use super::conditions::Blocks;
 use super::keywords::is_section;
 use super::line::{Line, Word};
 use super::variables::{Env, Environment, Variables};
-use crate::remark::{ConvertError, Remark};
+use crate::remark::{ConvertError, Remark, TokenCount};
+
+/// The maximum number of words in a line. HAProxy accepts only 64, unless it was built for more.
+const LINE_WORDS: usize = 4_096;
 
 /// Splits each line of `text` into words and passes it to `accept`. Omits preprocessor directives,
 /// and the lines in conditional branches that are certainly not taken.
@@ -19,11 +22,12 @@ pub(super) fn read(
     mut accept: impl FnMut(Line),
 ) -> Result<Environment, ConvertError> {
     let mut variables = Variables::new(env);
-    let mut blocks = Blocks::default();
+    let (mut blocks, mut tokens) = (Blocks::default(), TokenCount::default());
     for (index, text) in text.lines().enumerate() {
         variables.start_line();
         let mut line = split(text, index + 1, &variables);
         variables.check_limit(line.number)?;
+        tokens.add(line.words.len(), line.number)?;
         if line.words.is_empty() || blocks.apply(&line, &variables)? {
             continue;
         }
@@ -76,6 +80,10 @@ impl Lexer<'_> {
         let mut quote = None;
         while let Some(byte) = self.next_byte() {
             match (byte, quote) {
+                _ if self.line.words.len() >= LINE_WORDS => {
+                    let message = format!("the line has more than {LINE_WORDS} words");
+                    return Err(self.error(&message, "split the line"));
+                }
                 (b'\'' | b'"', None) => {
                     quote = Some(byte);
                     self.word.get_or_insert_default();

@@ -275,6 +275,8 @@ pub(super) struct Tls {
     pub(super) certificate: Option<Rc<str>>,
     pub(super) requires_tls13: Option<bool>,
     pub(super) resumption: Option<bool>,
+    /// Whether the first of the configured `curves` is a hybrid group.
+    pub(super) is_hybrid_first: Option<bool>,
     /// The conversion remarks that are reported only if the check uses TLS.
     pub(super) findings: Findings,
 }
@@ -360,6 +362,10 @@ impl Tls {
             _ => "",
         };
         let list = words.text(keyword)?;
+        if keyword.ends_with("curves") {
+            let first = list.split(':').next().unwrap_or_default();
+            self.is_hybrid_first = Some(first.to_ascii_uppercase().contains("MLKEM"));
+        }
         if list
             .split([':', ',', ' '])
             .any(|name| common.split_whitespace().any(|known| known == name))

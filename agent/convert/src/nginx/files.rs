@@ -15,7 +15,7 @@ use watchfire_config::followed::Mounts;
 use super::report::Report;
 use super::syntax::{Directive, Lexer, Statement, syntax_error};
 use crate::options::Dependency;
-use crate::remark::ConvertError;
+use crate::remark::{ConvertError, TokenCount};
 
 /// The maximum nesting depth of blocks and included files, counted together.
 const DEPTH_MAX: usize = 64;
@@ -79,6 +79,7 @@ pub(super) struct Files {
     include_paths: usize,
     loaded_bytes: usize,
     included_bytes: usize,
+    tokens: TokenCount,
 }
 
 impl Files {
@@ -132,6 +133,7 @@ impl Files {
             include_paths: 0,
             loaded_bytes: 0,
             included_bytes: 0,
+            tokens: TokenCount::default(),
         })
     }
 
@@ -201,7 +203,7 @@ impl Files {
         report: &mut Report,
     ) -> Result<(), ConvertError> {
         loop {
-            let directive = match (lexer.next_statement()?, opened_at) {
+            let directive = match (lexer.next_statement(&mut self.tokens)?, opened_at) {
                 (Statement::End, None) | (Statement::Close, Some(_)) => return Ok(()),
                 (Statement::End, Some(line)) => {
                     return Err(syntax_error(line, "the block is not closed"));
@@ -237,6 +239,7 @@ impl Files {
                     inner.context = nesting.context.enter(&directive.name);
                     let mut block = Vec::new();
                     self.parse_block(lexer, Some(directive.line), inner, &mut block, report)?;
+                    block.shrink_to_fit();
                     directive.block = Some(block);
                     directive
                 }

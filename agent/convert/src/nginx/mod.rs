@@ -128,6 +128,7 @@ fn convert(
                     && check.defect.is_none()
                     && check.keys.get("kind") == Some(&"tcp".into());
             }
+            upstream.apply_hello_size();
             for server in &upstream.servers {
                 has_loopback |= server.is_loopback();
                 let mut origin = upstream.origin(server, report);

@@ -192,6 +192,11 @@ impl<'a, 'b> Section<'a, 'b> {
             return;
         };
         upstream.protocol.add(scope, pass);
+        let protocols = scope.peek(&format!("{}_ssl_protocols", pass.module)).last();
+        upstream.lacks_tls13 |= protocols.is_some_and(|directive| {
+            let mut versions = directive.args.iter();
+            !versions.any(|word| word.text.eq_ignore_ascii_case("TLSv1.3"))
+        });
         upstream
             .handshake
             .add(&Handshake::read(scope, pass, self.prefix));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::remark::ConvertError;
+use crate::remark::{ConvertError, TokenCount};
 
 /// The maximum length of a directive's argument, in bytes. It exceeds nginx's own limit of 4 KiB,
 /// because replacing invalid UTF-8 can lengthen an argument.
@@ -72,7 +72,10 @@ impl<'a> Lexer<'a> {
         self.advance(end.unwrap_or(self.rest.len()));
     }
 
-    pub(super) fn next_statement(&mut self) -> Result<Statement, ConvertError> {
+    pub(super) fn next_statement(
+        &mut self,
+        tokens: &mut TokenCount,
+    ) -> Result<Statement, ConvertError> {
         let mut directive: Option<Directive> = None;
         loop {
             let next = self.rest.first().copied();
@@ -85,6 +88,8 @@ impl<'a> Lexer<'a> {
                     self.advance(1);
                     if let Some(directive) = &mut directive {
                         directive.end_line = self.line;
+                        directive.args.shrink_to_fit();
+                        tokens.add(1, self.line)?;
                     }
                     return match (directive, next) {
                         (Some(directive), Some(b';')) => Ok(Statement::Simple(directive)),
@@ -102,6 +107,7 @@ impl<'a> Lexer<'a> {
                     };
                 }
                 Some(_) => {
+                    tokens.add(1, self.line)?;
                     let word = self.read_word()?;
                     match &mut directive {
                         Some(directive) => directive.args.push(word),

@@ -40,6 +40,8 @@ pub(super) struct Upstream<'a> {
     avoidance_obstacle: Option<Obstacle>,
     pub(super) protocol: Protocol,
     pub(super) handshake: Handshake,
+    /// Whether a block connects without TLS 1.3, and therefore with a small ClientHello.
+    pub(super) lacks_tls13: bool,
     /// Whether `checks` has a check of NGINX Plus, which has the TLS settings of its own block.
     pub(super) has_block_check: bool,
     /// The reason to comment out all origins of this upstream, if their verdicts could be wrong.
@@ -141,6 +143,7 @@ impl<'a> Upstream<'a> {
             avoidance_obstacle: super::balancing::find_obstacle(block.children()),
             protocol: Protocol::Unused,
             handshake: Handshake::Unused,
+            lacks_tls13: false,
             has_block_check: false,
             checks,
             defect: report.defect.take(),
@@ -183,6 +186,16 @@ impl<'a> Upstream<'a> {
             check.keys.set("source_address", address.to_string());
         }
         check
+    }
+
+    /// Makes the checks with TLS send a small ClientHello if nginx does.
+    pub(super) fn apply_hello_size(&mut self) {
+        for check in &mut self.checks {
+            let kind = check.keys.get("kind").and_then(toml::Value::as_str);
+            if self.lacks_tls13 && kind.is_some_and(|it| it == "https" || it.ends_with("tls")) {
+                check.keys.set("tls_hybrid_first", false);
+            }
+        }
     }
 
     pub(super) fn origin(&self, server: &Server<'_>, report: &mut Report) -> ConvertedOrigin {

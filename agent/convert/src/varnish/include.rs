@@ -7,7 +7,7 @@ use watchfire_config::followed::Mounts;
 use super::tokens::{self, Text, Token};
 use crate::input::Positions;
 use crate::options::{Dependency, Options};
-use crate::remark::ConvertError;
+use crate::remark::{ConvertError, TokenCount};
 
 /// The maximum nesting depth of included files.
 const DEPTH_MAX: usize = 64;
@@ -20,18 +20,19 @@ const SHARED_DIRECTORY: &str = "/usr/share/varnish/vcl";
 /// Appends `tokens`, which the proxy reads from its path `includer`, to `into`. A statement whose file
 /// cannot be read stays, so that the parser reports it.
 pub(super) fn expand(
-    mut tokens: &[Token],
+    tokens: Vec<Token>,
     includer: &Path,
     positions: &mut Positions,
     options: &Options,
     depth: usize,
+    count: &mut TokenCount,
     into: &mut Vec<Token>,
 ) -> Result<(), ConvertError> {
     let mounts = &options.mounts;
-    while let [first, rest @ ..] = tokens {
-        let Some((name, is_glob, length)) = parse_statement(tokens) else {
-            into.push(first.clone());
-            tokens = rest;
+    let mut tokens = tokens.into_iter();
+    while let [first, ..] = tokens.as_slice() {
+        let Some((name, is_glob, length)) = parse_statement(tokens.as_slice()) else {
+            into.extend(tokens.next());
             continue;
         };
         let (file, line) = positions.locate(first.line);
@@ -63,8 +64,8 @@ pub(super) fn expand(
             };
             match read {
                 Ok((text, lines_before)) => {
-                    let included = tokens::read_from_line(&text, lines_before + 1)?;
-                    expand(&included, &path, positions, options, depth + 1, into)?;
+                    let included = tokens::read_from_line(&text, lines_before + 1, count)?;
+                    expand(included, &path, positions, options, depth + 1, count, into)?;
                 }
                 Err(cause) => {
                     (dependency.error, is_complete) = (Some(cause), false);
@@ -72,10 +73,7 @@ pub(super) fn expand(
                 }
             }
         }
-        if !is_complete {
-            into.extend_from_slice(&tokens[..length]);
-        }
-        tokens = &tokens[length..];
+        into.extend(tokens.by_ref().take(length).filter(|_| !is_complete));
     }
     Ok(())
 }

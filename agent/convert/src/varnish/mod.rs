@@ -17,7 +17,7 @@ use std::collections::HashMap;
 use crate::converted::Converted;
 use crate::input::Positions;
 use crate::options::Checks;
-use crate::remark::ConvertError;
+use crate::remark::{ConvertError, TokenCount};
 use probe::Probe;
 use syntax::Block;
 
@@ -42,9 +42,10 @@ pub(super) fn read(
     options: &crate::Options,
 ) -> Result<Converted, ConvertError> {
     let (mut tokens, checks) = (Vec::new(), options.checks);
-    let own = tokens::read_from_line(text, 1)?;
+    let count = &mut TokenCount::default();
+    let own = tokens::read_from_line(text, 1, count)?;
     let main = options.mounts.to_proxy(positions.first_file());
-    include::expand(&own, &main, positions, options, 0, &mut tokens)?;
+    include::expand(own, &main, positions, options, 0, count, &mut tokens)?;
     let mut out = Converted::default();
     let declarations = syntax::parse(&tokens, &mut out)?;
     let is_fastly = declarations

@@ -1,6 +1,6 @@
 //! Splits VCL into tokens.
 
-use crate::remark::ConvertError;
+use crate::remark::{ConvertError, TokenCount};
 
 /// A VCL token with its line number.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,7 +21,11 @@ pub(super) enum Text {
 
 /// Splits the VCL source `text` into tokens. Skips comments and inline C. The first line has the
 /// number `line`.
-pub(super) fn read_from_line(text: &str, line: usize) -> Result<Vec<Token>, ConvertError> {
+pub(super) fn read_from_line(
+    text: &str,
+    line: usize,
+    count: &mut TokenCount,
+) -> Result<Vec<Token>, ConvertError> {
     let mut reader = Reader { rest: text, line };
     let mut tokens = Vec::new();
     while let Some(c) = reader.rest.chars().next() {
@@ -63,6 +67,7 @@ pub(super) fn read_from_line(text: &str, line: usize) -> Result<Vec<Token>, Conv
             reader.skip(c.len_utf8());
             Text::Sign(c)
         };
+        count.add(1, line)?;
         tokens.push(Token { line, text });
     }
     Ok(tokens)
@@ -124,7 +129,7 @@ mod tests {
     #[test]
     fn words_know_their_lines_and_comments_are_none() {
         let text = "# a\n/* b\n */ probe // c\nC{ if (x) {} }C .url = {\"a\n\"b\"\"};";
-        let got = read_from_line(text, 1).unwrap();
+        let got = read_from_line(text, 1, &mut TokenCount::default()).unwrap();
         let sign = |line, sign| Token {
             line,
             text: Text::Sign(sign),
@@ -149,7 +154,13 @@ mod tests {
     #[test]
     fn what_is_not_closed_has_its_line() {
         for text in ["\n/* a", "\n\"a", "\n\"a\nb\"", "\n{\"a", "\nC{ a"] {
-            assert_eq!(read_from_line(text, 1).unwrap_err().line, 2, "{text}");
+            assert_eq!(
+                read_from_line(text, 1, &mut TokenCount::default())
+                    .unwrap_err()
+                    .line,
+                2,
+                "{text}"
+            );
         }
     }
 }

@@ -6,6 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::http::StatusCode;
 
 use super::authorize::ApiError;
+use crate::limits::NAME_PATTERN_BYTES;
 
 pub(super) type JsonResult<T> = Result<Json<T>, ApiError>;
 
@@ -24,6 +25,11 @@ pub(super) fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
 }
 
 pub(super) fn parse_pattern(name: Option<&str>) -> Result<Option<glob::Pattern>, ApiError> {
+    if name.is_some_and(|name| name.len() > NAME_PATTERN_BYTES) {
+        return Err(bad_request(format!(
+            "the origin name filter is longer than {NAME_PATTERN_BYTES} bytes; use a shorter pattern"
+        )));
+    }
     name.map(glob::Pattern::new).transpose().map_err(|error| {
         bad_request(format!(
             "the origin name filter is not a valid glob pattern: {error}"

@@ -6,17 +6,20 @@
 
 mod proxy;
 mod retry_after;
+mod tls;
 
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use rustls::pki_types::CertificateDer;
+use ureq::unversioned::resolver::DefaultResolver;
 use ureq::{Agent, Body};
 use watchfire_config::HttpUrl;
 
 pub(crate) use self::retry_after::retry_after;
+pub(crate) use self::tls::TlsFailure;
 
 /// The maximum number of redirects that one request follows. A further redirect fails the request.
 const REDIRECTS: usize = 3;
@@ -30,8 +33,8 @@ pub(crate) struct HttpRequest<'a> {
     /// The headers that are sent with the first request and with every redirected request.
     pub(crate) headers: HeaderMap,
     pub(crate) body: Option<&'a [u8]>,
-    /// The trusted CA certificates, in DER encoding.
-    pub(crate) roots: Vec<&'a [u8]>,
+    /// The trusted CA certificates.
+    pub(crate) roots: Arc<[CertificateDer<'static>]>,
     /// The time limit for the whole exchange, including redirects and the response body.
     pub(crate) timeout: Duration,
 }
@@ -40,10 +43,18 @@ pub(crate) struct HttpRequest<'a> {
 /// contain credentials, the values of a query, or the path of a POST request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpError {
-    #[error("the request to {route} failed: {cause}")]
+    #[error("the request to {route} failed: {}", describe_cause(.cause))]
     Transport { route: String, cause: ureq::Error },
     #[error("the redirect ({status}) was not followed: {cause}")]
     Redirect { status: StatusCode, cause: String },
+}
+
+/// Returns the message of `error` without the prefix that ureq gives to a [`TlsFailure`].
+fn describe_cause(error: &ureq::Error) -> String {
+    match error {
+        ureq::Error::Other(cause) => cause.to_string(),
+        _ => error.to_string(),
+    }
 }
 
 impl HttpError {
@@ -67,7 +78,6 @@ impl HttpRequest<'_> {
     /// Sends the request, follows redirects and returns the final response of any status.
     pub(crate) fn send(&self) -> Result<Response<Body>, HttpError> {
         let deadline = Instant::now() + self.timeout;
-        let tls = self.tls_config();
         let mut secrets = self.secret_headers.clone();
         let mut url = self.url.clone();
         let mut redirects = 0;
@@ -77,7 +87,7 @@ impl HttpRequest<'_> {
                 entry.or_insert_with(|| basic.clone());
             }
             let timeout = deadline.saturating_duration_since(Instant::now());
-            let response = self.send_once(&url, &secrets, &tls, timeout)?;
+            let response = self.send_once(&url, &secrets, timeout)?;
             let status = response.status();
             if !matches!(status.as_u16(), 301..=303 | 307 | 308) {
                 return Ok(response);
@@ -131,7 +141,6 @@ impl HttpRequest<'_> {
         &self,
         url: &HttpUrl,
         secrets: &HeaderMap,
-        tls: &TlsConfig,
         timeout: Duration,
     ) -> Result<Response<Body>, HttpError> {
         let proxy = proxy::select_proxy(url, |name| std::env::var(name).ok());
@@ -139,15 +148,15 @@ impl HttpRequest<'_> {
         if let Some(proxy) = &proxy {
             route += &format!(" through the proxy {}:{}", proxy.host(), proxy.port());
         }
-        let agent = Agent::config_builder()
+        let config = Agent::config_builder()
             .timeout_global(Some(timeout))
             .max_redirects(0)
             .http_status_as_error(false)
             .user_agent(concat!("watchfire/", env!("CARGO_PKG_VERSION")))
             .proxy(proxy)
-            .tls_config(tls.clone())
-            .build()
-            .new_agent();
+            .build();
+        let connector = tls::connector(Arc::clone(&self.roots), timeout);
+        let agent = Agent::with_parts(config, connector, DefaultResolver::default());
         let mut request = Request::new(());
         *request.uri_mut() = url.uri().clone();
         let headers = request.headers_mut();
@@ -162,16 +171,5 @@ impl HttpRequest<'_> {
             None => agent.run(request),
         };
         response.map_err(|cause| HttpError::Transport { route, cause })
-    }
-
-    fn tls_config(&self) -> TlsConfig {
-        let roots = self.roots.iter();
-        let roots = roots.map(|der| Certificate::from_der(der).to_owned());
-        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-        let provider = rustls::crypto::ring::default_provider();
-        TlsConfig::builder()
-            .root_certs(RootCerts::Specific(Arc::new(roots.collect())))
-            .unversioned_rustls_crypto_provider(Arc::new(provider))
-            .build()
     }
 }

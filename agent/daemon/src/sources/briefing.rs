@@ -289,7 +289,7 @@ mod tests {
     fn every_key_is_classified() {
         const INCIDENTAL: &str = "address addresses alpn client_certificate client_key close \
             connect_timeout connection degraded_after degraded_headers dscp half_open interface mark \
-            name proxy_protocol sni source_address tls_resumption url version";
+            name proxy_protocol sni source_address tls_hybrid_first tls_resumption url version";
         let mut classified = Vec::from(NEUTRAL_KEYS);
         classified.extend(DELIBERATE_KEYS.split(' ').chain(INCIDENTAL.split(' ')));
         classified.sort_unstable();

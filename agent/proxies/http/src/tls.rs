@@ -53,8 +53,7 @@ impl Acceptor {
                 .with_single_cert(chain.clone(), key.clone_key())
                 .map(Arc::new)
         };
-        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-        let all = rustls::crypto::ring::default_provider();
+        let all = rustls::crypto::aws_lc_rs::default_provider();
         let mut fast = all.clone();
         fast.kx_groups.retain(|it| FAST_GROUPS.contains(&it.name()));
         Ok(Self {
@@ -97,7 +96,7 @@ fn file_error(path: &Path, cause: impl Display) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+    use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519};
     use rustls::{ClientConfig, HandshakeKind, RootCertStore};
     use tokio_rustls::TlsConnector;
 

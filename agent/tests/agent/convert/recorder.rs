@@ -61,8 +61,7 @@ pub(super) struct Recorder {
 impl Recorder {
     pub(super) fn start(certificate: &Path, key: &Path) -> Self {
         let chain = vec![CertificateDer::from_pem_file(certificate).unwrap()];
-        #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut tls = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

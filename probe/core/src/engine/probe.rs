@@ -193,6 +193,7 @@ impl Probe<'_> {
         }
         let has_handshake_fallback = was_handshaking && has_handshake_fallback(session)
             || session.is_renegotiation_requested();
+        let may_need_hybrid = was_handshaking && session.lacks_common_algorithm();
         match state_after {
             // The connection has ended directly behind a complete response.
             Err(_) | Ok(StreamState::Closed) if matches!(next, Next::Pass { .. }) => {
@@ -203,6 +204,10 @@ impl Probe<'_> {
             }
             Err(Outcome::Fail(_)) if has_handshake_fallback => return self.retry_handshake(),
             Err(outcome) => {
+                let memory = self.entry.tls.as_mut().filter(|_| may_need_hybrid);
+                if memory.is_some_and(|memory| memory.fall_back_to_hybrid(self.now)) {
+                    return ProbeAction::RetryHandshake;
+                }
                 return ProbeAction::End {
                     outcome,
                     reset: true,
@@ -441,8 +446,8 @@ impl Probe<'_> {
 
     /// Restarts the probe after a failed TLS handshake. If the handshake offered a session for
     /// resumption, the retry is a full handshake. Otherwise, or if the origin requested a
-    /// renegotiation, the retry uses OpenSSL instead of rustls. OpenSSL's result is final. While
-    /// OpenSSL succeeds, the check keeps using it for `TLS_OPENSSL_FALLBACK_PERIOD`.
+    /// renegotiation, the retry uses OpenSSL instead of rustls. While OpenSSL succeeds, the check
+    /// keeps using it for `TLS_OPENSSL_FALLBACK_PERIOD`.
     fn retry_handshake(&mut self) -> ProbeAction {
         let tls = self.flight.tls.as_ref();
         let offered =

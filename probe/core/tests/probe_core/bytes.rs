@@ -146,7 +146,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
     #[test]
     fn a_probe_ends_in_exactly_one_outcome(pieces in proptest::collection::vec(any_chunk(), 0..12)) {
-        let tls = Arc::new(TlsContext::new([].into(), 1_700_000_000).unwrap());
+        let tls = Arc::new(TlsContext::new([].into(), 1_700_000_000));
         for spec in specs() {
             prop_assert_eq!(count_outcomes(&spec, &pieces, &tls), 1, "{}", spec);
         }

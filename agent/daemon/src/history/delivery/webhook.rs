@@ -47,7 +47,7 @@ fn post_json(config: &WebhookConfig, body: &str) -> Result<(), DeliveryFailure> 
         secret_headers: &config.headers,
         headers: HeaderMap::from_iter([(header::CONTENT_TYPE, json)]),
         body: Some(body.as_bytes()),
-        roots: roots.iter().map(AsRef::as_ref).collect(),
+        roots: roots.into(),
         timeout: DELIVERY_TIMEOUT,
     };
     let response = request.send().map_err(|error| match error {

@@ -224,12 +224,9 @@ pub(super) fn lacks_path_agreements(saved: &[u8]) -> bool {
 /// servers and checks. Releases differ in the other fields, so these cannot reveal an edit.
 pub(super) fn differ_only_by_release(saved: &[u8], current: &[u8]) -> bool {
     fn definition(server: &Server) -> impl PartialEq {
-        (
-            &server.name,
-            &server.pool,
-            server.keys.to_table(),
-            server.has_check,
-        )
+        let mut keys = server.keys.to_table();
+        remove_hello_size(&mut keys);
+        (&server.name, &server.pool, keys, server.has_check)
     }
     let parse = serde_json::from_slice::<Conversion>;
     let (Ok(saved), Ok(current)) = (parse(saved), parse(current)) else {
@@ -237,6 +234,14 @@ pub(super) fn differ_only_by_release(saved: &[u8], current: &[u8]) -> bool {
     };
     let definitions = saved.servers.iter().map(definition);
     saved.release != current.release && definitions.eq(current.servers.iter().map(definition))
+}
+
+/// Removes `tls_hybrid_first`, which the conversions that release 0.7.0 has stored lack.
+pub(super) fn remove_hello_size(keys: &mut toml::Table) {
+    keys.remove("tls_hybrid_first");
+    let checks = keys.get_mut("check").and_then(toml::Value::as_array_mut);
+    let checks = checks.into_iter().flatten();
+    (checks.filter_map(toml::Value::as_table_mut)).for_each(remove_hello_size);
 }
 
 impl Server {

@@ -15,7 +15,7 @@ use watchfire_config::{OriginDefaults, StoredOrigins};
 use watchfire_convert::{Checks, Converted, Program};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::conversion::{Conversion, Server, convert, proxy_of};
+use super::conversion::{Conversion, Server, convert, proxy_of, remove_hello_size};
 use super::coverage::Inventory;
 use super::origins::parse_origins;
 use super::version::Stamps;
@@ -69,6 +69,7 @@ fn remove_incidental_keys(keys: &mut Table, proxy: Proxy) {
     keys.remove("tenant");
     // This key comes from an option, and not from the source.
     keys.remove("avoid");
+    remove_hello_size(keys);
     // The snapshots of release 0.3.0 lack this key, which follows from the address.
     if proxy == Proxy::Varnish {
         keys.remove("addresses");

@@ -14,7 +14,7 @@ use super::labels::Rules;
 use super::previous::ActiveList;
 use super::update::Update;
 use crate::clock;
-use crate::http_client::{HttpError, HttpRequest, retry_after};
+use crate::http_client::{HttpError, HttpRequest, TlsFailure, retry_after};
 use crate::limits::{DISCOVERY_RESPONSE_BYTES, DISCOVERY_TIMEOUT};
 use crate::sources::notices::Notices;
 use crate::sources::poller::{FetchError, Fetcher};
@@ -139,7 +139,7 @@ impl RemoteFetcher {
             secret_headers: &secrets,
             headers: HeaderMap::from_iter(tag.into_iter().chain([accept])),
             body: None,
-            roots: roots.certificates().collect(),
+            roots: roots.certificates(),
             timeout: DISCOVERY_TIMEOUT,
         };
         request.send().map_err(|error| {
@@ -187,8 +187,6 @@ fn status_error(status: u16) -> FetchError {
 }
 
 fn hint_for_transport_error(error: &ureq::Error) -> &'static str {
-    const UNTRUSTED: &str =
-        "check the control plane's TLS certificate, and add its CA to probe.tls_roots";
     match error {
         ureq::Error::Timeout(_) => "the server must complete its response within 20 s",
         ureq::Error::HostNotFound => {
@@ -199,10 +197,13 @@ fn hint_for_transport_error(error: &ureq::Error) -> &'static str {
             "check the proxy's credentials and that it allows CONNECT to this port, or add the \
              host to no_proxy"
         }
-        ureq::Error::Tls(_) | ureq::Error::Rustls(_) => UNTRUSTED,
-        ureq::Error::Io(cause) if cause.get_ref().is_some_and(|it| it.is::<rustls::Error>()) => {
-            UNTRUSTED
-        }
+        ureq::Error::Other(cause) => match cause.downcast_ref() {
+            Some(TlsFailure::Certificate(_)) => {
+                "check the control plane's TLS certificate; if its issuer is unknown, add its CA \
+                 to probe.tls_roots"
+            }
+            _ => "check that this port has TLS 1.2 or later, and needs no client certificate",
+        },
         _ => "check that this server can reach the control plane",
     }
 }

@@ -7,13 +7,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use watchfire_wire::{Time, Unmeasured};
 
 use super::cache::{ChainCache, Digest, TlsLibrary};
-use super::handshake::HandshakeStart;
+use super::handshake::{Groups, HandshakeStart};
 use super::memory::TlsMemory;
 use super::options::TlsOptions;
 use super::profile::Profile;
 use super::spec::TlsSpec;
 use super::trust::TrustStore;
-use super::{Connection, Session, TlsContext, rustls_backend};
+use super::{Connection, Session, TlsContext, openssl_backend, rustls_backend};
 use crate::outcome::Outcome;
 
 /// Starts the TLS handshakes of one probe thread. If the trusted roots change, this value is
@@ -61,19 +61,31 @@ impl TlsClient {
         let (side, resume) = (memory.library_in_use(now), memory.may_resume(now, wall_s));
         let (stores_sessions, captures_chain) =
             (memory.stores_sessions(), memory.captures_rejected_chain());
+        let lists_hybrid = memory.lists_hybrid(now);
         let profile = match &mut memory.profile {
             Some(profile) => profile,
             vacant => vacant.insert(self.find_profile(spec)?),
         };
+        let groups = match (profile.is_hybrid_first, lists_hybrid) {
+            (true, _) => Groups::HybridFirst,
+            (false, true) => Groups::HybridLast,
+            (false, false) => Groups::Classical,
+        };
+        let rustls = profile.rustls[groups as usize].get_or_init(|| {
+            let (clock, options) = (&self.context.clock, spec.options.as_deref());
+            let config = rustls_backend::build_config(groups, clock, profile, options);
+            config.ok().map(Box::new)
+        });
         let start = HandshakeStart {
             spec,
             alpn,
+            groups,
             stores_sessions,
             resume,
             captures_chain,
             wall_s,
         };
-        let library = match (side, &profile.rustls) {
+        let library = match (side, rustls) {
             (TlsLibrary::Rustls, Some(config)) => {
                 Connection::Rustls(rustls_backend::connect(config, start, &mut memory.rustls)?)
             }
@@ -93,18 +105,12 @@ impl TlsClient {
             return Ok(profile);
         }
         let trust = spec.verify.then(|| self.find_trust_store(options));
-        let trust = trust.transpose()?;
-        let verifier = rustls_backend::Verifier {
-            algorithms: self.context.provider.signature_verification_algorithms,
-            trust: trust.clone(),
-            chains: Arc::clone(&self.chains),
-            any_name: options.is_some_and(|options| options.any_name),
-        };
-        let (provider, clock) = (&self.context.provider, &self.context.clock);
+        let is_hybrid_first = options.and_then(|options| options.is_hybrid_first);
         let profile = Profile {
-            trust,
+            trust: trust.transpose()?,
             chains: Arc::clone(&self.chains),
-            rustls: rustls_backend::build_config(provider, clock, verifier, options).ok(),
+            is_hybrid_first: is_hybrid_first.unwrap_or_else(openssl_backend::has_large_hello),
+            rustls: Default::default(),
             identity: OnceLock::new(),
         };
         Ok(self.profiles.insert(key, profile))

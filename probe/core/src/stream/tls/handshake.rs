@@ -8,6 +8,7 @@ pub(super) struct HandshakeStart<'a> {
     pub(super) spec: &'a TlsSpec,
     /// The ALPN protocol of the check's kind, which is offered unless the check sets `alpn`.
     pub(super) alpn: Option<&'a str>,
+    pub(super) groups: Groups,
     /// Whether the check stores its session for resumption.
     pub(super) stores_sessions: bool,
     /// Whether to offer the stored session, if there is one.
@@ -16,6 +17,16 @@ pub(super) struct HandshakeStart<'a> {
     pub(super) captures_chain: bool,
     /// The time at which certificates must be valid, in seconds since the Unix epoch.
     pub(super) wall_s: u64,
+}
+
+/// The key exchange groups that a handshake offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Groups {
+    Classical,
+    /// The origin can request a key share for X25519MLKEM768, so the first ClientHello is small.
+    HybridLast,
+    /// The ClientHello has a key share for X25519MLKEM768, and spans two segments.
+    HybridFirst,
 }
 
 /// The state of a TLS stream after it has processed received bytes.

@@ -30,6 +30,8 @@ pub(crate) struct TlsMemory {
     captures_chain: bool,
     /// The time until which the check uses OpenSSL, because a rustls handshake failed.
     openssl_until: Time,
+    /// The time until which the check lists the hybrid group, because the origin refused the others.
+    hybrid_until: Time,
     /// The time of the last full handshake, or `None` if the next handshake must be a full one.
     last_full: Option<Time>,
     /// The expiry time of the last certificate, in seconds since the Unix epoch.
@@ -47,6 +49,7 @@ impl TlsMemory {
             stores_sessions,
             captures_chain: false,
             openssl_until: Time::ZERO,
+            hybrid_until: Time::ZERO,
             last_full: None,
             not_after_s: None,
         }
@@ -74,6 +77,22 @@ impl TlsMemory {
     /// Switches the check to OpenSSL for [`TLS_OPENSSL_FALLBACK_PERIOD`], after a rustls handshake has failed.
     pub(crate) fn fall_back_to_openssl(&mut self, now: Time) {
         self.openssl_until = now + TLS_OPENSSL_FALLBACK_PERIOD;
+    }
+
+    /// Switches the check back to rustls, which then lists the hybrid group for
+    /// [`TLS_OPENSSL_FALLBACK_PERIOD`]. Returns `false` if the origin has already been offered it.
+    pub(crate) fn fall_back_to_hybrid(&mut self, now: Time) -> bool {
+        let is_first = self.profile.as_ref().is_some_and(|it| it.is_hybrid_first);
+        if is_first || self.lists_hybrid(now) {
+            return false;
+        }
+        self.hybrid_until = now + TLS_OPENSSL_FALLBACK_PERIOD;
+        self.openssl_until = Time::ZERO;
+        true
+    }
+
+    pub(super) fn lists_hybrid(&self, now: Time) -> bool {
+        now < self.hybrid_until
     }
 
     /// Records the `outcome` of the probe that began at `started`. The check returns to rustls

@@ -1,11 +1,12 @@
 //! A sans-IO TLS client for all stream checks.
 //!
 //! A handshake first uses rustls, which is memory-safe and needs a third of the CPU time, but lacks
-//! CBC, static RSA, DHE, P-521 and other algorithms that proxies still support. If it fails, the
-//! same probe retries on a new connection with OpenSSL, the proxies' own library, whose result is
-//! final. An origin therefore fails here if it fails at the proxy, and for the same reason. The
+//! CBC, static RSA, DHE, the group P-521 and other algorithms that proxies still support. If it fails, the
+//! same probe retries on a new connection with OpenSSL, the proxies' own library, whose result
+//! counts. An origin therefore fails here if it fails at the proxy, and for the same reason. The
 //! probe also falls back if the origin requests renegotiation after the request, which rustls
-//! refuses.
+//! refuses. If the origin has no algorithm in common with a small ClientHello of either library,
+//! rustls tries once more with the hybrid group X25519MLKEM768.
 //!
 //! By default, a check resumes its last session and performs a full handshake periodically (see
 //! `memory.rs`). A failed handshake that offered a session is retried without one, so that cached
@@ -22,6 +23,7 @@ mod memory;
 mod openssl_backend;
 mod opportunistic;
 mod options;
+mod own_client;
 mod profile;
 mod rustls_backend;
 mod session_info;
@@ -36,7 +38,6 @@ use core::fmt;
 use std::sync::{Arc, OnceLock};
 
 use openssl::x509::X509;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use watchfire_wire::Unmeasured;
 
@@ -47,6 +48,7 @@ pub(crate) use self::memory::TlsMemory;
 pub use self::openssl_backend::{ResumableSession, Resume};
 pub(crate) use self::opportunistic::OpportunisticTls;
 pub use self::options::{CLIENT_KEY, FILE_KEYS, TlsOptions, VERIFY_AS};
+pub use self::own_client::{RejectedCertificate, own_client_config};
 pub use self::session_info::{Certificate, SessionInfo};
 pub use self::spec::TlsSpec;
 use self::trust::{Rules, TrustStore, WallClock};
@@ -63,34 +65,23 @@ pub struct TlsContext {
     system_roots: Arc<[CertificateDer<'static>]>,
     /// The certificates of the `ca_file` that [`Self::prepare`] has parsed.
     prepared: OnceLock<Arc<TrustStore>>,
-    provider: Arc<CryptoProvider>,
     openssl: openssl_backend::OpensslContext,
     clock: Arc<WallClock>,
 }
 
-/// An error that prevents the TLS libraries from being initialized.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct TlsError(String);
-
 impl TlsContext {
     /// Creates a context that trusts `roots` and whose clock shows `wall_s`. Roots that cannot be
     /// parsed are skipped, because system stores contain a few such certificates.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the crypto provider does not support TLS 1.2 and 1.3.
-    pub fn new(roots: Arc<[CertificateDer<'static>]>, wall_s: u64) -> Result<Self, TlsError> {
+    #[must_use]
+    pub fn new(roots: Arc<[CertificateDer<'static>]>, wall_s: u64) -> Self {
         let is_usable = roots.iter().any(|root| X509::from_der(root).is_ok());
-        Ok(Self {
+        Self {
             system_roots: Arc::clone(&roots),
             roots: is_usable.then(|| Arc::new(TrustStore::new(roots, Rules::default()))),
             prepared: OnceLock::new(),
-            provider: rustls_backend::crypto_provider()
-                .map_err(|error| TlsError(error.to_string()))?,
             openssl: openssl_backend::OpensslContext::default(),
             clock: Arc::new(WallClock::new(wall_s)),
-        })
+        }
     }
 
     /// Sets the system's roots, if they differ from the default roots.
@@ -231,6 +222,11 @@ impl Session {
             Connection::Rustls(connection) => connection.is_renegotiation_requested(),
             Connection::Openssl(_) => false,
         }
+    }
+
+    /// Returns `true` if the origin has refused the algorithms that OpenSSL offered.
+    pub(crate) fn lacks_common_algorithm(&self) -> bool {
+        matches!(&self.library, Connection::Openssl(it) if it.lacks_common_algorithm())
     }
 
     /// Returns `true` if the completed handshake resumed a session, and so presented no

@@ -8,9 +8,8 @@ use std::sync::{Arc, OnceLock};
 use openssl::error::ErrorStack;
 use openssl::ex_data::Index;
 use openssl::ssl::{
-    ErrorCode, ShutdownState, Ssl, SslContext, SslContextBuilder, SslContextRef, SslMethod,
-    SslMode, SslRef, SslSession, SslSessionCacheMode, SslSessionRef, SslStream, SslVerifyMode,
-    SslVersion,
+    ErrorCode, ShutdownState, Ssl, SslContext, SslContextRef, SslMethod, SslMode, SslRef,
+    SslSession, SslSessionCacheMode, SslSessionRef, SslStream, SslVerifyMode, SslVersion,
 };
 use openssl::x509::X509VerifyResult;
 use watchfire_wire::{Reason, Unmeasured};
@@ -27,11 +26,36 @@ use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
 use crate::thread_cell::ThreadCell;
 
+/// OpenSSL's default groups before release 3.5, which give a small ClientHello.
+const CLASSICAL_GROUPS: &str =
+    "X25519:P-256:X448:P-521:P-384:ffdhe2048:ffdhe3072:ffdhe4096:ffdhe6144:ffdhe8192";
+
+/// The size of a key share for X25519MLKEM768.
+const HYBRID_SHARE_BYTES: usize = 1_216;
+
+/// A context with the system's groups, and one with [`CLASSICAL_GROUPS`]. Each is created on first
+/// use, and holds `None` if that failed.
+pub(super) type Contexts = [OnceLock<Option<SslContext>>; 2];
+
+/// Returns whether the system's OpenSSL sends a hybrid key share, as release 3.5 does unless its
+/// configuration file says otherwise.
+pub(super) fn has_large_hello() -> bool {
+    static IS_LARGE: OnceLock<bool> = OnceLock::new();
+    let measure = || -> Result<usize, ErrorStack> {
+        let ssl = Ssl::new(&SslContext::builder(SslMethod::tls_client())?.build())?;
+        let mut tls = SslStream::new(ssl, Pipe::default())?;
+        // The handshake stops where it needs the server's reply.
+        let _ = tls.connect();
+        Ok(tls.get_ref().outgoing.len())
+    };
+    *IS_LARGE.get_or_init(|| measure().is_ok_and(|bytes| bytes > HYBRID_SHARE_BYTES))
+}
+
 /// The OpenSSL state that all probe threads share.
 #[derive(Debug, Default)]
 pub(super) struct OpensslContext {
-    /// The context of checks that do not verify certificates, created on first use.
-    unverified: OnceLock<Option<SslContext>>,
+    /// The contexts of checks that do not verify certificates.
+    unverified: Contexts,
     pub(super) resume: Option<Resume>,
     pub(super) install_verifier: Option<InstallVerifier>,
 }
@@ -84,13 +108,11 @@ impl OpensslContext {
             last: start.stores_sessions.then(Arc::<SessionCell>::default),
             rejected_chain: start.captures_chain.then(Arc::default),
         });
-        let context = match &profile.trust {
-            Some(trust) => {
-                let create = || verifying_context(trust, self.install_verifier).ok();
-                trust.openssl.get_or_init(create)
-            }
-            None => self.unverified.get_or_init(|| unverified_context().ok()),
-        };
+        let trust = profile.trust.as_deref();
+        let is_classical = !profile.is_hybrid_first && has_large_hello();
+        let contexts = trust.map_or(&self.unverified, |trust| &trust.openssl);
+        let context = contexts[usize::from(is_classical)]
+            .get_or_init(|| create_context(trust, is_classical, self.install_verifier).ok());
         let mut ssl = Ssl::new(context.as_ref().ok_or(internal)?).map_err(|_| internal)?;
         if let Some(trust) = &profile.trust {
             let verification = CachedVerification {
@@ -121,8 +143,15 @@ fn session_cell_index() -> Option<Index<Ssl, Arc<SessionCell>>> {
     *INDEX.get_or_init(|| Ssl::new_ex_index().ok())
 }
 
-fn context_builder() -> Result<SslContextBuilder, ErrorStack> {
+fn create_context(
+    trust: Option<&TrustStore>,
+    is_classical: bool,
+    install_verifier: Option<InstallVerifier>,
+) -> Result<SslContext, ErrorStack> {
     let mut builder = SslContext::builder(SslMethod::tls_client())?;
+    if is_classical {
+        builder.set_groups_list(CLASSICAL_GROUPS)?;
+    }
     builder.set_mode(SslMode::RELEASE_BUFFERS | SslMode::ENABLE_PARTIAL_WRITE);
     builder.set_verify(SslVerifyMode::NONE);
     builder.set_session_cache_mode(SslSessionCacheMode::CLIENT | SslSessionCacheMode::NO_INTERNAL);
@@ -132,22 +161,12 @@ fn context_builder() -> Result<SslContextBuilder, ErrorStack> {
             last.with(|last| *last = Some(ResumableSession { session, context }));
         }
     });
-    Ok(builder)
-}
-
-fn unverified_context() -> Result<SslContext, ErrorStack> {
-    context_builder().map(SslContextBuilder::build)
-}
-
-fn verifying_context(
-    trust: &TrustStore,
-    install_verifier: Option<InstallVerifier>,
-) -> Result<SslContext, ErrorStack> {
-    let mut builder = context_builder()?;
-    builder.set_cert_store(trust.create_builder()?.build());
-    builder.set_verify(SslVerifyMode::PEER);
-    if let Some(install) = install_verifier {
-        install(&mut builder);
+    if let Some(trust) = trust {
+        builder.set_cert_store(trust.create_builder()?.build());
+        builder.set_verify(SslVerifyMode::PEER);
+        if let Some(install) = install_verifier {
+            install(&mut builder);
+        }
     }
     Ok(builder.build())
 }
@@ -326,6 +345,19 @@ impl OpensslConnection {
         };
         let own = self.tls.ssl().peer_certificate();
         own.is_some_and(|own| self.rules.accepts_name(&own, name))
+    }
+
+    /// Returns whether the origin refused the ClientHello with the alert for missing common
+    /// algorithms.
+    pub(super) fn lacks_common_algorithm(&self) -> bool {
+        /// `SSL_R_SSLV3_ALERT_HANDSHAKE_FAILURE`
+        const HANDSHAKE_FAILURE: i32 = 1_040;
+        let Some(Failure::Error(error)) = &self.failed else {
+            return false;
+        };
+        let first = error.ssl_error().and_then(|stack| stack.errors().first());
+        first.is_some_and(|first| first.reason_code() == HANDSHAKE_FAILURE)
+            && self.tls.ssl().peer_certificate().is_none()
     }
 
     /// Returns the error message if the connection has failed.

@@ -13,11 +13,12 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::rustls_backend::ring_provider;
+use super::handshake::Groups;
+use super::rustls_backend::crypto_provider;
 use super::trust::WallClock;
 
 static CONFIG: LazyLock<Option<Arc<ClientConfig>>> = LazyLock::new(|| {
-    let provider = Arc::new(ring_provider());
+    let provider = crypto_provider(Groups::HybridLast);
     // Without verification and resumption, nothing depends on the time.
     let mut config = ClientConfig::builder_with_details(provider, Arc::new(WallClock::new(0)))
         .with_safe_default_protocol_versions()
@@ -65,10 +66,8 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let algorithms = ring_provider().signature_verification_algorithms;
-        let mut schemes = algorithms.supported_schemes();
-        schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
-        schemes
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        (provider.signature_verification_algorithms).supported_schemes()
     }
 }
 

@@ -71,6 +71,8 @@ pub struct TlsOptions {
     /// Whether a valid certificate is accepted regardless of its names.
     pub(super) any_name: bool,
     pub(super) sends_sni: bool,
+    /// Whether the first key share is for X25519MLKEM768, or `None` to follow the system's OpenSSL.
+    pub(super) is_hybrid_first: Option<bool>,
     pub(super) rules: Rules,
     /// Whether nginx trusts a `ca_file` that this agent cannot use, so that it verifies nothing.
     pub(super) lacks_ca: bool,
@@ -93,6 +95,7 @@ impl TlsOptions {
         "tls_min_version",
         "alpn",
         "tls_resumption",
+        "tls_hybrid_first",
         "verify_name",
         "verify_depth",
         VERIFY_AS,
@@ -142,7 +145,11 @@ impl TlsOptions {
         let alpn = read_alpn(keys)?;
         let resumption = keys::flag(keys, "tls_resumption")?.unwrap_or(true);
         let any_name = !keys::flag(keys, "verify_name")?.unwrap_or(true);
-        let is_default = alpn.is_none() && min_version == MinVersion::default() && resumption;
+        let is_hybrid_first = keys::flag(keys, "tls_hybrid_first")?;
+        let is_default = alpn.is_none()
+            && min_version == MinVersion::default()
+            && resumption
+            && is_hybrid_first.is_none();
         let sends_sni = keys::flag(keys, "sni")?.unwrap_or(true);
         let has_default_trust = !any_name && ca.is_empty() && rules == Rules::default();
         if is_default && has_default_trust && sends_sni && client.is_none() {
@@ -151,6 +158,7 @@ impl TlsOptions {
         let mut options = Self {
             lacks_ca: ca_file.is_some() && ca.is_empty(),
             sends_sni,
+            is_hybrid_first,
             rules,
             ca,
             client,
@@ -197,6 +205,11 @@ impl TlsOptions {
         }
         if !self.sends_sni {
             put(b"no SNI");
+        }
+        match self.is_hybrid_first {
+            Some(true) => put(b"hybrid first"),
+            Some(false) => put(b"small hello"),
+            None => {}
         }
         if self.rules != Rules::default() {
             put(&self.rules.encode());
@@ -259,6 +272,7 @@ impl fmt::Debug for TlsOptions {
             .field("resumption", &self.resumption)
             .field("any_name", &self.any_name)
             .field("sends_sni", &self.sends_sni)
+            .field("is_hybrid_first", &self.is_hybrid_first)
             .field("rules", &self.rules)
             .finish_non_exhaustive()
     }

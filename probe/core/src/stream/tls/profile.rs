@@ -18,8 +18,10 @@ pub(super) struct Profile {
     /// The trusted certificates, or `None` if certificates are not verified.
     pub(super) trust: Option<Arc<TrustStore>>,
     pub(super) chains: Arc<ChainCache>,
-    /// The rustls configuration, or `None` if rustls does not support the options.
-    pub(super) rustls: Option<ClientConfig>,
+    pub(super) is_hybrid_first: bool,
+    /// The rustls configuration for each value of [`Groups`](super::handshake::Groups), or `None`
+    /// if rustls does not support the options.
+    pub(super) rustls: [OnceLock<Option<Box<ClientConfig>>>; 3],
     /// The client certificate, which is parsed for the first OpenSSL handshake.
     pub(super) identity: OnceLock<Option<Identity>>,
 }

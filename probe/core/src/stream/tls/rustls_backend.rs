@@ -8,8 +8,10 @@ use rustls::client::{
     ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls12Resumption,
     Tls13ClientSessionValue,
 };
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature,
+    verify_tls13_signature,
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
@@ -21,8 +23,9 @@ use watchfire_wire::{Reason, Unmeasured};
 
 use super::cache::{ChainCache, Inputs, TlsLibrary};
 use super::errors;
-use super::handshake::{HandshakeStart, StreamState};
+use super::handshake::{Groups, HandshakeStart, StreamState};
 use super::options::{DEFAULT_ALPN, MinVersion, TlsOptions, alpn_offer};
+use super::profile::Profile;
 use super::session_info::{Certificate, SessionInfo};
 use super::trust::{TrustStore, WallClock};
 use super::validity::Validity;
@@ -30,23 +33,16 @@ use crate::limits::TLS_OUT_BYTES;
 use crate::outcome::Outcome;
 use crate::thread_cell::ThreadCell;
 
-/// Returns ring's provider with X25519 as its first group, which gets the key share. The default is
-/// P-384, which costs the agent and the origin several times as much.
-pub(super) fn ring_provider() -> CryptoProvider {
-    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
-    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-    let mut provider = rustls::crypto::ring::default_provider();
-    provider.kx_groups = vec![X25519, SECP256R1, SECP384R1];
-    provider
-}
-
-/// Returns the crypto provider for all rustls handshakes.
-///
-/// # Errors
-///
-/// Fails if the provider does not support TLS 1.2 and 1.3.
-pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
-    let mut provider = ring_provider();
+/// Returns the crypto provider of a handshake that offers `groups`.
+pub(super) fn crypto_provider(groups: Groups) -> Arc<CryptoProvider> {
+    let mut provider = aws_lc_rs::default_provider();
+    // The first group gets the key share. The default is P-384, which costs the agent and the
+    // origin several times as much as X25519.
+    provider.kx_groups = match groups {
+        Groups::Classical => vec![X25519, SECP256R1, SECP384R1],
+        Groups::HybridLast => vec![X25519, SECP256R1, SECP384R1, X25519MLKEM768],
+        Groups::HybridFirst => vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1],
+    };
     // Prefer AES-128-GCM, as browsers do. Its handshake uses SHA-256, which most CPUs accelerate,
     // instead of SHA-384. The sort is stable, and no suite is removed.
     provider.cipher_suites.sort_by_key(|suite| {
@@ -58,28 +54,7 @@ pub(super) fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
         );
         (suite.tls13().is_none(), !is_preferred)
     });
-    // X25519 is a third of a resumed probe with ring. Graviola needs half of that time, with the
-    // formally verified routines of s2n-bignum, but only on CPUs from about 2014 on.
-    #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-    for group in &mut provider.kx_groups {
-        if group.name() == NamedGroup::X25519 && can_use_graviola() {
-            *group = &rustls_graviola::kx::X25519;
-        }
-    }
-    let provider = Arc::new(provider);
-    ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?;
-    Ok(provider)
-}
-
-#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-fn can_use_graviola() -> bool {
-    // Graviola uses `mulx` without testing for BMI2, which a hypervisor can hide.
-    #[cfg(target_arch = "x86_64")]
-    if !std::arch::is_x86_feature_detected!("bmi2") {
-        return false;
-    }
-    graviola::util::is_cpu_supported()
+    Arc::new(provider)
 }
 
 /// Starts a connection with the `shared` configuration and the check's own session `store`.
@@ -97,6 +72,13 @@ pub(super) fn connect(
     if !start.resume {
         store.clear();
     }
+    // The group that the origin last selected must not change the size of the ClientHello.
+    store.last.with(|last| {
+        let is_hybrid = last.group == Some(NamedGroup::X25519MLKEM768);
+        if start.groups == Groups::HybridFirst || is_hybrid && start.groups == Groups::Classical {
+            last.group = None;
+        }
+    });
     // rustls finds sessions through the configuration. This shallow copy lives only as long as
     // the connection.
     let mut config = shared.clone();
@@ -190,17 +172,24 @@ impl ClientSessionStore for SessionStore {
 
 /// Builds the configuration that all checks with these `options` share.
 pub(super) fn build_config(
-    provider: &Arc<CryptoProvider>,
+    groups: Groups,
     clock: &Arc<WallClock>,
-    verifier: Verifier,
+    profile: &Profile,
     options: Option<&TlsOptions>,
 ) -> Result<ClientConfig, rustls::Error> {
+    let provider = crypto_provider(groups);
+    let verifier = Verifier {
+        algorithms: provider.signature_verification_algorithms,
+        trust: profile.trust.clone(),
+        chains: Arc::clone(&profile.chains),
+        any_name: options.is_some_and(|options| options.any_name),
+    };
     let time: Arc<dyn TimeProvider> = Arc::<WallClock>::clone(clock);
     let versions = match options.map(|options| options.min_version) {
         Some(MinVersion::Tls13) => &[&rustls::version::TLS13][..],
         Some(MinVersion::Tls12) | None => rustls::DEFAULT_VERSIONS,
     };
-    let builder = ClientConfig::builder_with_details(Arc::clone(provider), time)
+    let builder = ClientConfig::builder_with_details(provider, time)
         .with_protocol_versions(versions)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
@@ -365,12 +354,12 @@ impl RustlsConnection {
 
 /// Verifies the handshake signature, and the chain if `trust` is set.
 #[derive(Debug)]
-pub(super) struct Verifier {
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
-    pub(super) trust: Option<Arc<TrustStore>>,
-    pub(super) chains: Arc<ChainCache>,
+struct Verifier {
+    algorithms: WebPkiSupportedAlgorithms,
+    trust: Option<Arc<TrustStore>>,
+    chains: Arc<ChainCache>,
     /// Whether a certificate for another name is accepted.
-    pub(super) any_name: bool,
+    any_name: bool,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -398,6 +387,7 @@ impl ServerCertVerifier for Verifier {
             // After this error, the probe retries with OpenSSL, which reports the exact reason.
             let period = trust
                 .verify(end_entity, intermediates, inputs.name, &self.chains)
+                .ok()
                 .filter(|period| period.contains(now.as_secs()))
                 .ok_or(CertificateError::ApplicationVerificationFailure)?;
             self.chains.insert(key, period);

@@ -37,7 +37,7 @@ impl Pki {
 
     fn new_client(&self) -> TlsClient {
         let context = TlsContext::new([self.0[0].to_der()].into(), NOW_S as u64);
-        TlsClient::new(Arc::new(context.unwrap()))
+        TlsClient::new(Arc::new(context))
     }
 
     fn ca_file_key(&self) -> (&'static str, KeyValue) {
@@ -48,7 +48,7 @@ impl Pki {
     fn server_credentials(&self) -> CertifiedKey {
         let [_, intermediate, leaf] = &self.0;
         let key = PrivateKeyDer::Pkcs8(leaf.key.private_key_to_pkcs8().unwrap().into());
-        let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).unwrap();
         CertifiedKey::new(vec![leaf.to_der(), intermediate.to_der()], key)
     }
 
@@ -61,8 +61,7 @@ fn build_server_config(
     key: CertifiedKey,
     version: &'static SupportedProtocolVersion,
 ) -> Arc<ServerConfig> {
-    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(provider);
     let builder = builder.with_protocol_versions(&[version]).unwrap();
     let resolver = Arc::new(SingleCertAndKey::from(key));
@@ -347,9 +346,35 @@ fn a_prepared_check_finds_its_trusted_certificates_parsed() {
 }
 
 #[test]
-fn probes_offer_the_cheapest_key_exchange_first() {
-    use rustls::NamedGroup::{X25519, secp256r1, secp384r1};
-    let provider = rustls_backend::crypto_provider().unwrap();
-    let groups = Vec::from_iter(provider.kx_groups.iter().map(|group| group.name()));
-    assert_eq!(groups, [X25519, secp256r1, secp384r1]);
+fn only_a_check_with_the_hybrid_group_first_has_a_large_hello() {
+    let pki = Pki::new();
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    provider.kx_groups = vec![rustls::crypto::aws_lc_rs::kx_group::X25519];
+    let server = ServerConfig::builder_with_provider(Arc::new(provider));
+    let server = server.with_safe_default_protocol_versions().unwrap();
+    let resolver = Arc::new(SingleCertAndKey::from(pki.server_credentials()));
+    let server = Arc::new(server.with_no_client_auth().with_cert_resolver(resolver));
+    for setting in [Some(true), Some(false), None] {
+        let keys = Vec::from_iter(setting.map(|it| ("tls_hybrid_first", KeyValue::Flag(it))));
+        let (spec, mut client) = (tls_spec("a.test", &keys), pki.new_client());
+        let mut memory = TlsMemory::new(false, CheckId([0; 16]));
+        let is_large = |client: &mut TlsClient, memory: &mut TlsMemory| {
+            let session = client.connect(&spec, None, memory, Time::ZERO).unwrap();
+            session.outgoing_bytes().len() > 1_216
+        };
+        let expected = setting.unwrap_or_else(openssl_backend::has_large_hello);
+        assert_eq!(is_large(&mut client, &mut memory), expected);
+        // The size stays the same after the origin has selected X25519.
+        run_handshake(&mut client, &spec, &mut memory, &server).unwrap();
+        assert_eq!(is_large(&mut client, &mut memory), expected);
+        memory.fall_back_to_openssl(Time::ZERO);
+        let openssl = expected && openssl_backend::has_large_hello();
+        assert_eq!(is_large(&mut client, &mut memory), openssl);
+    }
+}
+
+#[test]
+fn the_cheapest_classical_group_gets_the_key_share() {
+    let provider = rustls_backend::crypto_provider(handshake::Groups::Classical);
+    assert_eq!(provider.kx_groups[0].name(), rustls::NamedGroup::X25519);
 }

@@ -21,6 +21,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::time_provider::TimeProvider;
 
 use super::cache::{ChainCache, Digest, digest_parts};
+use super::openssl_backend::Contexts;
 use super::validity::Validity;
 
 /// The rules of a verification that a check can change.
@@ -60,8 +61,7 @@ pub(super) struct TrustStore {
     /// The OpenSSL certificate store that verifies the chains of rustls handshakes. It holds `None`
     /// if OpenSSL failed to create it.
     store: OnceLock<Option<X509Store>>,
-    /// The context for OpenSSL handshakes. It holds `None` if OpenSSL failed to create it.
-    pub(super) openssl: OnceLock<Option<SslContext>>,
+    pub(super) openssl: Contexts,
 }
 
 impl fmt::Debug for TrustStore {
@@ -81,7 +81,7 @@ impl TrustStore {
             rules,
             parsed: OnceLock::new(),
             store: OnceLock::new(),
-            openssl: OnceLock::new(),
+            openssl: Contexts::default(),
         }
     }
 
@@ -99,30 +99,35 @@ impl TrustStore {
 
     /// Verifies that `leaf` chains to a root through `intermediates`, and that it matches `name`
     /// if that is set. Returns the period in which the whole path is valid, which the caller must
-    /// compare with the current time.
+    /// compare with the current time, or the cause of the failure.
     pub(super) fn verify(
         &self,
         leaf: &[u8],
         intermediates: &[CertificateDer<'_>],
         name: Option<&str>,
         cache: &ChainCache,
-    ) -> Option<Validity> {
+    ) -> Result<Validity, &'static str> {
+        const MALFORMED: &str = "a certificate cannot be parsed";
+        const INTERNAL: &str = "OpenSSL failed";
         let store = self.store.get_or_init(|| build_verify_store(self).ok());
-        let leaf = X509::from_der(leaf).ok()?;
+        let leaf = X509::from_der(leaf).or(Err(MALFORMED))?;
         if name.is_some_and(|name| !self.rules.accepts_name(&leaf, name)) {
-            return None;
+            return Err("hostname mismatch");
         }
-        let mut untrusted = Stack::new().ok()?;
+        let mut untrusted = Stack::new().or(Err(INTERNAL))?;
         for der in intermediates {
-            untrusted.push(cache.parse_intermediate(der)?).ok()?;
+            let issuer = cache.parse_intermediate(der).ok_or(MALFORMED)?;
+            untrusted.push(issuer).or(Err(INTERNAL))?;
         }
-        let mut context = X509StoreContext::new().ok()?;
-        let period = context.init(store.as_ref()?, &leaf, &untrusted, |context| {
-            let is_trusted = context.verify_cert()?;
-            let path = context.chain().filter(|_| is_trusted);
-            Ok(path.and_then(Validity::from_path))
+        let mut context = X509StoreContext::new().or(Err(INTERNAL))?;
+        let store = store.as_ref().ok_or(INTERNAL)?;
+        let period = context.init(store, &leaf, &untrusted, |context| {
+            if !context.verify_cert()? {
+                return Ok(Err(context.error().error_string()));
+            }
+            Ok((context.chain().and_then(Validity::from_path)).ok_or(MALFORMED))
         });
-        period.ok()?
+        period.or(Err(INTERNAL))?
     }
 
     /// Creates a store builder with the roots and the rules for chains.
@@ -275,7 +280,7 @@ mod tests {
         let accepts = |draft: Draft<'_>, issuer: &Issued| {
             let leaf = draft.sign(Some(issuer)).to_der();
             let period = store.verify(&leaf, &shown, Some("a.test"), &cache);
-            period.is_some_and(|period| period.contains(NOW_S as u64))
+            period.is_ok_and(|period| period.contains(NOW_S as u64))
         };
         let leaf = || Draft::leaf("a.test");
         assert!(accepts(leaf(), &root));

@@ -6,10 +6,11 @@ use std::time::Duration;
 use async_nats::connection::State;
 use async_nats::jetstream::{self, Context};
 use async_nats::{Client, ConnectError, ConnectErrorKind, ConnectOptions, Event};
+use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, RootCertStore};
 use watchfire_config::{NatsConfig, NatsLogin, NatsServer};
 use watchfire_probe::load_ca_certificates;
+use watchfire_probe_core::stream::tls::own_client_config;
 
 use crate::limits::DELIVERY_TIMEOUT;
 
@@ -122,11 +123,10 @@ async fn build_connect_options(config: &NatsConfig) -> Result<ConnectOptions, St
     if let Some(seed) = config.read_nkey()? {
         options = options.nkey(seed);
     }
-    if config.requires_tls() {
-        options = options
-            .require_tls(true)
-            .tls_client_config(build_tls_config(config)?);
-    }
+    // A server can require TLS even if the configuration does not.
+    options = options
+        .require_tls(config.requires_tls())
+        .tls_client_config(build_tls_config(config)?);
     if config.tls_first {
         options = options.tls_first();
     }
@@ -134,16 +134,9 @@ async fn build_connect_options(config: &NatsConfig) -> Result<ConnectOptions, St
 }
 
 fn build_tls_config(config: &NatsConfig) -> Result<ClientConfig, String> {
-    let mut roots = RootCertStore::empty();
     let trusted =
         load_ca_certificates(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
-    roots.add_parsable_certificates(trusted);
-    #[expect(deprecated, reason = "ring lacks only the post-quantum algorithms")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots);
+    let builder = own_client_config(trusted.into()).map_err(|error| error.to_string())?;
     Ok(match &config.identity {
         Some(identity) => {
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.read()?)))
