@@ -178,8 +178,10 @@ impl Expansion {
         }
         while let Some(origin) = self.truncated.first().filter(|_| self.room() > 0).cloned() {
             old_entries.extend(self.expand_origin(&origin, &mut out, &exists, &is_configured));
+            stale.insert(origin);
         }
-        self.expand_groups(&mut out);
+        let set = change.names_set.iter().map(|(name, _)| name);
+        self.expand_groups(stale.iter().chain(set).chain(&change.names_removed), &mut out);
         for (name, checks) in old_entries {
             self.release_checks(&checks, &mut out);
             out.names_removed.push(name);
@@ -335,10 +337,19 @@ impl Expansion {
         std::mem::replace(&mut expanded.entries, entries)
     }
 
-    /// Adds each origin group in `self.groups` to the change `out`, with per-address checks in
-    /// place of its template checks.
-    fn expand_groups(&self, out: &mut OriginChange) {
-        for (name, configured) in &self.groups {
+    /// Adds each origin group that is or contains one of the `changed` origins to the change `out`,
+    /// with per-address checks in place of its template checks.
+    fn expand_groups<'a>(
+        &self,
+        changed: impl Iterator<Item = &'a Arc<str>>,
+        out: &mut OriginChange,
+    ) {
+        let names = changed.flat_map(|name| {
+            let parents = name.match_indices('/').map(|(end, _)| &name[..end]);
+            parents.chain([&**name])
+        });
+        let groups = BTreeMap::from_iter(names.filter_map(|name| self.groups.get_key_value(name)));
+        for (name, configured) in groups {
             let members = group::members_with_checks(configured).flat_map(|(member, templates)| {
                 let entries = self.address_entries_of(member);
                 let unexpanded = entries.is_empty().then_some(templates);
