@@ -57,6 +57,9 @@ pub struct Converted {
     pub is_bootstrap: bool,
     /// Whether the input enables Watchfire's module for nginx, Envoy or Varnish.
     pub uses_module: bool,
+    /// Whether a server of Envoy or Varnish lacks the proxy's own check, so that
+    /// [`Checks::Optional`](super::Checks::Optional) can have another result than the default.
+    pub lacks_checks: bool,
     /// The value of [`Options::mounts`](super::Options::mounts).
     pub mounts: watchfire_config::followed::Mounts,
     /// The value of [`Options::health_path`](super::Options::health_path).

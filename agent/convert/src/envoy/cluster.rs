@@ -131,6 +131,7 @@ pub(super) fn convert(
     }
     let uses_module = cluster.list("health_checks").into_iter().any(is_module);
     out.uses_module |= uses_module;
+    out.lacks_checks |= uses_module;
     field.ignore(UNRELATED);
     report_unsupported(field);
     let discovery = read_discovery(field, cluster);

@@ -72,6 +72,7 @@ pub(super) fn read(
             continue;
         }
         let probe_name = backend.text("probe")?.unwrap_or("default");
+        out.lacks_checks |= !probes.contains_key(probe_name);
         if !probes.contains_key(probe_name) && attribute.is_none() && checks != Checks::Required {
             let count = out.origins.len();
             backend::convert(name, backend, &Probe::default(), is_fastly, &mut out)?;

@@ -54,7 +54,10 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
     let listed_groups = groups.difference(&departed).map(|name| &**name);
     let group_counts = host.publisher().verdict_counts_of(listed_groups);
     groups.extend(departed.iter().cloned());
-    let uncounted = (host.publisher()).verdict_counts_of(groups.iter().map(|name| &**name));
+    let uncounted = match departed.is_empty() {
+        true => group_counts,
+        false => (host.publisher()).verdict_counts_of(groups.iter().map(|name| &**name)),
+    };
     let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
     let mut local = local::describe(driver, ORIGIN_SERIES, |name| !departed.contains(name));
     local.scheduled_probes_per_hour = Some(catalogue.scheduled_probes_per_hour());

@@ -20,8 +20,11 @@ impl<'a> Census<'a> {
     pub(super) fn new(rows: &'a Rows, groups: &[String]) -> Self {
         let groups: HashSet<_> = groups.iter().map(String::as_str).collect();
         let rows = || rows.iter().filter(|row| !groups.contains(row.name));
-        let verdicts: HashMap<_, _> = rows().map(|row| (row.name, row.verdict)).collect();
-        let mut is_usable = HashMap::<&str, bool>::new();
+        // Few rows are addresses or are unusable, so only their origins and pools are indexed.
+        let origins = rows().filter_map(|row| EntryName::parse(row.name));
+        let origins: HashSet<_> = origins.map(|name| name.origin).collect();
+        let with_addresses = rows().filter(|row| origins.contains(row.name));
+        let verdicts: HashMap<_, _> = with_addresses.map(|row| (row.name, row.verdict)).collect();
         let mut census = Self::default();
         for row in rows() {
             let of_origin = EntryName::parse(row.name).and_then(|name| verdicts.get(name.origin));
@@ -29,16 +32,24 @@ impl<'a> Census<'a> {
             if row.verdict != TableVerdict::Up && of_origin != Some(&row.verdict) {
                 census.failing.push(row);
             }
-            // The slashes of a URL do not separate a pool.
-            if !row.name.contains("://")
-                && let Some((pool, _)) = row.name.split_once('/')
-            {
-                *is_usable.entry(pool).or_default() |=
-                    matches!(row.verdict, TableVerdict::Up | TableVerdict::Unknown);
+        }
+        let is_usable =
+            |row: &RowRef<'_>| matches!(row.verdict, TableVerdict::Up | TableVerdict::Unknown);
+        // The slashes of a URL do not separate a pool.
+        let pool_of = |row: RowRef<'a>| {
+            let (pool, _) = row.name.split_once('/')?;
+            (!row.name.contains("://")).then_some(pool)
+        };
+        let mut empty: HashSet<_> = rows()
+            .filter(|it| !is_usable(it))
+            .filter_map(pool_of)
+            .collect();
+        if !empty.is_empty() {
+            for pool in rows().filter(is_usable).filter_map(pool_of) {
+                empty.remove(pool);
             }
         }
-        is_usable.retain(|_, is_usable| !*is_usable);
-        census.empty_pools.extend(is_usable.into_keys());
+        census.empty_pools.extend(empty);
         census.empty_pools.sort_unstable();
         census
     }

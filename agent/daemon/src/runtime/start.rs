@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::Signal;
-use watchfire_config::{AgentConfig, ConfigErrors, Source};
+use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, Source};
 use watchfire_core::gate::Sealing;
 use watchfire_core::node::{Node, NodeConfig};
 use watchfire_table::{Writer as TableWriter, WriterOptions};
@@ -43,16 +43,35 @@ pub fn check_config_with(
     check_host: crate::diagnosis::HostCheck,
 ) -> Result<Reading, ConfigErrors> {
     let agent = load_agent_config(file)?;
-    let mut errors = check_host(&agent);
+    let errors = check_host(&agent);
+    check_sources(file, &agent, errors)
+}
+
+/// Works like [`check_config`] for a caller that has converted the followed proxy itself. That
+/// conversion is repeated only if there are several proxies, or quotas that could reject a part.
+pub fn check_config_after_conversion(file: &Path) -> Result<Reading, ConfigErrors> {
+    let mut agent = load_agent_config(file)?;
+    let errors = preflight::collect_errors(&agent);
+    if agent.followed.len() == 1 && agent.quotas.is_empty() {
+        agent.followed.clear();
+    }
+    check_sources(file, &agent, errors)
+}
+
+fn check_sources(
+    file: &Path,
+    agent: &AgentConfig,
+    mut errors: Vec<ConfigError>,
+) -> Result<Reading, ConfigErrors> {
     let read = || {
         errors.extend(Source::read(file).err());
         let (_, mut reading) = Sources::load_initial(agent.clone(), None, errors)?;
         if let Some(read) = &mut reading.read {
-            read.origins.warnings.retain(|it| it.applies_to(&agent));
+            read.origins.warnings.retain(|it| it.applies_to(agent));
         }
         Ok(reading)
     };
-    read_as_agent(&agent, read, Reading::files)
+    read_as_agent(agent, read, Reading::files)
 }
 
 /// The settings of an agent that come from the command line.

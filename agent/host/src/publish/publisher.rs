@@ -119,7 +119,12 @@ impl<H: Storage> Publisher<H> {
                 self.rewrite_entry(name, wall_ms);
             }
         }
-        self.write_deferred_groups();
+        // Writing a large group after each step of a change would take quadratic time.
+        let is_due =
+            |name: &Arc<str>, _: &mut u64| !change.more || !is_large_group(&self.catalogue, name);
+        for (name, wall_ms) in Vec::from_iter(self.deferred.extract_if(.., is_due)) {
+            self.write_combined_verdict(&name, wall_ms);
+        }
         for id in &change.checks_removed {
             self.catalogue.remove_check(*id);
         }
@@ -200,29 +205,23 @@ impl<H: Storage> Publisher<H> {
     fn write_combinations_of(&mut self, id: CheckId, wall_ms: u64) {
         let record = self.catalogue.check_record(id);
         for name in record.map_or(Vec::new(), |record| record.multi_check_origins().to_vec()) {
-            match self.catalogue.group_checks(&name) {
-                Some(group) if group.checks.len() > group::IMMEDIATE_CHECKS => {
-                    self.deferred.insert(name, wall_ms);
-                }
-                _ => self.write_combined_verdict(&name, wall_ms),
+            if is_large_group(&self.catalogue, &name) {
+                self.deferred.insert(name, wall_ms);
+            } else {
+                self.write_combined_verdict(&name, wall_ms);
             }
         }
     }
 
     /// Writes the table's heartbeat, and the updates that waited for it.
     pub(crate) fn write_heartbeat(&mut self, now_ns: u64) {
-        self.write_deferred_groups();
+        while let Some((name, wall_ms)) = self.deferred.pop_first() {
+            self.write_combined_verdict(&name, wall_ms);
+        }
         if self.writer.write_heartbeat(now_ns) {
             for name in self.catalogue.origin_names() {
                 (self.writer).set_probed_address(name, self.catalogue.probed_address(name));
             }
-        }
-    }
-
-    /// Writes the verdicts of the large origin groups that have changed since the previous call.
-    fn write_deferred_groups(&mut self) {
-        while let Some((name, wall_ms)) = self.deferred.pop_first() {
-            self.write_combined_verdict(&name, wall_ms);
         }
     }
 
@@ -582,6 +581,10 @@ impl<H: Storage> Publisher<H> {
             self.rewrite_unprobed(name, wall_ms);
         }
     }
+}
+
+fn is_large_group(catalogue: &Catalogue, name: &str) -> bool {
+    (catalogue.group_checks(name)).is_some_and(|it| it.checks.len() > group::IMMEDIATE_CHECKS)
 }
 
 /// Returns whether `refusal` lasts only until the check's address is known. The previous verdict

@@ -11,7 +11,7 @@ use watchfire_config::{AgentConfig, OriginSet, Source};
 use watchfire_convert::{Converted, Program};
 use watchfire_daemon::bridges::{self, Bridges};
 use watchfire_daemon::overview::coverage::{format_count, group_by_cause};
-use watchfire_daemon::runtime::check_config;
+use watchfire_daemon::runtime::{check_config, check_config_after_conversion};
 use watchfire_daemon::sources::follow::conversion::proxy_of;
 use watchfire_daemon::sources::follow::coverage::{
     Agent, Forecast, Inventory, placeholder_address,
@@ -178,15 +178,26 @@ pub(super) fn print_names(names: &[&str]) {
     }
 }
 
+/// The text of an origins file that the agent will generate.
+#[derive(Clone, Copy)]
+pub(super) enum Generated<'a> {
+    Followed(&'a str),
+    Polled(&'a str),
+}
+
 /// Appends the problems that an agent with the file `config` would have on this server to
-/// `warnings`. Returns the origins that it would load, together with those in `followed`, which is
-/// the text of an origins file that the agent will generate. Returns `None` if it would load none.
+/// `warnings`. Returns the origins that it would load, together with those in `generated`.
+/// Returns `None` if it would load none.
 pub(super) fn check_written_config(
     config: &Path,
-    followed: Option<&str>,
+    generated: Option<Generated<'_>>,
     warnings: &mut Vec<String>,
 ) -> Option<Loaded> {
-    let reading = check_config(config).map_or_else(
+    let reading = match generated {
+        Some(Generated::Followed(_)) => check_config_after_conversion(config),
+        _ => check_config(config),
+    };
+    let reading = reading.map_or_else(
         |errors| {
             warnings.extend(errors.0.iter().map(ToString::to_string));
             // A problem of this host, such as a missing directory, does not affect the origins.
@@ -208,7 +219,7 @@ pub(super) fn check_written_config(
         }
         set = read.origins;
     }
-    if let Some(text) = followed {
+    if let Some(Generated::Followed(text) | Generated::Polled(text)) = generated {
         let source = Source::from_text(
             &config.with_file_name("(followed origins)"),
             text.to_owned(),

@@ -12,7 +12,7 @@ use watchfire_convert::Input;
 use watchfire_daemon::credentials::service_user;
 use watchfire_daemon::sources::remote::list::{ListedOrigins, Rules, TargetList};
 
-use super::coverage::{Coverage, check_written_config};
+use super::coverage::{Coverage, Generated, check_written_config};
 use super::files::{self, Access, Outcome};
 use super::pools::Summary;
 use super::{
@@ -210,7 +210,7 @@ fn finish(
             ));
         }
     }
-    let loaded = check_written_config(&config, polled, warnings);
+    let loaded = check_written_config(&config, polled.map(Generated::Polled), warnings);
     report.coverage = Some(Coverage::of_targets(
         &listed.origins,
         loaded.as_ref(),

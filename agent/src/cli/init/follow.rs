@@ -174,13 +174,18 @@ fn extract_checks(
         if !server.has_check || server.defect.is_some() {
             continue;
         }
+        let (keys, mut merged) = (server.keys.to_table(), bare.keys.to_table());
         let settings = pools.entry(server.pool.clone()).or_insert_with(|| {
-            let mut keys = server.keys.to_table();
-            keys.retain(|key, value| bare.keys.get(key) != Some(value));
-            keys
+            let mut settings = keys.clone();
+            settings.retain(|key, value| merged.get(key) != Some(value));
+            settings
         });
+        merged.extend(settings.clone());
+        if merged == keys {
+            continue;
+        }
         let combined = origins::combine(bare, settings, None, &file).ok();
-        let expected = file.validate(&server.keys).ok();
+        let expected = file.validate(&keys).ok();
         if !combined
             .zip(expected)
             .is_some_and(|(a, b)| a.1.has_checks_of(&b))

@@ -255,7 +255,8 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
         write_snapshot(options, import, &origins_dir, &mut report)?;
     }
     let warnings = &mut report.warnings;
-    let loaded = coverage::check_written_config(&config, followed.as_deref(), warnings);
+    let generated = followed.as_deref().map(coverage::Generated::Followed);
+    let loaded = coverage::check_written_config(&config, generated, warnings);
     let pools = pools.unwrap_or_default();
     report.coverage = import.as_ref().map(|import| {
         Coverage::new(

@@ -463,20 +463,27 @@ fn replace_port(keys: &mut Table, port: Option<u16>) {
 
 /// Returns the keys of each origin in `text`, a file that [`render`] or a converter has generated, by name.
 pub fn parse_origins(text: &str) -> BTreeMap<String, Table> {
-    let file: Table = text.parse().unwrap_or_default();
-    let origins = file
-        .get("origin")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten();
-    let split = |origin: &Value| {
-        let mut keys = file
-            .get("defaults")
-            .and_then(Value::as_table)
-            .cloned()
-            .unwrap_or_default();
-        keys.extend(origin.as_table()?.clone());
-        Some((keys.remove("name")?.as_str()?.to_owned(), keys))
+    let mut file: Table = text.parse().unwrap_or_default();
+    let defaults = file.remove("defaults");
+    list_origins(file, defaults.as_ref()).collect()
+}
+
+/// Returns the name and the keys of each origin in `file`, including those that it inherits from `defaults`.
+pub(super) fn list_origins(
+    mut file: Table,
+    defaults: Option<&Value>,
+) -> impl Iterator<Item = (String, Table)> {
+    let origins = match file.remove("origin") {
+        Some(Value::Array(origins)) => origins,
+        _ => Vec::new(),
     };
-    origins.filter_map(split).collect()
+    origins.into_iter().filter_map(move |origin| {
+        let Value::Table(own) = origin else {
+            return None;
+        };
+        let defaults = defaults.and_then(Value::as_table);
+        let mut keys = defaults.cloned().unwrap_or_default();
+        keys.extend(own);
+        Some((keys.remove("name")?.as_str()?.to_owned(), keys))
+    })
 }

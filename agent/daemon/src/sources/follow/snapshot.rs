@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::conversion::{Conversion, Server, convert, proxy_of, remove_hello_size};
 use super::coverage::Inventory;
-use super::origins::parse_origins;
+use super::origins::{list_origins, parse_origins};
 use super::version::Stamps;
 use crate::bridges::Bridges;
 use crate::phrases::count_with_noun;
@@ -56,10 +56,27 @@ fn hash_named_checks(checks: &Value) -> String {
 
 /// Returns a hash of `origins` that equals [`Digest::checks`] if they are all servers of the source.
 fn hash_origins(origins: &BTreeMap<String, Table>) -> String {
+    hash_definitions(origins.values().map(ToString::to_string))
+}
+
+/// Returns [`hash_origins`] for the converter's unedited `text`, which can be parsed in parts because
+/// each of its values has one line.
+fn hash_converted_origins(text: &str) -> String {
+    const HEADER: &str = "\n[[origin]]";
+    let mut blocks = text.split(HEADER);
+    let head = blocks.next().unwrap_or_default().parse::<Table>();
+    let defaults = head.ok().and_then(|mut head| head.remove("defaults"));
+    let origins = blocks.flat_map(|block| {
+        let file = format!("{HEADER}{block}").parse().unwrap_or_default();
+        list_origins(file, defaults.as_ref())
+    });
+    let origins = BTreeMap::from_iter(origins.map(|(name, keys)| (name, keys.to_string())));
+    hash_definitions(origins.into_values())
+}
+
+fn hash_definitions(definitions: impl Iterator<Item = String>) -> String {
     let mut hash = Xxh3::new();
-    origins
-        .values()
-        .for_each(|keys| hash.update(format!("{keys}false").as_bytes()));
+    definitions.for_each(|keys| hash.update((keys + "false").as_bytes()));
     format!("{:016x}", hash.digest())
 }
 
@@ -269,13 +286,14 @@ pub fn render(converted: &Converted, program: Program, paths: &[PathBuf], first:
     let record = || {
         super::are_files(paths).then_some(())?;
         let conversion = match proxy.kind {
-            Proxy::Haproxy | Proxy::Nginx => Conversion::new(converted),
-            _ => Conversion::new(&convert(&proxy, Checks::Optional).ok()?),
+            Proxy::Envoy | Proxy::Varnish if converted.lacks_checks => {
+                Conversion::new(&convert(&proxy, Checks::Optional).ok()?)
+            }
+            _ => Conversion::new(converted),
         };
         let verifies_certificates = proxy.kind == Proxy::Nginx;
         let digest = Digest::new(&conversion.ok()?, proxy.kind);
-        let origins =
-            Some(hash_origins(&parse_origins(&text))).filter(|hash| *hash != digest.checks);
+        let origins = Some(hash_converted_origins(&text)).filter(|hash| *hash != digest.checks);
         serde_json::to_string(&Record {
             proxy,
             digest,

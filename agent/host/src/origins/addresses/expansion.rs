@@ -181,7 +181,10 @@ impl Expansion {
             stale.insert(origin);
         }
         let set = change.names_set.iter().map(|(name, _)| name);
-        self.expand_groups(stale.iter().chain(set).chain(&change.names_removed), &mut out);
+        self.expand_groups(
+            stale.iter().chain(set).chain(&change.names_removed),
+            &mut out,
+        );
         for (name, checks) in old_entries {
             self.release_checks(&checks, &mut out);
             out.names_removed.push(name);
