@@ -266,11 +266,13 @@ impl Source {
             return Ok(());
         };
         let at = range.start + token.span().start();
-        Err(self.error(
-            at..at,
+        let error = ConfigError::for_file(
+            &self.path,
             format!("the file has more than {TOKENS} tokens"),
             "split the file, or define each origin in an [[origin]] table after all other tables",
-        ))
+        );
+        // An index of all lines could be larger than the file.
+        Err(error.at_line(line_number_at(self.text.as_bytes(), at)))
     }
 
     /// Creates an error at the line that contains the start of the byte range `span`.

@@ -197,20 +197,25 @@ impl Converted {
         self.findings.iter().any(is_it)
     }
 
+    /// Fails at `line` if `servers` further origins would exceed the number that an agent loads.
+    pub(super) fn check_room(&self, servers: usize, line: usize) -> Result<(), ConvertError> {
+        if self.origins.len() + servers <= ORIGINS {
+            return Ok(());
+        }
+        Err(ConvertError::new(
+            line,
+            format!("the configuration has more than {ORIGINS} servers"),
+            "convert the configuration in parts; one agent cannot check more origins than that",
+        ))
+    }
+
     /// Adds an origin.
     ///
     /// # Errors
     ///
     /// The origins exceed the number or the total size that an agent loads from one file.
     pub(super) fn add(&mut self, origin: ConvertedOrigin) -> Result<(), ConvertError> {
-        if self.origins.len() >= ORIGINS {
-            return Err(ConvertError::new(
-                origin.line,
-                format!("the configuration has more than {ORIGINS} servers"),
-                "convert the configuration in parts; one agent cannot check more origins \
-                 than that",
-            ));
-        }
+        self.check_room(1, origin.line)?;
         let values: usize = origin.key_sets().map(KeyValues::bytes).sum();
         self.expanded_bytes += origin.name.len() + values;
         if self.expanded_bytes > EXPANDED_BYTES {

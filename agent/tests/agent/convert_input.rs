@@ -174,6 +174,7 @@ fn dense_input_is_refused_before_it_is_expanded() {
         ("nginx", "include small.conf;\n".repeat(TOKENS / 9_000)),
         ("varnish", "include \"small.vcl\";\n".repeat(TOKENS / 9_000)),
         ("envoy", format!("[{}0]", "0,".repeat(TOKENS))),
+        ("haproxy", "a ".repeat(TOKENS + 1)),
     ] {
         write("main", text);
         assert_fails(&run(program, dir.path(), "main", b""), "000 tokens");

@@ -149,6 +149,7 @@ pub(super) fn convert(
     let mut members = assignment.map(read_members).unwrap_or_default();
     // The v2 API lists addresses in `hosts`.
     members.extend(field.list("hosts").into_iter().map(|it| (it, None)));
+    out.check_room(members.len(), field.line)?;
     if members.is_empty() {
         out.skip(format!("{name}/*"), "the endpoints are not in the file");
         out.remark(

@@ -232,18 +232,22 @@ impl<'a> Field<'a> {
     /// Returns the items of this list. As in Envoy, a single value counts as a list of one item,
     /// and nested lists are flattened.
     pub(super) fn items(self) -> Vec<Self> {
-        let Value::List(list) = &self.node.value else {
-            return vec![self];
-        };
-        if !self.scope.budget.spend(ITEM_WORK * (1 + list.len())) {
-            return Vec::new();
+        let mut items = Vec::new();
+        let is_list = matches!(self.node.value, Value::List(_));
+        if !is_list || (self.scope.budget).spend(ITEM_WORK * self.node.flattened as usize) {
+            self.flatten(&mut items);
         }
-        let item = |node: &'a Rc<Node>| Self {
-            node,
-            line: node.line,
-            ..self
+        items
+    }
+
+    fn flatten(self, items: &mut Vec<Self>) {
+        let Value::List(list) = &self.node.value else {
+            return items.push(self);
         };
-        list.iter().flat_map(|node| item(node).items()).collect()
+        for node in list {
+            let line = node.line;
+            Self { node, line, ..self }.flatten(items);
+        }
     }
 
     pub(super) fn list(self, name: &'static str) -> Vec<Self> {

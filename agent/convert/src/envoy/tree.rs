@@ -17,7 +17,9 @@ pub(super) struct Node {
     pub(super) line: usize,
     pub(super) value: Value,
     /// The nesting depth below this node, with YAML aliases expanded.
-    levels: usize,
+    levels: u32,
+    /// The number of nodes that flattening this node's nested lists visits, with YAML aliases expanded.
+    pub(super) flattened: u32,
 }
 
 /// The content of a YAML or JSON node. A YAML alias shares the node of its anchor.
@@ -235,12 +237,20 @@ impl<'a> Builder<'a> {
             Value::Map(map) => map.iter().map(|entry| entry.node.levels + 1).max(),
             _ => None,
         };
+        let flattened = match &value {
+            Value::List(list) => list
+                .iter()
+                .map(|it| it.flattened)
+                .fold(1, u32::saturating_add),
+            _ => 1,
+        };
         let node = Rc::new(Node {
             line: start,
+            flattened,
             value,
             levels: levels.unwrap_or_default(),
         });
-        check_depth(node.levels, start)?;
+        check_depth(node.levels as usize, start)?;
         if anchor > 0 {
             self.anchors.insert(anchor, Rc::clone(&node));
         }

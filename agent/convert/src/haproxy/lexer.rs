@@ -1,6 +1,8 @@
 //! Splits a configuration into lines of words, and applies quotes, escapes, variables and
 //! conditional blocks (configuration manual, sections 2.2 to 2.4).
 
+use watchfire_config::limits::ORIGINS;
+
 use super::conditions::Blocks;
 use super::keywords::is_section;
 use super::line::{Line, Word};
@@ -22,12 +24,12 @@ pub(super) fn read(
     mut accept: impl FnMut(Line),
 ) -> Result<Environment, ConvertError> {
     let mut variables = Variables::new(env);
-    let (mut blocks, mut tokens) = (Blocks::default(), TokenCount::default());
+    let mut blocks = Blocks::default();
+    check_size(text)?;
     for (index, text) in text.lines().enumerate() {
         variables.start_line();
         let mut line = split(text, index + 1, &variables);
         variables.check_limit(line.number)?;
-        tokens.add(line.words.len(), line.number)?;
         if line.words.is_empty() || blocks.apply(&line, &variables)? {
             continue;
         }
@@ -49,6 +51,25 @@ pub(super) fn read(
         accept(line);
     }
     blocks.finish().map(|()| variables.finish())
+}
+
+/// Fails if `text` has too many words or sections, before any of them takes memory.
+fn check_size(text: &str) -> Result<(), ConvertError> {
+    let (mut tokens, mut sections) = (TokenCount::default(), 0);
+    for (line, number) in text.lines().zip(1..) {
+        let mut words = line
+            .split_ascii_whitespace()
+            .take_while(|it| !it.starts_with('#'));
+        let Some(first) = words.next() else { continue };
+        tokens.add(1 + words.count(), number)?;
+        sections += usize::from(is_section(first));
+        if sections > ORIGINS {
+            let message = format!("the configuration has more than {ORIGINS} sections");
+            let hint = "split the configuration, and convert each part";
+            return Err(ConvertError::new(number, message, hint));
+        }
+    }
+    Ok(())
 }
 
 fn split(text: &str, number: usize, variables: &Variables<'_>) -> Line {

@@ -36,9 +36,9 @@ pub(crate) struct Snapshot {
 
 /// Builds the part of the status that the gossip thread knows. The control thread adds the rest.
 pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generation>) -> Snapshot {
-    let stats = driver.prober.statistics().sum();
+    let prober = driver.prober.statistics();
+    let (stats, cancelled) = (prober.sum(), prober.cancelled_probes());
     let mut counters = collect_counters(driver);
-    let cancelled = driver.prober.statistics().cancelled_probes();
     counters.extend((driver.host).count_probes_by_cause(stats.measured(), cancelled));
     let by_name = counters
         .iter()
@@ -51,12 +51,14 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
     );
     let departed = list_departed_entries(driver);
     let mut groups = catalogue.group_entries();
-    let listed_groups = groups.difference(&departed).map(|name| &**name);
-    let group_counts = host.publisher().verdict_counts_of(listed_groups);
+    let count = |names: &mut dyn Iterator<Item = &Arc<str>>| {
+        (host.publisher()).verdict_counts_of(names.map(|name| &**name))
+    };
+    let group_counts = count(&mut groups.difference(&departed));
     groups.extend(departed.iter().cloned());
     let uncounted = match departed.is_empty() {
         true => group_counts,
-        false => (host.publisher()).verdict_counts_of(groups.iter().map(|name| &**name)),
+        false => count(&mut groups.iter()),
     };
     let (certificates, certificates_left_out) = earliest_certificate_expiries(host);
     let mut local = local::describe(driver, ORIGIN_SERIES, |name| !departed.contains(name));
@@ -109,11 +111,7 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         keys: key_status(node.keys(), node.members()),
         certificates,
         certificates_left_out,
-        prober_ailment: driver
-            .prober
-            .statistics()
-            .fault()
-            .map(|reason| reason.key().to_owned()),
+        prober_ailment: prober.fault().map(|reason| reason.key().to_owned()),
         ..Status::default()
     };
     let local_entries = host.publisher().local_entries();
