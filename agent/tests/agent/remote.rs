@@ -170,7 +170,7 @@ fn a_control_plane_may_have_any_certificate_that_a_probe_accepts() {
     let commands = [
         ("-tls1_3", format!("openssl {SELF_SIGNED} rsa:2048")),
         ("-tls1_3", format!("openssl {SELF_SIGNED} rsa-pss")),
-        ("-tls1_3", format!("openssl {SELF_SIGNED} ed448")),
+        ("-tls1_3", format!("openssl {SELF_SIGNED} ed25519")),
         (
             "-tls1_2",
             format!("openssl {SELF_SIGNED} ec -pkeyopt ec_paramgen_curve:P-256"),

@@ -130,10 +130,7 @@ fn the_hybrid_group_is_used_if_the_origin_requires_it_and_only_then() {
         provider.kx_groups = groups;
         let config = server_config_with(&certified, provider);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let keys = vec![
-            ("verify", KeyValue::Flag(false)),
-            ("tls_hybrid_first", KeyValue::Flag(is_first)),
-        ];
+        let keys = vec![("tls_hybrid_first", KeyValue::Flag(is_first))];
         let mut spec = check_of("https", listener.local_addr().unwrap(), keys);
         if !passes {
             spec.timeout = Duration::from_millis(300);

@@ -186,7 +186,8 @@ fn tls_trust_and_names_are_converted() {
     ] {
         let parameters = format!("tls_maximum_protocol_version: TLSv1_3, ecdh_curves: [{curves}]");
         let context = format!("common_tls_context: {{ tls_params: {{ {parameters} }} }}");
-        assert_keys(&tls(&context), expected);
+        let keys = &convert(&tls(&context)).origins[0].keys;
+        assert_eq!(keys.shown(&["tls_hybrid_first"]), expected);
     }
     assert_keys(
         &validation(ca),

@@ -124,9 +124,11 @@ async fn build_connect_options(config: &NatsConfig) -> Result<ConnectOptions, St
         options = options.nkey(seed);
     }
     // A server can require TLS even if the configuration does not.
-    options = options
-        .require_tls(config.requires_tls())
-        .tls_client_config(build_tls_config(config)?);
+    options = options.tls_client_config(build_tls_config(config)?);
+    options = match config.requires_tls() {
+        true => options.require_tls(true),
+        false => options.tls_optional(),
+    };
     if config.tls_first {
         options = options.tls_first();
     }
