@@ -177,8 +177,8 @@ fn a_control_plane_may_have_any_certificate_that_a_probe_accepts() {
         ),
         (
             "-tls1_2",
-            "openssl req -nodes -subj /CN=127.0.0.1 -keyout key -newkey rsa:2048 | \
-             openssl x509 -req -key key -out cert"
+            "openssl req -nodes -subj /CN=127.0.0.1 -keyout key -newkey rsa:2048 -out csr && \
+             openssl x509 -req -in csr -key key -out cert"
                 .to_owned(),
         ),
     ];
