@@ -17,6 +17,6 @@ mod supervisor;
 pub use self::address::load_agent_config;
 pub use self::log::{JOURNAL_SOCKET, LogFormat, start as start_logging};
 pub use self::start::{
-    RunOptions, block_signals, check_config, check_config_after_conversion, check_config_with, run,
+    RunOptions, block_signals, check_adjusted_config, check_config, check_config_with, run,
 };
 pub use self::supervisor::Supervisor;

@@ -47,14 +47,14 @@ pub fn check_config_with(
     check_sources(file, &agent, errors)
 }
 
-/// Works like [`check_config`] for a caller that has converted the followed proxy itself. That
-/// conversion is repeated only if there are several proxies, or quotas that could reject a part.
-pub fn check_config_after_conversion(file: &Path) -> Result<Reading, ConfigErrors> {
+/// Works like [`check_config`], but reads the origins with the settings that `adjust` leaves.
+pub fn check_adjusted_config(
+    file: &Path,
+    adjust: impl FnOnce(&mut AgentConfig),
+) -> Result<Reading, ConfigErrors> {
     let mut agent = load_agent_config(file)?;
     let errors = preflight::collect_errors(&agent);
-    if agent.followed.len() == 1 && agent.quotas.is_empty() {
-        agent.followed.clear();
-    }
+    adjust(&mut agent);
     check_sources(file, &agent, errors)
 }
 

@@ -11,7 +11,7 @@ use watchfire_config::{AgentConfig, OriginSet, Source};
 use watchfire_convert::{Converted, Program};
 use watchfire_daemon::bridges::{self, Bridges};
 use watchfire_daemon::overview::coverage::{format_count, group_by_cause};
-use watchfire_daemon::runtime::{check_config, check_config_after_conversion};
+use watchfire_daemon::runtime::check_adjusted_config;
 use watchfire_daemon::sources::follow::conversion::proxy_of;
 use watchfire_daemon::sources::follow::coverage::{
     Agent, Forecast, Inventory, placeholder_address,
@@ -193,15 +193,19 @@ pub(super) fn check_written_config(
     generated: Option<Generated<'_>>,
     warnings: &mut Vec<String>,
 ) -> Option<Loaded> {
-    let reading = match generated {
-        Some(Generated::Followed(_)) => check_config_after_conversion(config),
-        _ => check_config(config),
+    // Converting the proxy's files again could only reveal an exceeded quota.
+    let omit_followed = |agent: &mut AgentConfig| {
+        let is_converted = matches!(generated, Some(Generated::Followed(_)));
+        if is_converted && agent.followed.len() == 1 && agent.quotas.is_empty() {
+            agent.followed.clear();
+        }
     };
-    let reading = reading.map_or_else(
+    let reading = check_adjusted_config(config, omit_followed).map_or_else(
         |errors| {
             warnings.extend(errors.0.iter().map(ToString::to_string));
             // A problem of this host, such as a missing directory, does not affect the origins.
-            let agent = AgentConfig::load(config).ok()?;
+            let mut agent = AgentConfig::load(config).ok()?;
+            omit_followed(&mut agent);
             Some(Sources::load_initial(agent, None, Vec::new()).ok()?.1)
         },
         Some,
