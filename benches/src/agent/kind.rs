@@ -53,15 +53,19 @@ impl Kind {
         matches!(self, Self::HttpReuse | Self::HttpsReuse | Self::GrpcReuse)
     }
 
-    /// Returns the keys of such a check in an origins file.
+    /// Returns the keys of such a check in an origins file. Like the other contenders, it uses X25519.
     pub(super) const fn keys(self) -> &'static str {
         match self {
             Self::Tcp => "kind = 'tcp'",
             Self::Http => "kind = 'http'\npath = '/health'",
-            Self::Https => "kind = 'https'\npath = '/health'",
-            Self::HttpsFull => "kind = 'https'\npath = '/health'\ntls_resumption = false",
+            Self::Https => "kind = 'https'\npath = '/health'\ntls_hybrid_first = false",
+            Self::HttpsFull => {
+                "kind = 'https'\npath = '/health'\ntls_hybrid_first = false\ntls_resumption = false"
+            }
             Self::HttpReuse => "kind = 'http'\npath = '/health'\nconnection = 'reuse'",
-            Self::HttpsReuse => "kind = 'https'\npath = '/health'\nconnection = 'reuse'",
+            Self::HttpsReuse => {
+                "kind = 'https'\npath = '/health'\ntls_hybrid_first = false\nconnection = 'reuse'"
+            }
             Self::GrpcReuse => "kind = 'grpc'\nconnection = 'reuse'",
         }
     }
