@@ -284,6 +284,17 @@ fn a_host_name_has_a_verdict_per_address() {
 }
 
 #[test]
+fn the_first_curve_decides_whether_the_hybrid_group_is_first() {
+    for (curves, expected) in [("X25519:P-256", false), ("X25519MLKEM768:P-256", true)] {
+        let converted = backend(&format!(
+            "server s a:80 check ssl verify none curves {curves}"
+        ));
+        let expected = [format!("b/s tls_hybrid_first={expected}")];
+        assert_eq!(summary(&converted, &["tls_hybrid_first"]), expected);
+    }
+}
+
+#[test]
 fn global_tls_settings_apply_to_all_servers() {
     let converted = backend(
         "server s a:80 check ssl ca-file ca.pem crt /c.pem; global; default-path origin /etc; \

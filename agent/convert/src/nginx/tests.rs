@@ -277,6 +277,12 @@ fn tls_and_grpc_settings_are_converted() {
         ),
         "verify = true, server_name = 'shop.example', tls_min_version = '1.3'",
     );
+    assert_exact(
+        &https("proxy_ssl_protocols TLSv1.2;"),
+        "tls_hybrid_first = false",
+    );
+    let with_tls13 = https("proxy_ssl_protocols TLSv1.2 TLSv1.3;");
+    assert_eq!(with_tls13.origins[0].keys.get("tls_hybrid_first"), None);
     let trusted = https("proxy_ssl_verify on; proxy_ssl_trusted_certificate ca.pem;");
     assert_keys(
         &trusted,

@@ -7,8 +7,7 @@ use watchfire_wire::{Reason, Unmeasured};
 
 use crate::outcome::Outcome;
 
-/// Maps a rustls error to an outcome. A failed handshake is then retried with OpenSSL, whose result
-/// is final.
+/// Maps a rustls error to an outcome. A failed handshake is then retried with OpenSSL.
 pub(super) fn classify_rustls_error(error: rustls::Error) -> Outcome {
     Outcome::Fail(match error {
         rustls::Error::InvalidCertificate(error) => match error {

@@ -1,12 +1,12 @@
 //! A sans-IO TLS client for all stream checks.
 //!
 //! A handshake first uses rustls, which is memory-safe and needs a third of the CPU time, but lacks
-//! CBC, static RSA, DHE, the group P-521 and other algorithms that proxies still support. If it fails, the
-//! same probe retries on a new connection with OpenSSL, the proxies' own library, whose result
-//! counts. An origin therefore fails here if it fails at the proxy, and for the same reason. The
-//! probe also falls back if the origin requests renegotiation after the request, which rustls
-//! refuses. If the origin has no algorithm in common with a small ClientHello of either library,
-//! rustls tries once more with the hybrid group X25519MLKEM768.
+//! CBC, static RSA, DHE, the group P-521 and other algorithms that proxies still support. If it
+//! fails, the same probe retries on a new connection with OpenSSL, the proxies' own library. An
+//! origin therefore fails here if it fails at the proxy, and for the same reason. The probe also
+//! falls back if the origin requests renegotiation after the request, which rustls refuses. If the
+//! origin answers a small ClientHello of OpenSSL with the alert `handshake_failure`, rustls retries
+//! with the hybrid group X25519MLKEM768.
 //!
 //! By default, a check resumes its last session and performs a full handshake periodically (see
 //! `memory.rs`). A failed handshake that offered a session is retried without one, so that cached
