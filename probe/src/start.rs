@@ -40,14 +40,14 @@ pub(crate) struct StartedThreads {
     pub(crate) slots: u32,
 }
 
-/// Returns 32 unpredictable bytes, derived from the random keys that the standard library obtains
-/// from the kernel.
+/// Returns 32 unpredictable bytes from the generator of the TLS library.
+///
+/// That also seeds the generator before the first handshake. In a build that ignores this
+/// repository's Cargo configuration, the seeding would stall the probes for 100 ms.
 fn random_seed() -> [u8; 32] {
-    let random = RandomState::new();
     let mut seed = [0; 32];
-    for (index, part) in seed.as_chunks_mut().0.iter_mut().enumerate() {
-        *part = random.hash_one(index).to_ne_bytes();
-    }
+    let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
+    (random.fill(&mut seed)).expect("AWS-LC aborts if it has no entropy");
     seed
 }
 

@@ -508,7 +508,7 @@ impl Driver for EpollDriver<'_> {
         }
     }
 
-    fn dispatch_events(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
+    fn dispatch_events(&mut self, engine: &mut Engine, mut now: Time) -> io::Result<bool> {
         let mut pending = core::mem::take(&mut self.pending);
         for (slot, event) in pending.drain(..) {
             match event {
@@ -521,6 +521,7 @@ impl Driver for EpollDriver<'_> {
         self.pending = pending;
         while self.is_truncated && self.ready.len() < EVENTS + 2 * self.slots.len() {
             self.poll_events(Duration::ZERO)?;
+            now = clock::now();
         }
         let mut ready = core::mem::take(&mut self.ready);
         self.batching.on_events_dispatched(ready.len(), now);

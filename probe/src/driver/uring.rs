@@ -481,16 +481,16 @@ impl Driver for UringDriver<'_> {
         Ok(())
     }
 
-    fn dispatch_events(&mut self, engine: &mut Engine, now: Time) -> io::Result<bool> {
-        let began = now;
-        let mut now = now;
+    fn dispatch_events(&mut self, engine: &mut Engine, began: Time) -> io::Result<bool> {
         let mut woken = false;
         let mut reaped = 0;
         let mut has_entered = false;
-        self.report_pending_events(engine, now);
+        self.report_pending_events(engine, began);
         loop {
             let reaped_before = reaped;
             self.completions.sync();
+            // A time from before the completions were posted would shorten their phases.
+            let mut now = clock::now();
             while let Some(entry) = self.completions.next() {
                 woken |= self.handle_cqe(engine, now, entry.user_data(), entry.result());
                 reaped += 1;
