@@ -12,6 +12,9 @@ use crate::limits::{BATCH_EVENTS_MAX, BATCH_WAIT};
 /// number of thread wake-ups.
 const DENSE_EVENTS: u32 = 2;
 
+/// The minimum number of outstanding responses at which that sleep is likely to collect several.
+const OUTSTANDING_MIN: usize = 4;
+
 /// Tracks the recent activity of one driver, to decide whether to batch its I/O events.
 pub(super) struct Batching {
     /// The number of operations that were started in this loop iteration and wait for an origin.
@@ -75,14 +78,14 @@ impl Batching {
     /// Returns how long to sleep before polling for events, at most `timeout`, or `None` if the
     /// driver should poll immediately.
     ///
-    /// The responses of distant origins arrive one at a time. If many are outstanding, the thread
+    /// The responses of distant or busy origins arrive one at a time. If several are outstanding, the thread
     /// collects them once per [`BATCH_WAIT`].
     pub(super) fn pause_before_poll(
         &self,
         now: impl FnOnce() -> Time,
         timeout: Duration,
     ) -> Option<Duration> {
-        if !self.is_dense || self.earlier < BATCH_EVENTS_MAX {
+        if !self.is_dense || self.earlier < OUTSTANDING_MIN {
             return None;
         }
         let pause = BATCH_WAIT.saturating_sub(now().saturating_duration_since(self.reaped_at));
@@ -110,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_frequent_responses_of_many_probes_are_delayed() {
+    fn only_frequent_responses_of_several_probes_are_delayed() {
         assert_eq!(
             pause_after_batch(1, 60, 500, 0),
             Some(Duration::from_micros(400))
@@ -121,6 +124,7 @@ mod tests {
             None,
             "the batch is large already"
         );
+        assert!(pause_after_batch(1, 60, 4, 0).is_some());
         assert_eq!(pause_after_batch(1, 60, 3, 0), None, "few probes");
         assert_eq!(
             pause_after_batch(1, 60, 500, 497),
