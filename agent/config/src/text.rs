@@ -14,15 +14,47 @@ pub fn decode_text(bytes: &[u8]) -> (Cow<'_, str>, bool) {
 /// Maximum length of a message, in characters.
 const MESSAGE_CHARS: usize = 600;
 
-/// Leaves out the middle of a long message, which can quote input of any length.
+/// Maximum length of a quoted value in a message, in characters.
+const VALUE_CHARS: usize = 120;
+
+/// Leaves out the middle of each long quoted value, and of a long message.
 #[must_use]
 pub fn shorten(message: String) -> String {
-    let head = message.char_indices().nth(MESSAGE_CHARS / 2);
-    let tail = message.char_indices().nth_back(MESSAGE_CHARS / 2);
-    match head.zip(tail) {
+    if message.len() <= VALUE_CHARS {
+        return message;
+    }
+    // Reducing the message first bounds the work.
+    let message = omit_middle(&message, MESSAGE_CHARS);
+    let parts = message.split('"').enumerate();
+    let parts = parts.map(|(index, part)| match index % 2 {
+        1 => omit_middle(part, VALUE_CHARS),
+        _ => part.into(),
+    });
+    Vec::from_iter(parts).join("\"")
+}
+
+fn omit_middle(text: &str, limit: usize) -> Cow<'_, str> {
+    let head = text.char_indices().nth(limit / 2);
+    match head.zip(text.char_indices().nth_back(limit / 2)) {
         Some(((head, _), (tail, _))) if head < tail => {
-            format!("{}[...]{}", &message[..head], &message[tail..])
+            format!("{}[...]{}", &text[..head], &text[tail..]).into()
         }
-        _ => message,
+        _ => text.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quoted_value_is_reduced_to_a_line() {
+        let message = |value: &str| format!("the kind \"{value}\" of \"shop\" is unknown");
+        let expected = message(&format!("{}[...]{}", "é".repeat(60), "é".repeat(61)));
+        for length in [200, 1_000_000] {
+            assert_eq!(shorten(message(&"é".repeat(length))), expected);
+        }
+        let whole = message(&"é".repeat(120));
+        assert_eq!(shorten(whole.clone()), whole);
     }
 }

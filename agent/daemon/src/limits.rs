@@ -469,6 +469,9 @@ pub(crate) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// response would exceed its own limit, so the agent keeps the previous list.
 pub(crate) const DISCOVERY_RESPONSE_BYTES: u64 = 32 << 20;
 
+/// Maximum number of groups in a list of targets, including empty ones. A longer list is refused.
+pub(crate) const DISCOVERY_GROUPS: usize = 1_000_000;
+
 /// Maximum size of the labels of one target group, in bytes. A group with larger labels is skipped.
 pub(crate) const DISCOVERY_LABELS_BYTES: usize = 1 << 20;
 

@@ -12,7 +12,7 @@ use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use crate::limits::DISCOVERY_LABELS_BYTES;
+use crate::limits::{DISCOVERY_GROUPS, DISCOVERY_LABELS_BYTES};
 
 /// The remedy that error messages suggest if the control plane's response is invalid.
 pub(super) const CORRECT_RESPONSE: &str = "correct the control plane's response";
@@ -85,6 +85,10 @@ impl<'a> Document<'a> {
         if text != "null" && !text.starts_with('[') {
             return Err(format!("its top level is {}", describe_value(text)));
         }
+        let items = serde_json::from_str::<Vec<IgnoredAny>>(text);
+        if items.is_ok_and(|items| items.len() > DISCOVERY_GROUPS) {
+            return Err(format!("it has more than {DISCOVERY_GROUPS} items"));
+        }
         if self.has_targets() {
             return Ok(());
         }
@@ -149,12 +153,17 @@ impl<'a> TargetGroup<'a> {
     /// Calls `visit` with each target, or with `None` for one that is not a string.
     pub(super) fn for_each_target(&self, mut visit: impl FnMut(Option<&str>)) {
         for_each_item(self.targets, |item| {
-            let target = item.starts_with('"').then(|| serde_json::from_str(item));
-            let target: Option<String> = target.and_then(Result::ok);
-            visit(target.as_deref().map(str::trim));
+            let target = item
+                .starts_with('"')
+                .then(|| serde_json::from_str::<Text<'_>>(item));
+            visit(target.and_then(Result::ok).as_ref().map(|it| it.0.trim()));
         });
     }
 }
+
+/// A JSON string, which is copied only if it has escapes.
+#[derive(serde::Deserialize)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// Calls `visit` with the text of each item, if the valid JSON `text` is a list.
 fn for_each_item<'a>(text: &'a str, mut visit: impl FnMut(&'a str)) {
@@ -228,4 +237,17 @@ fn replace_lone_surrogates(mut text: &str) -> String {
         text = &text[length..];
     }
     result + text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_refused_above_the_limit_of_groups() {
+        let list = |groups: usize| format!(r#"[{{"targets":[]}}{}]"#, ",{}".repeat(groups - 1));
+        assert!(Document::from_response(list(DISCOVERY_GROUPS).as_bytes()).is_ok());
+        let error = Document::from_response(list(DISCOVERY_GROUPS + 1).as_bytes()).err();
+        assert!(error.unwrap().ends_with("it has more than 1000000 items"));
+    }
 }
