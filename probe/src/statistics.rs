@@ -69,6 +69,13 @@ impl Statistics {
         sum
     }
 
+    /// Returns the number of probes that passed or failed, without the cost of a [`sum`](Self::sum).
+    #[must_use]
+    pub fn measured_probes(&self) -> u64 {
+        let each = self.mailboxes.iter();
+        each.map(|it| it.lock_stats().stats.measured()).sum()
+    }
+
     /// Returns the recent probes of `check`, or `None` if no thread has probed it. Reading the
     /// trace never blocks a probe thread.
     #[must_use]

@@ -4,11 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Method, StatusCode, header};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
@@ -44,12 +45,12 @@ pub enum AdminError {
     Refused(String),
 }
 
-/// Sends `call` to the agent on `socket` and returns the JSON response.
+/// Sends `call` to the agent on `socket` and deserializes the response.
 ///
 /// # Errors
 ///
 /// Fails if the connection fails, the request times out, or the agent rejects the request.
-pub fn call_agent(socket: &Path, call: &AdminCall) -> Result<Value, AdminError> {
+pub fn call_agent<T: DeserializeOwned>(socket: &Path, call: &AdminCall) -> Result<T, AdminError> {
     let timeout = match call {
         AdminCall::Query(_) => QUERY_ANSWER,
         _ => TIMEOUT,
@@ -76,8 +77,7 @@ pub fn fetch_route(socket: &Path, path: &str, query: &Value) -> Result<Value, Ad
 /// Fails like [`call_agent`].
 pub fn fetch_host_diagnosis(socket: &Path) -> Result<HostDiagnosis, AdminError> {
     let request = (Method::GET, "/v1/host".to_owned(), String::new());
-    serde_json::from_value(call_route(socket, request, TIMEOUT)?)
-        .map_err(|error| AdminError::Refused(format!("the agent's response is invalid: {error}")))
+    call_route(socket, request, TIMEOUT)
 }
 
 /// Returns the outages that `query` selects, from the agent on `socket`.
@@ -87,14 +87,17 @@ pub fn fetch_host_diagnosis(socket: &Path) -> Result<HostDiagnosis, AdminError> 
 /// Fails like [`call_agent`].
 pub fn fetch_outages(socket: &Path, query: &OutagesQuery) -> Result<OutageReport, AdminError> {
     let request = with_query(Method::GET, "/v1/outages", to_json_value(query));
-    serde_json::from_value(call_route(socket, request, TIMEOUT)?)
-        .map_err(|error| AdminError::Refused(format!("the agent's response is invalid: {error}")))
+    call_route(socket, request, TIMEOUT)
 }
 
 /// The method, the target and the body of a request.
 type HttpRequest = (Method, String, String);
 
-fn call_route(socket: &Path, request: HttpRequest, timeout: Duration) -> Result<Value, AdminError> {
+fn call_route<T: DeserializeOwned>(
+    socket: &Path,
+    request: HttpRequest,
+    timeout: Duration,
+) -> Result<T, AdminError> {
     let connection_error = |error: io::Error| match error.kind() {
         io::ErrorKind::PermissionDenied => AdminError::NotAllowed(socket.to_owned()),
         _ => AdminError::ConnectFailed(socket.to_owned(), error),
@@ -109,9 +112,12 @@ fn call_route(socket: &Path, request: HttpRequest, timeout: Duration) -> Result<
         Ok(answered) => answered.map_err(connection_error)?,
         Err(_) => return Err(AdminError::Timeout(socket.to_owned(), timeout.as_secs())),
     };
-    let refused = body.get("error").and_then(Value::as_str);
-    match (status, refused) {
-        (StatusCode::OK, _) => Ok(body),
+    if status == StatusCode::OK {
+        let invalid = |error| format!("the agent's response is invalid: {error}");
+        return serde_json::from_slice(&body).map_err(|error| AdminError::Refused(invalid(error)));
+    }
+    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+    match (status, body["error"].as_str()) {
         (StatusCode::FORBIDDEN, _) => Err(AdminError::NotAllowed(socket.to_owned())),
         (_, Some(error)) => Err(AdminError::Refused(error.to_owned())),
         (status, None) => Err(AdminError::Refused(format!(
@@ -120,7 +126,7 @@ fn call_route(socket: &Path, request: HttpRequest, timeout: Duration) -> Result<
     }
 }
 
-async fn send_http_request(socket: &Path, request: HttpRequest) -> io::Result<(StatusCode, Value)> {
+async fn send_http_request(socket: &Path, request: HttpRequest) -> io::Result<(StatusCode, Bytes)> {
     let (method, target, body) = request;
     let request = axum::http::Request::builder()
         .method(method)
@@ -144,7 +150,7 @@ async fn send_http_request(socket: &Path, request: HttpRequest) -> io::Result<(S
     let body = to_bytes(Body::new(answer.into_body()), ANSWER_BYTES)
         .await
         .map_err(io::Error::other)?;
-    Ok((status, serde_json::from_slice(&body)?))
+    Ok((status, body))
 }
 
 /// Returns a request without a body, which has the fields of `query` as its query parameters.
@@ -167,6 +173,7 @@ fn to_http_request(call: &AdminCall) -> HttpRequest {
     let with = with_query;
     match call {
         AdminCall::Status => get("/v1/status"),
+        AdminCall::StatusWithOverview => get("/v1/status?overview=true"),
         AdminCall::Origins => get("/v1/origins"),
         AdminCall::Added => get("/v1/added"),
         AdminCall::Add(origin) => (

@@ -91,7 +91,8 @@ pub struct LocalStatus {
     /// The totals of the running trials, if there are any. Only the status has this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<crate::TrialSummary>,
-    /// The problems and the proxies of this server. Only `/v1/screen` has this field.
+    /// The problems and the proxies of this server. Only `/v1/screen` and `/v1/status?overview=true` have
+    /// this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overview: Option<crate::Overview>,
 }

@@ -13,6 +13,8 @@ use crate::screen::ScreenQuery;
 pub enum AdminCall {
     /// Returns the agent's status.
     Status,
+    /// Returns the status with its summary of the problems.
+    StatusWithOverview,
     /// Returns the data for `watchfire top` and the status page.
     Screen(ScreenQuery),
     /// Explains an origin's verdict.

@@ -33,9 +33,14 @@ pub(crate) fn boot_ms() -> u64 {
 /// is synchronized.
 pub(crate) fn wall_clock_at_monotonic_zero() -> watchfire_core::overrides::Wall {
     watchfire_core::overrides::Wall {
-        at_zero_ms: wall_ms().saturating_sub(now().as_millis()),
+        at_zero_ms: wall_ms_at_monotonic_zero(),
         synchronised: watchfire_probe::is_synchronised(),
     }
+}
+
+/// Returns the Unix time in milliseconds at which the monotonic clock was zero.
+pub(crate) fn wall_ms_at_monotonic_zero() -> u64 {
+    wall_ms().saturating_sub(now().as_millis())
 }
 
 /// Returns the wall-clock time as a duration since the Unix epoch.

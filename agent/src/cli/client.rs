@@ -32,12 +32,12 @@ pub(super) struct ClientOptions {
 impl ClientOptions {
     /// Sends `call` to the selected agent's admin socket, and returns the JSON response.
     pub(super) fn send_request(&self, call: &AdminCall) -> Result<serde_json::Value, Failure> {
-        Ok(call_agent(&self.agent.resolve_socket_path()?, call)?)
+        self.fetch(call)
     }
 
     /// Sends `call` like [`send_request`](Self::send_request), and deserializes the response.
     pub(super) fn fetch<T: DeserializeOwned>(&self, call: &AdminCall) -> Result<T, Failure> {
-        Ok(serde_json::from_value(self.send_request(call)?)?)
+        Ok(call_agent(&self.agent.resolve_socket_path()?, call)?)
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) fn check_from_all_members(
     let call = AdminCall::Query(OriginQuery {
         origin: name.to_owned(),
     });
-    let answer = call_agent(&socket, &call)?;
+    let answer: serde_json::Value = call_agent(&socket, &call)?;
     let seen: Vec<MemberProbeResult> = serde_json::from_value(answer.clone())?;
     if format.json {
         print_json(&answer)?;

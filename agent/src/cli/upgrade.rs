@@ -53,7 +53,7 @@ pub(super) fn print(changes: &[Change]) {
 
 fn runs_this_release(agent: &AgentConfig) -> bool {
     let status = watchfire_api::call_agent(&agent.admin_socket, &AdminCall::Status);
-    status.is_ok_and(|status| {
+    status.is_ok_and(|status: serde_json::Value| {
         let version = status["version"].as_str().unwrap_or_default();
         version.split(' ').next() == Some(env!("CARGO_PKG_VERSION"))
     })

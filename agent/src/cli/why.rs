@@ -3,6 +3,7 @@
 mod past;
 
 use clap::Args;
+use serde_json::value::RawValue;
 use watchfire_api::{
     AdminCall, CheckWhy, Fact, HistorySpan, Record, SpanKind, WhyDetails, WhyQuery,
 };
@@ -71,8 +72,8 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
         origin: options.origin.clone(),
         at_ms: options.at,
     });
-    let answer = options.client.send_request(&call)?;
-    let details: WhyDetails = serde_json::from_value(answer.clone())?;
+    let answer: Box<RawValue> = options.client.fetch(&call)?;
+    let details: WhyDetails = serde_json::from_str(answer.get())?;
     let why = &details.why;
     let is_covered = details.coverage.as_deref() != Some("none");
     let has_span = |at_ms| details.spans.iter().any(|it| it.contains(at_ms));

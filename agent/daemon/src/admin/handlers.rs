@@ -1,5 +1,5 @@
 //! The handlers of the admin API. Their doc comments become the route descriptions in
-//! `/openapi.json` and in `docs/reference/admin-api.md`.
+//! `/openapi.json`.
 //!
 //! Each route sets `operation_id`, so that `/openapi.json` does not depend on function names.
 
@@ -19,6 +19,7 @@ use super::authorize::ApiError;
 use super::connection_limits::Client;
 use super::extract::{JsonResult, QueryResult, bad_request, extract_query};
 use super::handles::Handles;
+use super::screen::summarize_table;
 use crate::credentials::admin_token::AccessLevel;
 use crate::explanation::explain_details;
 use crate::gossip::command::Command;
@@ -38,18 +39,31 @@ fn shutting_down_error() -> ApiError {
     )
 }
 
+/// The query parameters of `GET /v1/status`.
+#[derive(Default, serde::Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(super) struct StatusQuery {
+    /// If true, `local.overview` has the summary that `watchfire status` prints.
+    overview: bool,
+}
+
 /// Returns the agent's status, including the POP's members, verdict counts and counters.
 #[utoipa::path(
-    get, path = "/v1/status", operation_id = "status",
+    get, path = "/v1/status", params(StatusQuery), operation_id = "status",
     responses((status = 200, body = Status, description = "The status of this agent and its view of the POP."))
 )]
-pub(super) async fn get_status(State(handles): State<Handles>) -> JsonResult<Status> {
-    json_or_unavailable(
-        handles
-            .collect_status_with_coverage()
-            .await
-            .map(|it| it.status),
-    )
+pub(super) async fn get_status(
+    State(handles): State<Handles>,
+    query: QueryResult<StatusQuery>,
+) -> JsonResult<Status> {
+    let query = extract_query(query)?;
+    let snapshot = handles.collect_status_with_coverage().await;
+    json_or_unavailable(snapshot.map(|mut it| {
+        let summarize = || summarize_table(&it, &handles.inspector.table);
+        it.status.local.overview = query.overview.then(summarize);
+        it.status
+    }))
 }
 
 /// Returns the data that `watchfire top` and the status page display.

@@ -102,7 +102,7 @@ impl Inspector {
         } else {
             parts
         };
-        let zero_ms = clock::wall_clock_at_monotonic_zero().at_zero_ms;
+        let zero_ms = clock::wall_ms_at_monotonic_zero();
         for id in probed {
             if let Some(traced) = self.statistics.trace(id) {
                 let (mut probes, answers) = history::trace_to_api_records(traced, zero_ms);

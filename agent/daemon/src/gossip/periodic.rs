@@ -115,7 +115,7 @@ impl PeriodicTasks {
         if now >= self.next_digest_scan {
             self.next_digest_scan = now + DIGEST_SCAN_INTERVAL;
             let statistics = driver.prober.statistics();
-            let probes = statistics.sum().measured() + statistics.cancelled_probes();
+            let probes = statistics.measured_probes() + statistics.cancelled_probes();
             driver.host.record_probe_count(now, probes);
             (self.faults).update(driver.host.node(), now, now + WARNING_INTERVAL);
             let living = living_members(driver.host.node());

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use watchfire_api::{RowRef, Rows};
+use watchfire_api::RowRef;
 use watchfire_table::{EntryName, TableVerdict};
 
 #[derive(Default)]
@@ -17,17 +17,18 @@ pub(super) struct Census<'a> {
 
 impl<'a> Census<'a> {
     /// Ignores the rows of `groups`, whose targets would otherwise pass for the addresses of one origin.
-    pub(super) fn new(rows: &'a Rows, groups: &[String]) -> Self {
-        let groups: HashSet<_> = groups.iter().map(String::as_str).collect();
-        let rows = || rows.iter().filter(|row| !groups.contains(row.name));
+    pub(super) fn new(rows: impl Iterator<Item = RowRef<'a>>, groups: &HashSet<&str>) -> Self {
+        let rows = Vec::from_iter(rows.filter(|row| !groups.contains(row.name)));
+        let rows = || rows.iter().copied();
         // Few rows are addresses or are unusable, so only their origins and pools are indexed.
-        let origins = rows().filter_map(|row| EntryName::parse(row.name));
-        let origins: HashSet<_> = origins.map(|name| name.origin).collect();
-        let with_addresses = rows().filter(|row| origins.contains(row.name));
+        let origin_of = |row: RowRef<'a>| Some(EntryName::parse(row.name)?.origin);
+        let origins = Vec::from_iter(rows().map(origin_of));
+        let names: HashSet<_> = origins.iter().flatten().copied().collect();
+        let with_addresses = rows().filter(|row| names.contains(row.name));
         let verdicts: HashMap<_, _> = with_addresses.map(|row| (row.name, row.verdict)).collect();
         let mut census = Self::default();
-        for row in rows() {
-            let of_origin = EntryName::parse(row.name).and_then(|name| verdicts.get(name.origin));
+        for (row, origin) in rows().zip(origins) {
+            let of_origin = origin.and_then(|origin| verdicts.get(origin));
             census.counts[row.verdict as usize] += usize::from(of_origin.is_none());
             if row.verdict != TableVerdict::Up && of_origin != Some(&row.verdict) {
                 census.failing.push(row);
@@ -57,6 +58,8 @@ impl<'a> Census<'a> {
 
 #[cfg(test)]
 mod tests {
+    use watchfire_api::Rows;
+
     use super::*;
 
     #[test]
@@ -82,7 +85,7 @@ mod tests {
             reasons: vec![String::new()],
             owners: vec![String::new()],
         };
-        let census = Census::new(&rows, &[]);
+        let census = Census::new(rows.iter(), &HashSet::new());
         assert_eq!(census.counts, [1, 1, 2, 1]);
         assert_eq!(census.empty_pools, ["b"]);
         assert_eq!(

@@ -9,7 +9,9 @@ mod problems;
 mod proxies;
 mod unmeasured;
 
-use watchfire_api::{FollowedProxy, Overview, Rows, Status};
+use std::collections::HashSet;
+
+use watchfire_api::{FollowedProxy, Overview, RowRef, Status};
 
 use self::census::Census;
 pub use self::conditions::{
@@ -27,7 +29,12 @@ const FIRST_HEARTBEAT_S: u64 = 5;
 
 /// Summarizes `status` and the table's entries `origins`, with at most `limit` items in each list.
 /// `groups` names the entries that belong to groups of service discovery.
-pub fn summarize(status: &Status, origins: &Rows, groups: &[String], limit: usize) -> Overview {
+pub fn summarize<'a>(
+    status: &Status,
+    origins: impl Iterator<Item = RowRef<'a>>,
+    groups: &HashSet<&str>,
+    limit: usize,
+) -> Overview {
     let census = Census::new(origins, groups);
     Overview {
         problems: problems::find(status, &census, limit),

@@ -29,10 +29,7 @@ fn ping_silence_limit_ms(members: usize) -> u64 {
 }
 
 pub(super) fn fetch_status(socket: &Path) -> Result<Status, Failure> {
-    Ok(serde_json::from_value(watchfire_api::call_agent(
-        socket,
-        &AdminCall::Status,
-    )?)?)
+    Ok(watchfire_api::call_agent(socket, &AdminCall::Status)?)
 }
 
 pub(super) fn summarize_agent(status: &Status) -> String {

@@ -1,15 +1,16 @@
 //! Decides whether the agent follows a proxy's configuration, and verifies that it can.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{AccessFlags, eaccess};
 use toml::{Table, Value};
 use watchfire_config::followed::{Proxy, ProxyFiles};
 use watchfire_config::generated::GeneratedFile;
 use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
-use watchfire_convert::{Checks, Converted};
+use watchfire_convert::{Checks, Converted, PATH_KEYS};
 use watchfire_daemon::credentials::service_user::{self, HIDDEN_DIRS};
 use watchfire_daemon::sources::follow::conversion::{Conversion, convert, proxy_of};
 use watchfire_daemon::sources::follow::{self, origins};
@@ -19,8 +20,10 @@ use super::{Import, Options, PACKAGED_DIR, Report, snapshot_path};
 /// A configuration that the agent can follow.
 pub(super) struct Plan {
     proxy: ProxyFiles,
-    /// The result of converting it as the agent's user.
-    pub(super) converted: Converted,
+    /// The result of converting it as the agent's user, unless that is the import's own.
+    pub(super) converted: Option<Converted>,
+    /// The servers of that result, until the preview has used them.
+    conversion: Option<Conversion>,
     /// The text to append to `agent.toml`.
     pub(super) section: String,
 }
@@ -76,7 +79,7 @@ pub(super) fn choose(
 }
 
 impl Plan {
-    /// Converts the input again, as the agent will.
+    /// Converts the input again as the agent will, if the result can differ from the import.
     ///
     /// # Errors
     ///
@@ -91,8 +94,10 @@ impl Plan {
         }
         let user = service_user::find(config);
         let verify = || {
-            let converted = convert(&proxy, Checks::Optional)?;
-            let conversion = Conversion::new(&converted)?;
+            let converted = (!has_same_conversion(&import.converted))
+                .then(|| convert(&proxy, Checks::Optional));
+            let converted = converted.transpose()?;
+            let conversion = Conversion::new(converted.as_ref().unwrap_or(&import.converted))?;
             Ok((converted, conversion))
         };
         let (converted, conversion) =
@@ -104,10 +109,12 @@ impl Plan {
                     it.message
                 )
             })?;
-        let paths = converted
+        let paths = (converted
+            .as_ref()
+            .unwrap_or(&import.converted)
             .dependencies
-            .iter()
-            .flat_map(|it| it.path.canonicalize());
+            .iter())
+        .flat_map(|it| it.path.canonicalize());
         let is_hidden = |path: &PathBuf| HIDDEN_DIRS.iter().any(|it| path.starts_with(it));
         let mut paths = paths.filter(|_| options.dir == Path::new(PACKAGED_DIR));
         if let Some(path) = paths.find(is_hidden) {
@@ -141,21 +148,62 @@ impl Plan {
         Ok(Self {
             proxy,
             converted,
+            conversion: Some(conversion),
             section,
         })
     }
 
+    /// Warns if an existing `config` or `snapshot` keeps the agent from using the followed origins.
+    pub(super) fn warn_of_obstacles(
+        &self,
+        config: &Path,
+        snapshot: &Path,
+        report: &mut Report<'_>,
+    ) {
+        if !report.follows {
+            report.warnings.push(format!(
+                "{} already exists, so --follow was not applied\n  \
+                 help: append these lines to that file:\n{}",
+                config.display(),
+                self.section
+            ));
+        }
+        if snapshot.exists() {
+            report.warnings.push(format!(
+                "the origins in {} take precedence over the followed ones\n  \
+                 help: delete that file once the agent follows the proxy's configuration",
+                snapshot.display()
+            ));
+        }
+    }
+
     /// Returns the origins file that an agent with `config` will generate, and its settings for the
     /// pools. Returns `None` if it does not follow these files.
-    pub(super) fn preview(&self, config: &Path) -> Option<(String, Vec<PoolTemplate>)> {
+    pub(super) fn preview(&mut self, config: &Path) -> Option<(String, Vec<PoolTemplate>)> {
         let agent = AgentConfig::load(config).ok()?;
         let followed = agent
             .followed
             .iter()
             .find(|it| it.proxy.files == self.proxy.files)?;
-        let origins = follow::preview(&self.converted, followed, &agent.defaults).ok()?;
+        let origins = follow::preview(&self.conversion.take()?, followed, &agent.defaults);
         Some((origins, followed.pools.clone()))
     }
+}
+
+/// Returns whether an agent with this thread's user would get the operator's result `converted`.
+fn has_same_conversion(converted: &Converted) -> bool {
+    let origins = converted.origins.iter();
+    let key_sets = origins.flat_map(|it| std::iter::once(&it.keys).chain(&it.checks));
+    let named = key_sets.flat_map(|keys| PATH_KEYS.map(|key| keys.get(key)?.as_str()));
+    let mut files = HashSet::<&Path>::from_iter(named.flatten().map(Path::new));
+    files.extend(converted.dependencies.iter().map(|it| &*it.path));
+    let is_readable = |path: &Path| {
+        std::path::absolute(path).is_ok_and(|path| eaccess(&path, AccessFlags::R_OK).is_ok())
+    };
+    !converted.lacks_checks
+        && converted.variables.is_empty()
+        && converted.expected_variables.is_empty()
+        && files.into_iter().all(is_readable)
 }
 
 /// Returns the settings that preserve each Envoy cluster's check after the module has replaced it.

@@ -208,7 +208,7 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
     );
     files::create_dir(&options.dir)?;
 
-    let plan = import
+    let mut plan = import
         .as_ref()
         .and_then(|import| follow::choose(options, import, &config, &mut report));
     let text = render_agent_toml(options, options.avoid, None)
@@ -218,29 +218,21 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
         _ => Access::Usual,
     };
     let is_key_new = write_common_files(options, &text, access, &mut report)?;
-    let (followed, pools) = plan.as_ref().and_then(|it| it.preview(&config)).unzip();
+    let (followed, pools) = plan.as_mut().and_then(|it| it.preview(&config)).unzip();
     report.follows = followed.is_some();
     report.origins = followed
         .as_ref()
         .map_or(0, |it| it.matches("\n[[origin]]\n").count());
     if let Some((plan, import)) = plan.zip(import.as_mut()) {
-        let snapshot = snapshot_path(import.program, &origins_dir);
-        if !report.follows {
-            report.warnings.push(format!(
-                "{} already exists, so --follow was not applied\n  \
-                 help: append these lines to that file:\n{}",
-                config.display(),
-                plan.section
-            ));
+        plan.warn_of_obstacles(
+            &config,
+            &snapshot_path(import.program, &origins_dir),
+            &mut report,
+        );
+        import.is_snapshot = false;
+        if let Some(converted) = plan.converted {
+            import.converted = converted;
         }
-        if snapshot.exists() {
-            report.warnings.push(format!(
-                "the origins in {} take precedence over the followed ones\n  \
-                 help: delete that file once the agent follows the proxy's configuration",
-                snapshot.display()
-            ));
-        }
-        (import.converted, import.is_snapshot) = (plan.converted, false);
         import.converted.reword_for_following();
         avoidance::accept_moved_clients(
             &mut import.converted,
@@ -290,7 +282,10 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
     }
     report.steps = steps::plan(options, import.as_ref(), is_key_new);
 
-    conclude(options, &report, import.as_ref())
+    let result = conclude(options, &report, import.as_ref());
+    // The process ends now, so freeing a large configuration would waste time.
+    std::mem::forget((loaded, import));
+    result
 }
 
 /// Prints the report. The answer is negative if the operator has to review something.

@@ -3,8 +3,8 @@
 mod details;
 
 use clap::Args;
-use watchfire_api::{AdminCall, Problem, Screen, ScreenQuery, Status};
-use watchfire_daemon::overview::{LISTED, summarize};
+use watchfire_api::{AdminCall, Overview, Problem, Screen, ScreenQuery, Status};
+use watchfire_daemon::overview::summarize;
 use watchfire_table::TableVerdict;
 
 use super::client::ClientOptions;
@@ -28,30 +28,19 @@ pub(super) struct Options {
 }
 
 pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<(), Failure> {
-    let answer = client.send_request(&AdminCall::Status)?;
     if client.format.json {
-        return print_json(&answer);
+        return print_json(&client.send_request(&AdminCall::Status)?);
     }
-    let status: Status = serde_json::from_value(answer)?;
-    let screen: Screen = client.fetch(&AdminCall::Screen(ScreenQuery::default()))?;
-    let groups = &screen.pop.local.groups;
-    let mut overview = summarize(
-        &status,
-        &screen.origins,
-        groups,
-        if *all { usize::MAX } else { LISTED },
-    );
-    // Without host names, the agent's counts mean the same, and are more recent than the rows.
-    if overview.origins.iter().sum::<usize>() + groups.len() == screen.origins.name.len() {
-        overview.origins = [
-            status.unknown,
-            status.up,
-            status.down,
-            status.origins_draining,
-        ];
-    } else {
-        overview.origins[TableVerdict::Up as usize] += screen.left_out;
-    }
+    let mut status: Status = client.fetch(&AdminCall::StatusWithOverview)?;
+    let overview = match status.local.overview.take() {
+        Some(overview) if !all => overview,
+        // The agent's summary lists only the first problems of each kind, but its counts are the most recent.
+        own => {
+            let all = summarize_all_rows(&status, client)?;
+            let origins = own.map_or(all.origins, |own| own.origins);
+            Overview { origins, ..all }
+        }
+    };
     let found = &overview.problems;
     let problems = Vec::from_iter(found.iter().map(format_problem));
     let mut summary = Vec::new();
@@ -76,6 +65,14 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
     outln!("member ID {}\n", status.node_id);
     print_latencies_and_counters(&status);
     Ok(())
+}
+
+fn summarize_all_rows(status: &Status, client: &ClientOptions) -> Result<Overview, Failure> {
+    let screen: Screen = client.fetch(&AdminCall::Screen(ScreenQuery::default()))?;
+    let groups = screen.pop.local.groups.iter().map(String::as_str).collect();
+    let mut overview = summarize(status, screen.origins.iter(), &groups, usize::MAX);
+    overview.origins[TableVerdict::Up as usize] += screen.left_out;
+    Ok(overview)
 }
 
 fn format_problem(problem: &Problem) -> String {

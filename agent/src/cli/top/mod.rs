@@ -12,6 +12,7 @@ mod origin;
 mod view;
 
 use std::io::{self, IsTerminal as _};
+use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
@@ -86,7 +87,7 @@ impl Drop for PanicNotifier {
 pub(super) fn run_top_command(options: &Options) -> Result<(), Failure> {
     let socket = options.client.agent.resolve_socket_path()?;
     if options.client.format.json {
-        let answer =
+        let answer: serde_json::Value =
             watchfire_api::call_agent(&socket, &AdminCall::Screen(ScreenQuery::default()))?;
         return print_json(&answer);
     }
@@ -163,9 +164,9 @@ fn run_event_loop(
 
 /// Fetches the agent's current state and prints one screen as plain text.
 fn print_one_frame(socket: &Path) -> Result<(), Failure> {
-    let answer = watchfire_api::call_agent(socket, &AdminCall::Screen(ScreenQuery::default()))?;
-    let screen: Screen = serde_json::from_value(answer)?;
-    let (model, _) = update_model(Model::default(), UiEvent::Screen(Box::new(screen)));
+    let screen = watchfire_api::call_agent(socket, &AdminCall::Screen(ScreenQuery::default()))?;
+    // The process ends after this frame, and freeing many origins takes longer than drawing them.
+    let model = ManuallyDrop::new(update_model(Model::default(), UiEvent::Screen(screen)).0);
     let (width, height) = match io::stdout().is_terminal() {
         true => ratatui::crossterm::terminal::size().unwrap_or(DEFAULT_FRAME_SIZE),
         false => DEFAULT_FRAME_SIZE,
@@ -190,10 +191,7 @@ fn poll_agent_updates(socket: &Path, sender: &Sender<LoopEvent>) {
     };
     loop {
         let answer = watchfire_api::call_agent(socket, &AdminCall::Screen(request.clone()));
-        let screen: Result<Screen, String> = match answer {
-            Ok(answer) => serde_json::from_value(answer).map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        };
+        let screen: Result<Screen, String> = answer.map_err(|error| error.to_string());
         let (event, pause) = match screen {
             Ok(screen) => {
                 request.instance = Some(screen.instance.clone());
@@ -227,10 +225,7 @@ fn spawn_details_request(
             at_ms: None,
         };
         let lines = match watchfire_api::call_agent(&socket, &AdminCall::Why(request)) {
-            Ok(answer) => match serde_json::from_value::<WhyDetails>(answer) {
-                Ok(why) => why::format_details(&why, why::HistoryLimits::ALL),
-                Err(error) => vec![error.to_string()],
-            },
+            Ok::<WhyDetails, _>(why) => why::format_details(&why, why::HistoryLimits::ALL),
             Err(error) => error.to_string().lines().map(str::to_owned).collect(),
         };
         let _ = sender.send(LoopEvent::Event(UiEvent::Details(name, lines)));

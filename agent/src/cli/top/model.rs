@@ -1,6 +1,7 @@
 //! The state of `watchfire top` and its transitions. This module performs no I/O.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 
 use watchfire_api::{AgentSummary, Latency, MemberStatus, Overview, Record, Screen};
 use watchfire_table::EntryName;
@@ -200,24 +201,30 @@ impl Model {
     fn apply_screen(&mut self, screen: Screen) {
         self.link = ConnectionState::Live;
         if screen.is_complete {
-            self.origins.clear();
             self.groups.clear();
         }
         if screen.instance != self.instance {
             self.events.clear();
             self.instance.clone_from(&screen.instance);
         }
-        for row in screen.origins.iter() {
+        // The rows share a few reasons and owners.
+        let mut texts = BTreeMap::<&str, Arc<str>>::new();
+        let mut share = |text| Arc::clone(texts.entry(text).or_insert_with(|| text.into()));
+        let rows = screen.origins.iter().map(|row| {
             let origin = OriginDetail {
                 verdict: row.verdict,
                 flags: row.flags,
-                reason: row.reason.to_owned(),
-                owner: row.owner.to_owned(),
+                reason: share(row.reason),
+                owner: share(row.owner),
                 since_ms: row.since_ms,
                 latency_us: row.latency_us,
             };
-            self.origins.insert(row.name.to_owned(), origin);
             self.groups.remove(row.name);
+            (row.name.to_owned(), origin)
+        });
+        match screen.is_complete {
+            true => self.origins = rows.collect(),
+            false => self.origins.extend(rows),
         }
         self.groups.extend(screen.pop.local.groups.iter().cloned());
         for name in &screen.removed {
@@ -411,7 +418,7 @@ impl Model {
         let mut counts = [0; 4];
         for (name, origin) in self.origins_without_groups() {
             let is_address = EntryName::parse(name.as_bytes()).is_some_and(|name| {
-                self.origins.contains_key(name.origin) && !self.groups.contains(name.origin)
+                !self.groups.contains(name.origin) && self.origins.contains_key(name.origin)
             });
             counts[origin.verdict as usize] += usize::from(!is_address);
         }
@@ -422,7 +429,7 @@ impl Model {
     pub(super) fn origin_counts_by_owner(&self) -> HashMap<&str, usize> {
         let mut load = HashMap::new();
         for (_, origin) in self.origins_without_groups() {
-            *load.entry(origin.owner.as_str()).or_default() += 1;
+            *load.entry(&*origin.owner).or_default() += 1;
         }
         load
     }

@@ -1,5 +1,7 @@
 //! The state of one origin in `watchfire top`.
 
+use std::sync::Arc;
+
 use watchfire_table::{Flags, TableVerdict};
 
 /// The table entry of one origin, as `watchfire top` displays it.
@@ -7,8 +9,8 @@ use watchfire_table::{Flags, TableVerdict};
 pub(super) struct OriginDetail {
     pub(super) verdict: TableVerdict,
     pub(super) flags: Flags,
-    pub(super) reason: String,
-    pub(super) owner: String,
+    pub(super) reason: Arc<str>,
+    pub(super) owner: Arc<str>,
     pub(super) since_ms: u64,
     pub(super) latency_us: u32,
 }

@@ -292,7 +292,7 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
             Cell::from(verdict).style(foreground_style(verdict_color(it.verdict))),
             Cell::from(held),
             Cell::from(format_us_as_ms(u64::from(it.latency_us))),
-            Cell::from(it.reason.clone()),
+            Cell::from(it.reason.to_string()),
             Cell::from(sanitize_for_terminal(&it.owner)),
         ]))
     });

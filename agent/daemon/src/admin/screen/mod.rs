@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
-use watchfire_api::{AgentSummary, Latency, Rows, Screen, ScreenQuery};
+use watchfire_api::{AgentSummary, Latency, Overview, RowRef, Rows, Screen, ScreenQuery};
 use watchfire_table::{Entry, Reader};
 
 use self::mirror::TableMirror;
@@ -164,14 +164,8 @@ impl ScreenService {
         }
         let mut pop_summary = self.gossip.send_and_await_reply(Command::Summary).await?;
         let snapshot = status.await?;
-        let (rows, groups) = {
-            let mirror = &mut self.lock_state().mirror;
-            mirror.set_groups(snapshot.groups);
-            let rows = mirror.changes_since(None).rows;
-            let columns = rows_to_columns(&rows, &self.inspector.table);
-            (columns, mirror.find_groups(&rows))
-        };
-        pop_summary.local.overview = Some(summarize(&snapshot.status, &rows, &groups, LISTED));
+        pop_summary.local.overview = Some(summarize_table(&snapshot, &self.inspector.table));
+        self.lock_state().mirror.set_groups(snapshot.groups);
         let pop_summary: Arc<AgentSummary> = pop_summary.into();
         *cached = Some((Instant::now(), Arc::clone(&pop_summary)));
         self.lock_state().lateness =
@@ -231,6 +225,27 @@ impl MirrorState {
         });
         screen
     }
+}
+
+/// Summarizes the status in `snapshot` and the current entries of `table`.
+pub(super) fn summarize_table(snapshot: &Snapshot, table: &Reader) -> Overview {
+    // If the table cannot be reopened, the old mapping remains.
+    let _ = table.refresh();
+    let entries = table.entries();
+    let rows = entries.iter().filter_map(|(name, entry)| {
+        Some(RowRef {
+            name: str::from_utf8(name).ok()?,
+            verdict: entry.verdict,
+            flags: entry.flags,
+            reason: entry.reason.key(),
+            // The summary names no owners.
+            owner: "",
+            since_ms: entry.since_ms,
+            latency_us: entry.latency_us,
+        })
+    });
+    let groups = snapshot.groups.iter().map(|name| &**name).collect();
+    summarize(&snapshot.status, rows, &groups, LISTED)
 }
 
 fn rows_to_columns(rows: &[(&str, &Entry)], table: &Reader) -> Rows {

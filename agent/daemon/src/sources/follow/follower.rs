@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use watchfire_api::{FollowedProxy, SourceStatus};
 use watchfire_config::followed::{Followed, Proxy};
-use watchfire_config::{AgentConfig, ConfigError, ConfigErrors};
+use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, OriginDefaults};
 use watchfire_table::link::ConvertedCheck;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -36,6 +36,8 @@ pub(super) struct Follower {
     loaded_file: PathBuf,
     versions: Versions,
     memo: RenderCache,
+    /// The defaults with which the origins in `memo` were validated.
+    memo_defaults: OriginDefaults,
     loaded: Loaded,
     retained: Retained,
     reporting: Reporting,
@@ -102,9 +104,8 @@ impl Follower {
             || is_reload
             || mode == ReadMode::Start
             || is_new_load && (self.has_defects || self.error.is_some());
-        if is_reload {
-            // The defaults may have changed.
-            self.memo = RenderCache::default();
+        if self.memo_defaults != agent.defaults {
+            (self.memo, self.memo_defaults) = (RenderCache::default(), agent.defaults.clone());
         }
         let mut has_written = false;
         if self.versions.update(&followed.proxy, is_forced) || self.loaded != before {

@@ -25,8 +25,7 @@ use std::time::{Duration, Instant};
 
 use watchfire_api::{FollowedProxy, IntegrationStatus, SourceStatus, Status};
 use watchfire_config::followed::{Followed, Proxy};
-use watchfire_config::{AgentConfig, ConfigError, OriginDefaults};
-use watchfire_convert::Converted;
+use watchfire_config::{AgentConfig, OriginDefaults};
 use watchfire_table::{Reader, monotonic_ns};
 
 use self::conversion::Conversion;
@@ -106,22 +105,18 @@ pub fn are_files(paths: &[PathBuf]) -> bool {
     (paths.iter()).all(|it| !is_descriptor(it) && (it.is_file() || it.is_dir()))
 }
 
-/// Returns the origins file that an agent without state would generate from `converted`.
-pub fn preview(
-    converted: &Converted,
-    followed: &Followed,
-    defaults: &OriginDefaults,
-) -> Result<String, ConfigError> {
-    let conversion = Conversion::new(converted)?;
-    Ok(origins::render(
-        &conversion,
+/// Returns the origins file that an agent without state would generate from `conversion`.
+pub fn preview(conversion: &Conversion, followed: &Followed, defaults: &OriginDefaults) -> String {
+    let (strikes, memo) = (HashMap::new(), &mut render_cache::RenderCache::default());
+    origins::render(
+        conversion,
         followed,
         Path::new(""),
         defaults,
-        &HashMap::new(),
-        &mut render_cache::RenderCache::default(),
+        &strikes,
+        memo,
     )
-    .text)
+    .text
 }
 
 impl FollowedFiles {

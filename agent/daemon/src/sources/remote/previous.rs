@@ -39,7 +39,12 @@ pub(super) struct Previous {
 }
 
 impl Previous {
-    pub(super) fn new(ActiveList { content, mut usage }: ActiveList, entries: &Entries) -> Self {
+    /// Lists the active targets for which `is_needed` returns `true`.
+    pub(super) fn new(
+        ActiveList { content, mut usage }: ActiveList,
+        entries: &Entries,
+        is_needed: impl Fn(&PoolId, &str) -> bool,
+    ) -> Self {
         let mut pools = BTreeMap::<_, Vec<_>>::new();
         if let Some(content) = &content {
             let groups = content.list_groups();
@@ -58,6 +63,9 @@ impl Previous {
                     Some((group, target)) => (PoolId::Named(group.to_owned()), target),
                     None => (PoolId::Target(name.to_owned()), name),
                 };
+                if !is_needed(&id, target) {
+                    continue;
+                }
                 let is_per_address = origin.is_per_address();
                 let addresses = is_per_address.then(|| entries.of_addresses(name).len());
                 usage.subtract(&Charge::in_file(content, &origin));

@@ -40,7 +40,11 @@ impl Update<'_> {
         let mut notices = Notices::default();
         let mut pools = Pools::convert(&[document], self.rules, file, &mut notices)
             .map_err(|cause| FetchError::new(cause, SHRINK_LIST))?;
-        let (previous, entries) = (&Previous::new(self.active, self.entries), self.entries);
+        // Only the quotas need the targets that are still listed.
+        let is_needed =
+            |id: &_, target: &str| !self.quotas.is_empty() || !pools.contains(id, target);
+        let entries = self.entries;
+        let previous = &Previous::new(self.active, entries, is_needed);
 
         let invalid = Vec::from_iter(previous.targets().filter(|(id, active)| {
             active.departed_ms.is_none() && pools.is_invalid(id, &active.target)

@@ -251,8 +251,12 @@ pub(super) fn print(steps: &[Step]) {
                         escape_controls(edit.name.as_bytes())
                     );
                 }
-                for line in edit.lines.lines() {
-                    outln!("       {}", escape_controls(line.as_bytes()));
+                let indent = |line: &str| format!("       {}", escape_controls(line.as_bytes()));
+                if !edit.lines.is_empty() {
+                    outln!(
+                        "{}",
+                        Vec::from_iter(edit.lines.lines().map(indent)).join("\n")
+                    );
                 }
             }
             for command in &step.commands {

@@ -24,8 +24,8 @@ fn problems_are_visible_on_an_80_by_24_terminal() {
     };
     next.pop.local.overview = Some(watchfire_daemon::overview::summarize(
         &status,
+        std::iter::empty(),
         &Default::default(),
-        &[],
         5,
     ));
     next.events = vec![transition_record("shop-2", "down")];
@@ -126,7 +126,8 @@ fn a_trials_result_is_visible_on_an_80_by_24_terminal() {
     status.local.scheduled_probes_per_hour = Some(3_600);
     status.integrations.resize_with(2, Default::default);
     let mut model = model_with_three_origins();
-    model.overview = watchfire_daemon::overview::summarize(&status, &Default::default(), &[], 5);
+    model.overview =
+        watchfire_daemon::overview::summarize(&status, std::iter::empty(), &Default::default(), 5);
     let text = render_to_string(&model, 80, 24);
     for part in [
         "21 servers compared",
