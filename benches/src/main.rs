@@ -35,9 +35,10 @@ fn main() -> ExitCode {
     let result = match subcommand.as_str() {
         "agent" => agent::run(args),
         "probe" => probe::run(args),
-        // `probe` uses these internal subcommands to start its helper processes.
+        // `probe` uses this internal subcommand to start its origins.
         "probe-farm" => probe::farm::serve(args),
-        "probe-once" => probe::instructions::once(args),
+        // The cost gate runs this subcommand under callgrind.
+        "workload" => probe::workload::play(),
         "memory" => memory::run(args),
         "pools" => pools::run(args),
         "table" => table::run(args),

@@ -81,20 +81,6 @@ impl Contender {
             Self::EngineReuse => engine(kind, true, load),
         }
     }
-
-    pub(super) const fn word(self) -> &'static str {
-        match self {
-            Self::Floor => "floor",
-            Self::Engine => "engine",
-            Self::EngineReuse => "engine-reuse",
-        }
-    }
-
-    pub(super) fn from_word(word: &str) -> Option<Self> {
-        [Self::Floor, Self::Engine, Self::EngineReuse]
-            .into_iter()
-            .find(|one| one.word() == word)
-    }
 }
 
 /// Runs the production probe engine at its maximum rate, in a closed loop.

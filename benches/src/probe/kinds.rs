@@ -66,7 +66,7 @@ pub(super) fn measure(report: &mut BenchReport, core: usize, rounds: usize) -> R
     Ok(())
 }
 
-fn rows(nginx: [SocketAddr; 4], grpc: SocketAddr, ca: &str) -> Vec<Row> {
+pub(super) fn rows(nginx: [SocketAddr; 4], grpc: SocketAddr, ca: &str) -> Vec<Row> {
     let [plain, h2, tls, h2_tls] = nginx;
     let text = |text: &str| KeyValue::Text(text.to_owned());
     let step = |key: &str, value| KeyValue::Table(vec![(key.to_owned(), text(value))]);
@@ -80,6 +80,8 @@ fn rows(nginx: [SocketAddr; 4], grpc: SocketAddr, ca: &str) -> Vec<Row> {
         keys.push((key, value));
         keys
     };
+    let full = || with(trusted(), "tls_resumption", KeyValue::Flag(false));
+    let classical = |keys| with(keys, "tls_hybrid_first", KeyValue::Flag(false));
     vec![
         ("tcp", "tcp", plain, Vec::new()),
         (
@@ -96,15 +98,22 @@ fn rows(nginx: [SocketAddr; 4], grpc: SocketAddr, ca: &str) -> Vec<Row> {
             plain,
             with(path(), "connection", text("reuse")),
         ),
+        ("https_full", "https", tls, classical(full())),
         (
-            "https_full",
+            "https_hybrid",
             "https",
             tls,
-            with(trusted(), "tls_resumption", KeyValue::Flag(false)),
+            with(full(), "tls_hybrid_first", KeyValue::Flag(true)),
         ),
-        ("https_resumed", "https", tls, trusted()),
+        (
+            "https_kept",
+            "https",
+            tls,
+            with(trusted(), "connection", text("reuse")),
+        ),
+        ("https_resumed", "https", tls, classical(trusted())),
         ("h2", "h2", h2, path()),
-        ("h2_tls_resumed", "h2-tls", h2_tls, trusted()),
+        ("h2_tls_resumed", "h2-tls", h2_tls, classical(trusted())),
         ("grpc", "grpc", grpc, Vec::new()),
     ]
 }
@@ -126,7 +135,11 @@ fn rows_by_datagrams([echo, dns, quic]: [SocketAddr; 3]) -> Vec<Row> {
 }
 
 /// Builds and validates a check of `kind` for `addr` from the configuration `keys`.
-fn check(kind: &str, addr: SocketAddr, keys: Vec<(&'static str, KeyValue)>) -> Result<CheckDraft> {
+pub(super) fn check(
+    kind: &str,
+    addr: SocketAddr,
+    keys: Vec<(&'static str, KeyValue)>,
+) -> Result<CheckDraft> {
     let mut keys = GivenKeys(keys);
     let read = Kind::read(kind, &mut keys, &addr).ok_or("no such kind")?;
     let (kind, in_tls) = read?;
@@ -158,7 +171,7 @@ impl Keys for GivenKeys {
 
 /// Starts nginx, and returns it with its addresses for plain HTTP/1.1, plain HTTP/2, HTTPS and
 /// HTTP/2 over TLS.
-fn start_nginx() -> Result<(NginxOrigin, [SocketAddr; 4])> {
+pub(super) fn start_nginx() -> Result<(NginxOrigin, [SocketAddr; 4])> {
     let mut addrs = [SocketAddr::from((HERE, 0)); 4];
     let mut servers = String::new();
     for (addr, flags) in addrs.iter_mut().zip(["", "http2", "ssl", "ssl http2"]) {
@@ -178,7 +191,7 @@ fn start_nginx() -> Result<(NginxOrigin, [SocketAddr; 4])> {
 
 /// Starts a thread that answers every gRPC health check with the same HTTP/2 frames, and returns
 /// its address.
-fn serve_grpc() -> io::Result<SocketAddr> {
+pub(super) fn serve_grpc() -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((HERE, 0))?;
     let addr = listener.local_addr()?;
     std::thread::spawn(move || {

@@ -4,13 +4,14 @@
 pub(crate) mod contender;
 mod datagrams;
 pub(crate) mod farm;
-pub(crate) mod instructions;
+mod instructions;
 mod kinds;
 mod packets;
 pub(crate) mod pairs;
 mod report;
 pub(crate) mod room;
 mod schedule;
+pub(crate) mod workload;
 
 use std::time::Duration;
 
@@ -52,9 +53,6 @@ struct Options {
     /// Only measure the cost of each check kind relative to a half-open TCP probe
     #[arg(long)]
     kinds: bool,
-    /// Skip the instruction counts with callgrind, which take about a minute
-    #[arg(long)]
-    no_callgrind: bool,
     /// CPU core for the probe engine; the origins use the next core
     #[arg(long, default_value_t = 0)]
     core: usize,
@@ -156,21 +154,7 @@ impl Bench {
             .figure(&format!("engine_{word}_rate_per_s"), median(engines.rate));
         self.report
             .figure(&format!("floor_{word}_instr"), median(floors.instructions));
-        let user = match median(engines.user_instructions) {
-            Some(counted) => Some(counted),
-            None if options.no_callgrind => None,
-            None => {
-                progress::log(format_args!("{word}: counting instructions with callgrind"));
-                let counted = |contender| {
-                    instructions::by_callgrind(contender, kind, &self.load)
-                        .map(|count| count as f64)
-                };
-                let (of_floor, of_engine) = (counted(Contender::Floor), counted(Contender::Engine));
-                self.report
-                    .figure(&format!("floor_{word}_user_instr"), of_floor);
-                of_engine
-            }
-        };
+        let user = median(engines.user_instructions);
         self.report.figure(&format!("{word}_user_instr"), user);
         Ok(())
     }

@@ -1,8 +1,7 @@
-"""Measures agents that follow a large HAProxy configuration.
+"""Measures agents that follow an HAProxy configuration in which each server is a host name with two addresses.
 
-names  the time until all tables are full, the memory and the DNS queries, if each server is a host name
-       with two addresses; this program announces them through the C library, in place of the proxies
-edit   the CPU time for applying one changed address, and the peak memory
+The figures are the time until all tables are full, the memory and the DNS queries. This program announces
+the addresses through the C library, in place of the proxies.
 
 Set WATCHFIRE and WATCHFIRE_LIBRARY_DIR to a release build.
 """
@@ -11,19 +10,18 @@ import argparse
 import contextlib
 import ctypes
 import json
-import statistics
 import subprocess
 import tempfile
 import threading
 import time
 from pathlib import Path
 
-from proxies.cost.haproxy import cpu_seconds, progress
+from proxies.cost.haproxy import progress
 from proxies.fixtures import traffic
 from proxies.fixtures.edge import replace_file
 from proxies.fixtures.haproxy_proxy import DEFAULTS, configure_origins
 from proxies.fixtures.pop import UP, Table
-from proxies.fixtures.sandbox import LIBRARY_DIR, WATCHFIRE, running, wait_until
+from proxies.fixtures.sandbox import LIBRARY_DIR, WATCHFIRE, running
 
 HEAD = DEFAULTS + " option httpchk GET /health\n timeout check 2s\n default-server check inter 30s\n"
 FILL_TIMEOUT_S = 600
@@ -45,10 +43,10 @@ def memory_mb(pid: int, field: str) -> int:
     return int(Path(f"/proc/{pid}/status").read_text().partition(f"{field}:")[2].split()[0]) * 1024 // 10**6
 
 
-def start_agent(stack: contextlib.ExitStack, home: Path, index: int, entries: int, probes: bool) -> int:
+def start_agent(stack: contextlib.ExitStack, home: Path, index: int, entries: int) -> int:
     config = home / f"agent-{index}.toml"
     config.write_text(
-        f'[node]\nname = "edge-{index}"\nstate_dir = "state"\ncapacity = {100 * probes}\n'
+        f'[node]\nname = "edge-{index}"\nstate_dir = "state"\n'
         f'[gossip]\nbind = "127.0.0.1:{7946 + index}"\njoin = ["127.0.0.1:7946"]\nkey_file = "pop.key"\n'
         f'[table]\npath = "table-{index}"\ncapacity = {entries}\n[admin]\nsocket = "admin-{index}.sock"\n'
         '[probe]\nallow = ["127.0.0.0/8"]\nthreads = 1\n[resolver]\nnameservers = ["127.0.0.1"]\n'
@@ -57,25 +55,31 @@ def start_agent(stack: contextlib.ExitStack, home: Path, index: int, entries: in
     return stack.enter_context(running([WATCHFIRE, "run", "--config", config], config.with_suffix(".log"))).pid
 
 
-def announce(tables: list[Path], servers: int) -> None:
-    """Announces all addresses to the agent of each table, until this process ends."""
-    library = ctypes.CDLL(str(LIBRARY_DIR / "libwatchfire_table.so"))
-    library.watchfire_lazy_new.restype = library.watchfire_link_new.restype = ctypes.c_void_p
-    handles = [ctypes.c_void_p(library.watchfire_lazy_new(bytes(table), None, None)) for table in tables]
-    links = [ctypes.c_void_p(library.watchfire_link_new(lazy, b"haproxy", b"benchmark", b"")) for lazy in handles]
-    for n in range(servers):
-        fields = [to_name(text) for copy in (0, 1) for text in ("", f"site-{n}.example", address(n, copy), "")]
-        arguments = to_name(f"b{n}"), (Name * len(fields))(*fields), ctypes.c_size_t(2)
-        for link in links:
-            library.watchfire_link_announce(link, *arguments)
+class Announcer(contextlib.AbstractContextManager["Announcer"]):
+    """Announces the addresses of host names to the agent of each table."""
 
-    def poll() -> None:
-        while True:
-            for link in links:
-                library.watchfire_link_poll(link, ctypes.c_uint64(time.monotonic_ns()))
-            time.sleep(0.02)
+    def __init__(self, tables: list[Path]) -> None:
+        library = self.library = ctypes.CDLL(str(LIBRARY_DIR / "libwatchfire_table.so"))
+        library.watchfire_lazy_new.restype = library.watchfire_link_new.restype = ctypes.c_void_p
+        handles = [ctypes.c_void_p(library.watchfire_lazy_new(bytes(table), None, None)) for table in tables]
+        self.links = [ctypes.c_void_p(library.watchfire_link_new(lazy, b"haproxy", b"benchmark", b"")) for lazy in handles]
+        self.lock, self.stopped = threading.Lock(), threading.Event()
+        threading.Thread(target=self.poll, daemon=True).start()
 
-    threading.Thread(target=poll, daemon=True).start()
+    def announce(self, server: int, addresses: list[str]) -> None:
+        fields = [to_name(text) for it in addresses for text in ("", f"site-{server}.example", it, "")]
+        with self.lock:
+            for link in self.links:
+                self.library.watchfire_link_announce(link, to_name(f"b{server}"), (Name * len(fields))(*fields), ctypes.c_size_t(len(addresses)))
+
+    def poll(self) -> None:
+        while not self.stopped.wait(0.02):
+            with self.lock:
+                for link in self.links:
+                    self.library.watchfire_link_poll(link, ctypes.c_uint64(time.monotonic_ns()))
+
+    def __exit__(self, *_: object) -> None:
+        self.stopped.set()
 
 
 def measure_names(stack: contextlib.ExitStack, home: Path, args: argparse.Namespace) -> dict[str, float]:
@@ -91,9 +95,11 @@ def measure_names(stack: contextlib.ExitStack, home: Path, args: argparse.Namesp
 
     stack.enter_context(traffic.zone_server(count_query))
     tables = [home / f"table-{index}" for index in range(args.agents)]
-    announce(tables, args.servers)
+    announcer = stack.enter_context(Announcer(tables))
+    for n in range(args.servers):
+        announcer.announce(n, [address(n, 0), address(n, 1)])
     began = time.monotonic()
-    pids = [start_agent(stack, home, index, 3 * args.servers, True) for index in range(args.agents)]
+    pids = [start_agent(stack, home, index, 3 * args.servers) for index in range(args.agents)]
     entries = [f"b{n}/{address(n, copy)}" for n in range(args.servers) for copy in (0, 1)]
     for path in tables:
         while not path.exists() and time.monotonic() < began + FILL_TIMEOUT_S:
@@ -112,37 +118,14 @@ def measure_names(stack: contextlib.ExitStack, home: Path, args: argparse.Namesp
     }
 
 
-def measure_edit(stack: contextlib.ExitStack, home: Path, args: argparse.Namespace) -> dict[str, float]:
-    lines = [f"backend b{n}\n" * (n % 10 == 0) + f" server s{n} {address(n)}\n" for n in range(args.servers)]
-    (home / "followed.cfg").write_text(HEAD + "".join(lines))
-    pid = start_agent(stack, home, 0, args.servers, False)
-    log = home / "agent-0.log"
-    wait_until("the agent", lambda: "agent started" in log.read_text(), 0.2)
-    time.sleep(3)
-    times: list[float] = []
-    for n in range(1, 6):
-        before = cpu_seconds([pid])
-        lines[n] = f" server s{n} {address(n, 1)}\n"
-        replace_file(home / "followed.cfg", HEAD + "".join(lines))
-        time.sleep(0.1)
-        (home / "table-0.haproxy-loaded").touch()
-        wait_until("the edit", lambda: log.read_text().count("1 added or changed") > len(times), 0.2)
-        time.sleep(1.5)
-        times.append(round(cpu_seconds([pid]) - before, 2))
-        progress(f"edit {n}: {times[-1]} s")
-    return {"cpu_s": statistics.median(times), "peak_mb": memory_mb(pid, "VmHWM")}
-
-
 def main() -> None:
-    measures = {"names": measure_names, "edit": measure_edit}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("measure", choices=measures)
     parser.add_argument("--servers", type=int, default=50_000)
-    parser.add_argument("--agents", type=int, default=16, help="names: the size of the POP")
+    parser.add_argument("--agents", type=int, default=16, help="the size of the POP")
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     args = parser.parse_args()
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
         replace_file(home / "pop.key", subprocess.check_output([WATCHFIRE, "key", "new"], text=True), 0o600)
-        figures = measures[args.measure](stack, home, args)
+        figures = measure_names(stack, home, args)
     print(json.dumps(figures) if args.json else "\n".join(f"{name}: {value}" for name, value in figures.items()))

@@ -20,6 +20,9 @@ pub(crate) struct InstructionsArgs {
     /// Number of checks in the first run. The second run has ten times as many.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..=50_000))]
     checks: u32,
+    /// Omit the second run.
+    #[arg(long)]
+    once: bool,
     /// Existing directory in which to keep the profiles, for callgrind_annotate.
     #[arg(long, value_name = "DIR")]
     profiles: Option<PathBuf>,
@@ -41,7 +44,11 @@ impl InstructionsArgs {
         let temporary = tempfile::tempdir()?;
         let directory = self.profiles.as_deref().unwrap_or(temporary.path());
         let few = self.count_per_event(self.checks, directory)?;
-        let many = self.count_per_event(10 * self.checks, directory)?;
+        let factor = if self.once { 1 } else { 10 };
+        let many = match self.once {
+            true => few.clone(),
+            false => self.count_per_event(factor * self.checks, directory)?,
+        };
         let names = std::iter::once("idle_second").chain(PERIODS);
         let rows = Vec::from_iter(names.zip(few.into_iter().zip(many)));
         if self.json {
@@ -50,7 +57,7 @@ impl InstructionsArgs {
                 .map(|(name, it)| ((*name).to_owned(), json!(it)));
             println!("{}", serde_json::Value::from_iter(counts));
         } else {
-            let (few, many) = (self.checks, 10 * self.checks);
+            let (few, many) = (self.checks, factor * self.checks);
             println!("{:<22}{few:>12}{many:>12}  Growth", "Checks");
             for (name, (few, many)) in &rows {
                 println!("{name:<22}{few:>12.0}{many:>12.0}{:>8.2}", many / few);
@@ -65,7 +72,7 @@ impl InstructionsArgs {
         let profile = directory.join(format!("checks-{checks}"));
         let status = Command::new("valgrind")
             .args(["--quiet", "--tool=callgrind", "--collect-atstart=no"])
-            .arg("--toggle-collect=watchfire_sim::driver::inputs::run_agent")
+            .arg("--toggle-collect=watchfire_sim::driver::inputs::run_agent::<*>")
             .arg("--dump-before=watchfire_sim::cli::instructions::end_period")
             .arg(format!("--callgrind-out-file={}", profile.display()))
             .arg(std::env::current_exe()?)
@@ -78,6 +85,10 @@ impl InstructionsArgs {
         // The first profile covers the start of the POP.
         let read = |period: usize| read_total(&profile.with_extension((period + 2).to_string()));
         let idle = read(0)?;
+        ensure!(
+            idle > 0.0,
+            "callgrind has not found the function `run_agent`"
+        );
         let mut counts = vec![idle / PERIOD_S as f64];
         for period in 1..=PERIODS.len() {
             counts.push((read(period)? - idle) / f64::from(EVENTS));
