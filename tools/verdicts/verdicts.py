@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """The verdict table: what sick origins do, and what checkers say of them.
 
-    unshare --net --map-root-user python3 tools/verdicts/verdicts.py [--write FILE]
+    unshare --net --map-root-user python3 tools/verdicts/verdicts.py
 
 Plays every origin of http_heads.py, http2_frames.py, half_alive.py and datagrams.py, TLS servers of another age or with broken
 certificates, and TCP faults, and asks this tree's program on both drivers,
@@ -400,28 +400,6 @@ def table(cases):
     return rows, wrong
 
 
-def page(rows):
-    """Returns the summary of each protocol and the disagreements, grouped by explanation."""
-    counts, disagreements = {}, {}
-    for group, name, (up, reason), peers, explanation in rows:
-        differs = any(good != up for good in peers.values())
-        counts.setdefault(group, []).append((up, differs))
-        if differs:
-            others = ", ".join(peer for peer, good in peers.items() if good != up)
-            title = f"{group}, {'up' if up else 'down'} unlike {others}"
-            cases = disagreements.setdefault(explanation, {}).setdefault(title, [])
-            cases.append(name if up else f"{name} (`{reason}`)")
-    lines = ["\n## Summary\n", "| protocol | origins | up | disagreements |", "| --- | --- | --- | --- |"]
-    for group, results in counts.items():
-        ups, differences = map(sum, zip(*results))
-        lines.append(f"| {group} | {len(results)} | {ups} | {differences} |")
-    lines.append("\n## Disagreements")
-    for explanation, titles in disagreements.items():
-        lines.append(f"\n{explanation.rstrip('.')}:\n")
-        lines += [f"- **{title}:** {'; '.join(cases)}" for title, cases in titles.items()]
-    return "\n".join(lines) + "\n"
-
-
 # What judges, and makes the network that they judge in, by Debian's package.
 PROGRAMS = {
     "curl": "curl",
@@ -467,12 +445,7 @@ def main():
     rows, wrong = table(cases)
     more_rows, more_wrong = datagrams_table(WATCHFIRE)
     rows, wrong = rows + more_rows, wrong + more_wrong
-    if "--write" in sys.argv:
-        path = sys.argv[sys.argv.index("--write") + 1]
-        head = open(path).read().split("\n## ")[0] if os.path.exists(path) else "# Verdicts\n"
-        open(path, "w").write(head.rstrip("\n") + "\n" + page(rows))
-    else:
-        print(*rows, sep="\n")
+    print(*rows, sep="\n")
     print(f"{len(rows)} origins, {len(wrong)} unexplained", *wrong, sep="\n", file=sys.stderr)
     return 1 if wrong else 0
 

@@ -119,6 +119,8 @@ impl Run {
     }
 }
 
+/// The test of the path skips the member's failing checks. Otherwise, a failing origin receives
+/// extra probes.
 #[test]
 fn the_verdict_follows_outcomes_in_a_row_and_nothing_else() {
     let all = ["io_uring", "epoll"].map(|backend| (0..RULES.len()).map(move |n| (backend, n)));

@@ -149,6 +149,8 @@ fn a_local_down_outlasts_a_restart_until_one_probe_passes() {
     keep_local_verdict_across_restarts(503, "down");
 }
 
+/// A degraded local probe degrades the origin on that server. Otherwise, nginx keeps using an
+/// origin that answers only its server with 403.
 #[test]
 fn an_origin_that_rejects_only_this_server_is_degraded_here_until_it_passes() {
     keep_local_verdict_across_restarts(403, "degraded");

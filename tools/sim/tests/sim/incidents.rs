@@ -57,6 +57,10 @@ fn down_origins_and_a_restarting_agent_resume_no_check_on_other_servers() {
     }
 }
 
+/// - A member that measures Up does not stop for a Down without a second opinion. Otherwise, an
+///   isolated member's Down reaches all tables after its return.
+/// - A return to the POP discards the held failures. Otherwise, an isolated member's failures count
+///   towards a shared Down.
 #[test]
 fn the_failures_of_an_isolated_member_do_not_count_after_its_return() {
     for seed in [41_952, 50_420] {
@@ -71,6 +75,7 @@ fn a_down_origin_that_recovers_but_blocks_its_owner_returns_for_the_others() {
     assert_eq!(incident.run(History::default()).0.violations, []);
 }
 
+/// A hang is not loss on the path. Otherwise, flaky origins delay the Down of others.
 #[test]
 fn flaky_origins_neither_delay_a_down_nor_cause_probes_of_healthy_ones() {
     for (known, servers) in [

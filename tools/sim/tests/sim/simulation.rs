@@ -44,6 +44,8 @@ fn a_seed_is_one_history() {
     assert_ne!(first.fingerprint, run_seed(options, 2).fingerprint);
 }
 
+/// A member whose test was silent cannot vote fail after a pass vote by another member. Otherwise,
+/// a blind member confirms a stalled owner.
 #[test]
 fn a_blind_member_does_not_confirm_the_failure_of_a_stalled_owner() {
     let options = Options {
@@ -55,6 +57,8 @@ fn a_blind_member_does_not_confirm_the_failure_of_a_stalled_owner() {
     assert_no_violations(options, 81_007);
 }
 
+/// A silence in gossip discards the timeouts of a local check. Otherwise, a network stall causes
+/// local Downs.
 #[test]
 fn a_stall_of_the_network_causes_no_local_down() {
     let options = Options {
@@ -154,6 +158,8 @@ fn a_stall_after_a_restart_of_the_pop_marks_no_healthy_origin_down() {
     assert_no_violations(options, 1_798_467_156_196_940);
 }
 
+/// A repeated round of votes skips silent members. Otherwise, a partly isolated owner finds no
+/// voter.
 #[test]
 fn a_member_without_a_route_finds_the_one_peer_that_it_can_reach() {
     let options = Options {

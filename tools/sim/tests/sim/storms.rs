@@ -82,6 +82,8 @@ fn threads_that_have_no_cpu_time_left_still_get_all_verdicts() {
     assert!(paced(18_000.0) > Some(0));
 }
 
+/// A handover waits for a higher rank that is expected to take back a declined check. Otherwise,
+/// the check moves twice.
 #[test]
 fn storms_that_once_broke_a_bound_do_not() {
     for seed in [869, 993] {

@@ -4,7 +4,13 @@
 //! the scheduled probes. Without one, a [`sampler`] probes other origins. The brake, the votes, the local
 //! verdicts and the blind state all read the result. `docs/design/path.md` describes the rules.
 //!
-//! `docs/design/rules.md` lists each rule with its test.
+//! Four further rules have their tests in `watchfire-sim run --uplink`:
+//!
+//! - A test starts with the second failure. A later one would delay the Down, and miss packet loss in
+//!   a small POP.
+//! - A test only halves the count of lost probes, so that one lucky test does not end the protection.
+//! - Members combine samples that are too small, or a failure of most origins would be held for longer.
+//! - A hold by the brake discards the earlier votes, which could otherwise confirm a Down after the outage.
 
 mod listener;
 mod panel;

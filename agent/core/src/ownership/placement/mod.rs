@@ -3,7 +3,7 @@
 //! Start with [`rules`], which holds the decision. [`check_view`] collects its inputs from the
 //! [`roster`] and the [`slot_view`], and [`assignments`] starts and stops the probing.
 //!
-//! `docs/design/rules.md` lists each rule with its test.
+//! The comment of each test gives the failure that its rule prevents.
 
 pub(super) mod assignments;
 mod backup_budget;

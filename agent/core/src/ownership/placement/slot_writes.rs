@@ -189,6 +189,8 @@ mod tests {
         AuthoredSlot { actor, slot }
     }
 
+    /// A result that contradicts the prober's own verdict overturns no other verdict. Otherwise, a
+    /// new prober publishes an inherited Down.
     #[test]
     fn write_decisions_match_the_table() {
         use Verdict::{Down, Unknown, Up};

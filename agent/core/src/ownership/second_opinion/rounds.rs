@@ -469,6 +469,7 @@ mod tests {
         }
     }
 
+    /// An abstention or a tie adds a voter. Otherwise, a round ends with too few votes.
     #[test]
     fn an_abstention_or_a_tie_adds_another_voter() {
         let config = OwnershipConfig::default();
@@ -495,6 +496,8 @@ mod tests {
         assert_eq!(rounds.next_timeout(), Time::NEVER);
     }
 
+    /// Rounds of votes are longer under overload, or after a late vote. Otherwise, in a mass
+    /// failure, every vote misses its round.
     #[test]
     fn a_late_node_waits_for_late_answers() {
         let (config, peers) = (OwnershipConfig::default(), peer_selector(5));

@@ -127,6 +127,8 @@ mod tests {
         seconds.find(is_decided).unwrap()
     }
 
+    /// A Down needs more fail votes than pass votes, so a tie changes nothing. Otherwise, blocked
+    /// servers mark an origin Down for all.
     #[test]
     fn the_majority_decides_and_a_tie_changes_nothing() {
         for (agreed, dissented, expected) in [
@@ -144,6 +146,11 @@ mod tests {
         }
     }
 
+    /// - Missing votes delay a Down. Otherwise, a network stall marks origins Down.
+    /// - If no origin responds, abstentions count as missing votes. Otherwise, a server without a
+    ///   route decides alone.
+    /// - If no origin responds, one vote of an unfinished round confirms nothing. Otherwise, two
+    ///   stalled servers confirm each other.
     #[test]
     fn missing_votes_delay_a_down_by_a_limited_time() {
         let (abstained, unanswered) = (round_of(0, 0, true, 0), round_of(0, 0, false, 0));
@@ -176,6 +183,10 @@ mod tests {
         }
     }
 
+    /// - After a recent pass vote, abstentions count as missing votes. Otherwise, an owner without
+    ///   a route decides alone.
+    /// - After a recent pass vote, one vote of an unfinished round confirms nothing. Otherwise, one
+    ///   voter's lost probe confirms a Down.
     #[test]
     fn after_a_pass_vote_on_any_check_abstentions_confirm_nothing() {
         for round in [round_of(0, 0, true, 0), round_of(1, 0, false, 0)] {
@@ -190,6 +201,10 @@ mod tests {
         }
     }
 
+    /// - Each check has its own wait for missing votes. Otherwise, one check's expired wait lets
+    ///   the next stall mark origins Down.
+    /// - The wait for missing votes continues after the last peer is lost. Otherwise, a stall that
+    ///   outlasts the peers marks origins Down.
     #[test]
     fn neither_losing_the_last_peer_nor_another_checks_wait_ends_a_wait() {
         let mut tally = Tally::default();

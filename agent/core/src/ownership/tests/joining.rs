@@ -4,6 +4,8 @@ use watchfire_wire::message::replica::ProbeRequest;
 
 use super::*;
 
+/// A member without a proven path cannot vote fail. Otherwise, it confirms the failure of a blocked
+/// owner.
 #[test]
 fn a_joining_node_can_overrule_a_down_but_not_confirm_it() {
     for (outcome, vote) in [(Vote::Pass, Vote::Pass), (Vote::Fail, Vote::Abstain)] {

@@ -27,6 +27,8 @@ fn bench_with_two_checks() -> (Bench, u32, u32) {
     (bench, mine, other)
 }
 
+/// The budget that starts a backup covers its whole first probe. Otherwise, a probe with a long
+/// timeout is cancelled.
 #[test]
 fn a_backup_on_a_small_budget_finishes_its_first_probe() {
     let (mut bench, _, other) = bench_with_two_checks();
@@ -44,6 +46,8 @@ fn a_backup_on_a_small_budget_finishes_its_first_probe() {
     assert_eq!(bench.counters.stops, 1, "further probes are paid for");
 }
 
+/// A silence in gossip during the failure counts as missing votes. Otherwise, a network stall that
+/// has just ended marks origins Down.
 #[test]
 fn a_silence_during_the_failed_probe_holds_the_down() {
     for (ended_s_ago, verdict) in [(8, Verdict::Up), (13, Verdict::Down)] {

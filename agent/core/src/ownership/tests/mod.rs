@@ -381,6 +381,8 @@ fn frozen_flags_are_published_in_batches_and_skip_removed_checks() {
     assert_eq!(frozen(&bench.out), theirs.len() - 1);
 }
 
+/// A check that a member has never measured is declined after one unmeasured probe. Otherwise, it
+/// reaches a working member late.
 #[test]
 fn a_new_check_is_given_up_after_one_unmeasured_probe_and_others_after_three() {
     let mut bench = Bench::new(6, 60);
@@ -403,6 +405,7 @@ fn a_new_check_is_given_up_after_one_unmeasured_probe_and_others_after_three() {
     assert_eq!(bench.own_slot(mine[1]), Some((Verdict::Up, Hold::Declined)));
 }
 
+/// An overloaded member declines at most one check every 2 s. Otherwise, the overload spreads.
 #[test]
 fn a_late_node_gives_up_checks_at_a_limited_rate() {
     let mut bench = Bench::new(6, 200);
@@ -433,6 +436,7 @@ fn a_late_node_gives_up_checks_at_a_limited_rate() {
     assert!((held - 7..held - 3).contains(&left), "{left} of {held}");
 }
 
+/// A decline after a brief overload lasts only 4 s. Otherwise, the load stays unbalanced.
 #[test]
 fn a_check_given_up_in_a_brief_overload_is_taken_back_soon() {
     let mut bench = Bench::new(6, 60);
@@ -451,6 +455,8 @@ fn a_check_given_up_in_a_brief_overload_is_taken_back_soon() {
     assert!(bench.is_probing(mine));
 }
 
+/// A member sheds checks after 30 s of overload. Otherwise, a slow server delays its verdicts
+/// indefinitely.
 #[test]
 fn a_persistently_late_node_sheds_checks() {
     let mut bench = Bench::new(6, 200);
@@ -485,6 +491,7 @@ fn two_brief_overloads_do_not_count_as_a_persistent_one() {
     assert_eq!(bench.counters.handed_over, 1);
 }
 
+/// An overdue result counts as not measured. Otherwise, stuck probe threads keep their checks.
 #[test]
 fn an_overdue_result_counts_as_not_measured() {
     let mut bench = Bench::new(6, 60);
@@ -498,6 +505,7 @@ fn an_overdue_result_counts_as_not_measured() {
     assert!(bench.counters.outcomes_overdue as usize >= started.len());
 }
 
+/// The verdict of a check that no member is able to probe expires. Otherwise, it stays outdated.
 #[test]
 fn the_verdict_of_a_check_that_no_member_can_probe_expires() {
     let mut bench = Bench::new(1, 1);
@@ -517,6 +525,7 @@ fn the_verdict_of_a_check_that_no_member_can_probe_expires() {
     assert!(!bench.is_probing(0));
 }
 
+/// A check that is added again ignores its old slot. Otherwise, an outdated verdict returns.
 #[test]
 fn a_check_that_is_added_again_ignores_its_old_verdict() {
     let mut bench = Bench::new(1, 1);
@@ -538,6 +547,8 @@ fn a_check_that_is_added_again_ignores_its_old_verdict() {
     assert_eq!((shown.verdict, shown.since_ms), (Verdict::Down, 7));
 }
 
+/// A verdict becomes Unknown after 10 s in which no member can measure it. Otherwise, it stays
+/// outdated.
 #[test]
 fn an_unmeasurable_origin_becomes_unknown_with_the_reason() {
     let mut bench = Bench::new(1, 1);
@@ -554,6 +565,7 @@ fn an_unmeasurable_origin_becomes_unknown_with_the_reason() {
     assert_eq!((shown.verdict, shown.reason), (Verdict::Unknown, reason));
 }
 
+/// If all members drain, they stay eligible. Otherwise, no member probes.
 #[test]
 fn draining_members_probe_if_no_other_member_is_left() {
     let mut bench = Bench::new(3, 60);
@@ -586,6 +598,7 @@ fn draining_members_probe_if_no_other_member_is_left() {
     assert!(!bench.ownership.ranks().is_eligible(NodeId(1)));
 }
 
+/// Joins are applied in batches. Otherwise, each join ranks all checks again.
 #[test]
 fn departures_apply_at_once_and_joins_are_batched() {
     let mut bench = Bench::new(6, 60);

@@ -15,6 +15,8 @@ impl Bench {
     }
 }
 
+/// A delayed schedule extends the deadline of a result. Otherwise, an agent over capacity loses its
+/// checks.
 #[test]
 fn a_result_is_overdue_only_after_a_whole_period_on_schedule() {
     let mut bench = Bench::new(3, 40);
@@ -25,6 +27,8 @@ fn a_result_is_overdue_only_after_a_whole_period_on_schedule() {
     assert!(bench.counters.outcomes_overdue > 0);
 }
 
+/// A skipped probe does not make a member decline a new check. Otherwise, a busy moment moves new
+/// checks.
 #[test]
 fn one_probe_without_a_slot_does_not_move_a_new_check() {
     let mut bench = Bench::new(3, 40);
@@ -36,6 +40,8 @@ fn one_probe_without_a_slot_does_not_move_a_new_check() {
     }
 }
 
+/// An overload delays a Down from timeouts by 1 s. Otherwise, a shortage of CPU time looks like a
+/// timeout.
 #[test]
 fn a_late_node_holds_a_down_for_a_limited_time() {
     let mut bench = Bench::new(1, 1);

@@ -54,6 +54,7 @@ impl Bench {
     }
 }
 
+/// A test of the path starts with only four origins. Otherwise, each test costs 40 probes.
 #[test]
 fn a_working_path_costs_few_probes_and_a_response_costs_none() {
     for (reason, probes) in [
@@ -70,6 +71,8 @@ fn a_working_path_costs_few_probes_and_a_response_costs_none() {
     }
 }
 
+/// A dead path needs six silent origins in three networks. Otherwise, the failure of one provider
+/// is held for an hour.
 #[test]
 fn silence_engages_the_brake_only_if_the_origins_are_diverse() {
     let ipv6 = |count: u64| (0..count).map(|network| IPV6 | network);
@@ -113,6 +116,8 @@ fn silence_engages_the_brake_only_if_the_origins_are_diverse() {
     }
 }
 
+/// Further tests of the path extend a sample of networks that is too small. Otherwise, a failure of
+/// nine tenths of the origins is held.
 #[test]
 fn more_than_a_twentieth_of_the_networks_must_respond() {
     let four_percent = |network: u64, _| {
@@ -137,6 +142,7 @@ fn more_than_a_twentieth_of_the_networks_must_respond() {
     }
 }
 
+/// Reference addresses decide whether the path works. Otherwise, a failure of all origins is held.
 #[test]
 fn a_reference_address_that_responds_proves_the_path() {
     let mut bench = Bench::with_networks(1, (0..30).chain([1_000]));
@@ -147,6 +153,8 @@ fn a_reference_address_that_responds_proves_the_path() {
     }));
 }
 
+/// The recovery of the path discards the held failures. Otherwise, failures from an outage cause a
+/// burst of votes.
 #[test]
 fn a_recovery_discards_the_held_failures_and_a_partial_one_confirms_them() {
     let partial = |network, _| if network > 6 { Vote::Pass } else { Vote::Fail };
@@ -169,6 +177,7 @@ fn a_recovery_discards_the_held_failures_and_a_partial_one_confirms_them() {
     }
 }
 
+/// The brake's hold is limited. Otherwise, a real outage stays hidden.
 #[test]
 fn a_dead_path_holds_a_down_for_the_configured_time() {
     let mut bench = Bench::with_networks(1, 0..9);
@@ -184,6 +193,8 @@ fn a_dead_path_holds_a_down_for_the_configured_time() {
     );
 }
 
+/// For each repeated probe that the path loses, a Down needs three more timeouts. Otherwise, packet
+/// loss marks origins Down.
 #[test]
 fn each_lost_repeat_requires_three_more_timeouts() {
     let mut bench = Bench::with_networks(1, 0..500);
@@ -200,6 +211,8 @@ fn each_lost_repeat_requires_three_more_timeouts() {
     assert_eq!(bench.counters.brakes, 0);
 }
 
+/// The wait for a test of the path is limited. Otherwise, a concurrency limit keeps a failed origin
+/// Up.
 #[test]
 fn a_test_that_cannot_probe_delays_a_down_by_a_limited_time() {
     let mut bench = Bench::with_networks(1, 0..9);
@@ -210,6 +223,8 @@ fn a_test_that_cannot_probe_delays_a_down_by_a_limited_time() {
     assert!(bench.is_down(0));
 }
 
+/// A member is cut off only if an origin fails for it after passing for another member. Otherwise,
+/// a recovery makes members blind.
 #[test]
 fn a_node_is_blind_only_if_an_origin_fails_here_after_it_has_passed_elsewhere() {
     for (after_vote, is_blind) in [(SILENT, true), (|_, _| Vote::Pass, false)] {
@@ -260,6 +275,8 @@ fn the_counts_of_another_member_are_not_answered() {
     assert_eq!(bench.ownership.take_failure_counts(), None);
 }
 
+/// The owner repeats the vote while a Down lasts. Otherwise, a blocked owner keeps a recovered
+/// origin Down.
 #[test]
 fn a_pass_vote_on_a_lasting_down_moves_the_check() {
     let mut bench = Bench::with_networks(2, [0; 8]);
@@ -320,6 +337,7 @@ fn a_new_kind_of_failed_connection_advances_one_review_of_a_down() {
     }
 }
 
+/// Scheduled probes can replace the test of the path. Otherwise, each failure costs extra probes.
 #[test]
 fn scheduled_probes_prove_the_path_unless_many_are_missing() {
     for (responding, needs_test) in [(16, false), (9, true)] {
@@ -346,12 +364,16 @@ fn an_origin_that_hangs_again_needs_no_test() {
     assert_eq!(bench.path_probes, 4);
 }
 
+/// Loss in one network is not loss on the path. Otherwise, one lossy network delays the Down of
+/// other origins.
 #[test]
 fn loss_in_one_network_is_not_loss_on_the_path() {
     let mut bench = Bench::with_networks(1, 0..500);
     assert!(bench.fail_first_check(|_, probe| if probe == 5 { Vote::Fail } else { Vote::Pass }));
 }
 
+/// The test of the path skips origins that have never passed, unless none has. Otherwise, one
+/// tenant's unreachable origins engage the brake.
 #[test]
 fn origins_that_have_never_passed_are_witnesses_only_in_a_cold_start() {
     for (passed, is_down) in [(40, true), (0, false)] {

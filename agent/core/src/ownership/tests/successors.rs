@@ -47,6 +47,8 @@ impl Bench {
     }
 }
 
+/// An overruled member takes its check back only after a passed probe. Otherwise, a blocked member
+/// takes it back, and completes a Down early.
 #[test]
 fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
     let failure = Reason::BadStatus.cause();
@@ -89,6 +91,8 @@ fn an_overruled_member_takes_its_check_back_only_with_a_passed_probe() {
     }
 }
 
+/// The first probe of a takeover replaces the last inherited result. Otherwise, two failures from
+/// one interval cause an early Down.
 #[test]
 fn a_catch_up_probe_replaces_the_last_inherited_failure() {
     let mut bench = Bench::new_joining(2, 8);
@@ -144,6 +148,8 @@ fn a_result_that_arrives_after_the_removal_of_its_check_is_counted_as_a_handover
     assert_eq!(bench.ownership.unscheduled_probe_counts(), [0, 1, 0, 0, 0]);
 }
 
+/// A lower rank shadows a suspect owner if the ranks between lack the check. Otherwise, differing
+/// configurations leave a gap until the owner is declared dead.
 #[test]
 fn a_low_rank_shadows_a_suspect_owner_only_if_the_ranks_between_lack_the_check() {
     for others_have_checks in [true, false] {
@@ -165,6 +171,8 @@ fn a_low_rank_shadows_a_suspect_owner_only_if_the_ranks_between_lack_the_check()
     }
 }
 
+/// A member on the minority side of a partition also shadows its earlier suspects. Otherwise, their
+/// checks wait until they are declared dead.
 #[test]
 fn a_member_that_suspects_most_peers_also_shadows_its_first_suspect() {
     let mut bench = Bench::new(4, 64);

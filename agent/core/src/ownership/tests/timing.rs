@@ -75,6 +75,9 @@ fn newly_joined_bench() -> (Bench, u64) {
     (bench, digest)
 }
 
+/// - A handover waits until members stop joining. Otherwise, a starting POP moves each check many
+///   times.
+/// - The new owner probes just before the phase. Otherwise, the origin receives two probes.
 #[test]
 fn a_handover_waits_for_joins_and_probes_before_the_phase() {
     let (mut bench, digest) = newly_joined_bench();
@@ -90,6 +93,7 @@ fn a_handover_waits_for_joins_and_probes_before_the_phase() {
     );
 }
 
+/// A handover waits for the end of a rollout. Otherwise, the check moves at each step.
 #[test]
 fn a_handover_waits_for_a_rollout() {
     let (mut bench, digest) = newly_joined_bench();
@@ -97,6 +101,8 @@ fn a_handover_waits_for_a_rollout() {
     assert_eq!(bench.seconds_until(|it| it.counters.starts > 0), 10);
 }
 
+/// A joining member batches membership changes for 5 s. Otherwise, it ranks its checks again for
+/// each member that it discovers.
 #[test]
 fn a_joining_node_does_not_rank_its_checks_again_for_each_join() {
     let mut bench = Bench::new_joining(1, 1);
@@ -107,6 +113,9 @@ fn a_joining_node_does_not_rank_its_checks_again_for_each_join() {
     );
 }
 
+/// - The first probes of new checks are spread. Otherwise, a reload causes a burst.
+/// - A redefined check is first probed at its phase. Otherwise, an edit of many checks causes a
+///   burst.
 #[test]
 fn first_probes_of_new_checks_are_spread() {
     let start = |checks, carried| {
@@ -129,6 +138,7 @@ fn first_probes_of_new_checks_are_spread() {
     assert_eq!(redefined.take_first_probes(), [FirstProbe::PHASE]);
 }
 
+/// The first probes after a takeover are spread. Otherwise, a crash causes a burst.
 #[test]
 fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
     let mut bench = Bench::new(2, 400);
@@ -143,6 +153,8 @@ fn first_probes_after_a_takeover_are_spread_over_half_a_second() {
     assert!(delays.last() <= Some(&(SECOND / 2)));
 }
 
+/// The slots that repeat a crashed owner's verdicts are spread. Otherwise, they delay every changed
+/// verdict in the POP.
 #[test]
 fn a_takeover_spreads_only_the_slots_that_repeat_a_verdict() {
     let meta = CheckMeta {
@@ -179,6 +191,8 @@ fn a_takeover_spreads_only_the_slots_that_repeat_a_verdict() {
     assert_eq!(percents[3], 100);
 }
 
+/// A backup waits longer for a named successor, or in an overloaded POP. Otherwise, a slow owner is
+/// duplicated.
 #[test]
 fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
     let wait_s = |prepare: fn(&mut Bench, &[CheckId])| {
@@ -205,6 +219,7 @@ fn a_backup_waits_longer_for_a_named_successor_or_an_overloaded_owner() {
     assert_eq!(wait_s(strain), 11);
 }
 
+/// An unanswered request for a vote is repeated. Otherwise, one lost packet loses a vote.
 #[test]
 fn an_unanswered_request_for_a_vote_is_repeated() {
     let mut bench = Bench::new(3, 40);

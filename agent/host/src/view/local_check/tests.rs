@@ -116,6 +116,8 @@ fn passing_probes_back_off_to_one_a_minute_for_any_mix_of_reports() {
     }
 }
 
+/// Reports of failed connections have their own backoff and limits. Otherwise, errors that clients
+/// provoke delay a local Down.
 #[test]
 fn error_responses_do_not_delay_the_reaction_to_a_failed_connection() {
     let subject = &mut Subject::default();
@@ -140,6 +142,8 @@ fn a_local_down_ends_if_a_quota_prevents_its_probes() {
     assert!(subject.check().down_reason().is_some() && subject.check().is_throttled());
 }
 
+/// A local Down returns after a shared recovery, until one local probe passes. Otherwise, a blocked
+/// server sends requests to the origin again.
 #[test]
 fn a_local_down_returns_after_a_shared_down_until_one_probe_passes() {
     let (down, at) = (Some(Reason::ConnectRefused), Time::from_millis);
@@ -185,6 +189,8 @@ fn the_test_of_the_path_overlaps_the_last_of_fall_timeouts() {
     }
 }
 
+/// Only a known connect timeout shortens the gaps of a local check. Otherwise, a blocked server
+/// reacts late, or does not tolerate a brief loss of packets.
 #[test]
 fn only_a_request_that_has_waited_for_its_connection_shortens_the_gaps() {
     let timeout = Outcome::Fail(Reason::ConnectTimeout);
@@ -303,6 +309,8 @@ fn a_missing_route_ends_the_currency_and_counts_towards_fall() {
     );
 }
 
+/// A missing route causes no Down before `fall` probes have failed. Otherwise, a brief loss of the
+/// route empties the pool.
 #[test]
 fn a_route_that_returns_within_fall_causes_no_down() {
     let subject = &mut Subject::default();

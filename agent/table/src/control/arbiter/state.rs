@@ -1,8 +1,7 @@
 //! The states of a server, and the transitions between them.
 //!
 //! A switch between the verdict and the proxy's own check never brings a server back sooner than the
-//! proxy's own thresholds would. `watchfire-sim switches` verifies that in every reachable state, and
-//! `docs/design/integrations.md` has the same states as a table.
+//! proxy's own thresholds would. `watchfire-sim switches` verifies that in every reachable state.
 
 use super::{Candidate, Countdown, Ruling};
 use crate::limits::MAINTENANCE_GRACE_MS;

@@ -2,7 +2,7 @@
 //!
 //! The parser accepts a head if both HAProxy and curl accept it. It therefore allows some input
 //! that the grammar forbids (folded headers, repeated spaces, control characters in a value), and
-//! rejects some that only one of the two accepts. `docs/reference/verdicts.md` lists both sets.
+//! rejects some that only one of the two accepts. `tools/verdicts/verdicts.py` prints both sets.
 
 use core::mem::MaybeUninit;
 

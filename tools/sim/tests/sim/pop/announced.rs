@@ -39,6 +39,8 @@ fn assert_one_prober_each(site: &NamedPop) {
     }
 }
 
+/// Any rank can start an announced check, after a wait that grows with its logarithm. Otherwise, an
+/// address that few members have stays unprobed, or all of them probe it.
 #[test]
 fn each_address_has_one_prober_whichever_members_have_it() {
     for resolving in [0, 1, 6] {
@@ -176,6 +178,8 @@ fn a_drain_ends_soon_at_any_interval() {
     }
 }
 
+/// A lone Down waits for silent voters, which may have the address. Otherwise, a network stall
+/// marks announced addresses Down.
 #[test]
 fn a_lone_down_waits_for_missing_votes() {
     let mut site = NamedPop::new(3, 2, 2, SECOND, 1);

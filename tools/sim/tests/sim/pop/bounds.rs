@@ -53,6 +53,8 @@ fn measure_probing_without_replication(bug: Mutations) -> (usize, f64) {
     (most, count_attempts(&pop, from, pop.now()) as f64 / wanted)
 }
 
+/// Unanswered pulls cause private probes only if the other members agree with each other.
+/// Otherwise, a POP that loses all pulls probes every check from every server.
 #[test]
 fn lost_replication_causes_at_most_three_rate_limited_probers() {
     let (most, ratio) = measure_probing_without_replication(Mutations::NONE);
@@ -101,6 +103,7 @@ fn peak_probers_of_unmeasurable_check(bug: Mutations, all_measured_before: bool)
     measure_peak_probers(&mut pop, secs(60), &[check_id(9)])
 }
 
+/// Members retry a declined check in rank order. Otherwise, they all probe it at once.
 #[test]
 fn unmeasurable_check_has_at_most_three_probers() {
     for all_measured_before in [false, true] {
@@ -142,6 +145,8 @@ fn roll_out_new_checks(pop: &mut Pop, apart: Duration) -> Vec<CheckId> {
     new
 }
 
+/// In an overloaded POP, all members are assumed to have a new check for 30 s. Otherwise, late
+/// digests make each member probe the check.
 #[test]
 fn stall_after_a_reload_causes_at_most_three_probers() {
     let mut pop = Pop::new_converged(HOSTS, 24, 45);
@@ -153,6 +158,8 @@ fn stall_after_a_reload_causes_at_most_three_probers() {
     pop.assert_steady_state();
 }
 
+/// A stall of the gossip thread extends the deadline of a result. Otherwise, unread results count
+/// as missing.
 #[test]
 fn outcomes_delayed_by_a_stall_are_not_overdue() {
     let mut pop = Pop::new_converged(HOSTS, 0, 48);
@@ -316,6 +323,8 @@ fn hosts_that_cannot_measure_hand_over_their_checks() {
     assert!(took < secs(12), "{took:?}");
 }
 
+/// Each further decline of a check lasts twice as long. Otherwise, a broken member keeps taking its
+/// checks back.
 #[test]
 fn host_with_stuck_probe_threads_loses_its_checks() {
     let mut pop = Pop::new(6, 50);
@@ -370,6 +379,8 @@ mod seeded_bugs {
 
     use super::*;
 
+    /// Only three ranks start to probe without evidence of an owner. Otherwise, failed replication
+    /// makes the whole POP probe.
     #[test]
     fn letting_every_rank_probe_exceeds_three_probers() {
         let bug = Mutations::only(Mutation::EveryRankProbesWithoutEvidence);
@@ -377,6 +388,7 @@ mod seeded_bugs {
         assert!(most > 3 && ratio > 1.0, "{most}, {ratio}");
     }
 
+    /// Backups and shadows have budgets. Otherwise, they multiply the probe rate.
     #[test]
     fn unlimited_backup_probes_exceed_the_probe_rate_bound() {
         let (most, ratio) =
@@ -460,6 +472,7 @@ fn node_with_a_seed_reply_waits_longer_before_probing_alone() {
     assert!(waited.is_some_and(|it| it > secs(9)), "{waited:?}");
 }
 
+/// If most probers are unhealthy, they resume after a delay. Otherwise, they all start every check.
 #[test]
 fn checks_are_still_probed_when_all_probers_are_unhealthy() {
     let (mut pop, all) = (Pop::new_converged(HOSTS, 48, 47), check_ids(48));

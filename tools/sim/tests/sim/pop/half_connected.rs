@@ -41,6 +41,8 @@ fn heal(pop: &mut Pop) {
     pop.assert_steady_state();
 }
 
+/// A server probes privately while an owner's verdicts do not arrive. Otherwise, failed origins
+/// stay Up on a server without TCP.
 #[test]
 fn a_restarted_server_without_tcp_probes_for_itself_and_takes_no_check() {
     let (mut pop, checks) = (Pop::new_converged(HOSTS, 1_200, 1), check_ids(1_200));

@@ -20,6 +20,8 @@ fn each_check_is_probed_by_one_host_once_per_interval() {
     }
 }
 
+/// A shadow probes for a suspect owner. Otherwise, a crash leaves a gap until the owner is declared
+/// dead.
 #[test]
 fn a_killed_members_checks_are_taken_over_within_a_second_beyond_the_interval() {
     let mut gaps = Vec::new();
@@ -258,6 +260,8 @@ fn joining_node_fetches_a_large_store_over_tcp() {
     pop.assert_steady_state();
 }
 
+/// Each rank waits one step longer than the rank above it. Otherwise, the ranks start and write
+/// their slots together.
 #[test]
 fn repeated_restarts_do_not_grow_the_store() {
     let mut pop = Pop::with_config(3, 12, |config| {

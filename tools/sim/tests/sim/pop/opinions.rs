@@ -13,6 +13,7 @@ fn count_down_transitions(pop: &Pop) -> usize {
         .count()
 }
 
+/// A blind member hands over all its checks. Otherwise, it keeps checks that others could probe.
 #[test]
 fn blind_node_marks_nothing_down_and_hands_over_its_checks() {
     for loss in [0, 5] {
@@ -92,6 +93,8 @@ fn conflicting_votes_add_another_voter() {
     assert_eq!(pop.probing_hosts(check_id(0)), ranks[2..3]);
 }
 
+/// The minority side of a partition ignores the budgets and its suspects' ranks. Otherwise, it
+/// leaves checks unprobed.
 #[test]
 fn isolated_blind_node_marks_nothing_down() {
     let mut pop = Pop::new_converged(6, 60, 28);
@@ -142,6 +145,8 @@ fn passing_probe_does_not_republish_an_expired_down_verdict() {
     );
 }
 
+/// A member declines a check that it cannot measure. Otherwise, a local fault leaves the check
+/// unmeasured.
 #[test]
 fn checks_that_one_node_cannot_measure_move_to_another() {
     let mut pop = Pop::new_converged(5, 50, 23);

@@ -89,6 +89,17 @@ fn assert_rule(facts: Facts, role: Role, expected: Want) {
     assert_eq!(actual, expected, "{facts:?} {role:?}");
 }
 
+/// - A backup probes a check that has no evidence of an owner. Otherwise, a wrong view of the first
+///   rank leaves a check unprobed.
+/// - A backup that could not start tries again after 1 s. Otherwise, it stays idle when its budget
+///   grows.
+/// - A backup whose slot is the evidence becomes the owner. Otherwise, its budget stops the only
+///   prober.
+/// - A backup continues while members are joining. Otherwise, a member that is not ready leaves a
+///   check unprobed.
+/// - A handover waits at least 1 s. Otherwise, a brief change of rank moves a check.
+/// - A handover waits at most 60 s. Otherwise, constant churn prevents rebalancing.
+/// - An overloaded member starts no backup or shadow. Otherwise, it adds to its own load.
 #[test]
 fn each_placement_rule_gives_the_expected_role() {
     use Basis::{Backup, Owner, Shadow};
