@@ -47,6 +47,8 @@ class CpuTime:
     def run(self, command: list[str | Path], statuses: tuple[int, ...] = (0,)) -> float:
         """Runs `command` to its end, and returns its cost. It must exit with one of `statuses`."""
         log = self.home / "command.log"
+        # A child's peak memory starts at that of this process, which is therefore reset.
+        Path("/proc/self/clear_refs").write_text("5")
         with log.open("w") as errors:
             process = subprocess.Popen(self.wrap(command), cwd=self.home, stdout=subprocess.DEVNULL, stderr=errors)
         _, status, usage = os.wait4(process.pid, 0)
