@@ -534,7 +534,7 @@ fn build_check_draft(
         tls,
         interval: options.timeout,
         timeout: options.timeout,
-        rule: HealthRule::RiseFall { rise: 1, fall: 1 },
+        rule: HealthRule::counts(1, 1),
         ..CheckDraft::tcp(addr)
     })
 }

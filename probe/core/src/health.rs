@@ -75,7 +75,7 @@ impl Health {
             ..Self::new(rule)
         };
         let needed = match rule {
-            HealthRule::RiseFall { rise, fall } => {
+            HealthRule::RiseFall { rise, fall, .. } => {
                 if up {
                     fall
                 } else {
@@ -165,6 +165,7 @@ impl Health {
 
     /// Records a passed or failed probe. Returns the transition if the verdict changes.
     pub fn record(&mut self, pass: bool) -> Option<Transition> {
+        let is_first = self.run == 0 && self.verdict == Verdict::Unknown;
         if pass == self.passing {
             self.run = self.run.saturating_add(1);
         } else {
@@ -172,8 +173,12 @@ impl Health {
             self.run = 1;
         }
         let to = match self.rule {
-            HealthRule::RiseFall { rise, fall } => {
-                if pass && self.run >= rise {
+            HealthRule::RiseFall {
+                rise,
+                fall,
+                initial,
+            } => {
+                if pass && (self.run >= rise || (is_first && initial == Verdict::Down)) {
                     Verdict::Up
                 } else if !pass && self.run >= fall {
                     Verdict::Down
@@ -232,7 +237,7 @@ mod tests {
 
     use super::*;
 
-    const RULE: HealthRule = HealthRule::RiseFall { rise: 2, fall: 3 };
+    const RULE: HealthRule = HealthRule::counts(2, 3);
 
     fn record_outcomes(health: &mut Health, outcomes: &str) -> Vec<Transition> {
         outcomes
@@ -265,6 +270,30 @@ mod tests {
         assert!(record_outcomes(&mut health, "+-+").is_empty());
         assert_eq!(health.contradicting_outcomes(), 1);
         assert_eq!(record_outcomes(&mut health, "+")[0].to, Verdict::Up);
+    }
+
+    #[test]
+    fn a_check_that_begins_down_is_up_only_if_its_first_probe_passes() {
+        let rule = HealthRule::RiseFall {
+            rise: 3,
+            fall: 2,
+            initial: Verdict::Down,
+        };
+        for (outcomes, verdict) in [
+            ("+", Verdict::Up),
+            ("-++", Verdict::Unknown),
+            ("+--++", Verdict::Down),
+        ] {
+            let mut health = Health::new(rule);
+            record_outcomes(&mut health, outcomes);
+            assert_eq!(health.verdict(), verdict, "{outcomes}");
+        }
+        assert!(
+            Health::inherited(rule, Verdict::Down, 0)
+                .record(true)
+                .is_none()
+        );
+        assert!(Health::undecided(rule, 1, false).record(true).is_none());
     }
 
     #[test]
@@ -311,7 +340,7 @@ mod tests {
         for contrary in 0..=u8::MAX {
             for rule in [
                 RULE,
-                HealthRule::RiseFall { rise: 1, fall: 1 },
+                HealthRule::counts(1, 1),
                 HealthRule::Window {
                     window: 5,
                     threshold: 3,
@@ -404,7 +433,7 @@ mod tests {
             fall in 1_u8..5,
             outcomes in proptest::collection::vec(any::<bool>(), 0..100),
         ) {
-            let mut health = Health::new(HealthRule::RiseFall { rise, fall });
+            let mut health = Health::new(HealthRule::counts(rise, fall));
             let mut wanted = Verdict::Unknown;
             for index in 0..outcomes.len() {
                 health.record(outcomes[index]);

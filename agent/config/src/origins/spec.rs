@@ -365,7 +365,8 @@ impl Keys for KeysWithDefaultHost<'_, '_> {
 /// Keys that this table omits are inherited from tables with a lower precedence.
 fn parse_health_rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
     let counts = layers.first_layer_with(&["rise", "fall"]);
-    let windows = layers.first_layer_with(&["window", "threshold", "initial"]);
+    let windows = layers.first_layer_with(&["window", "threshold"]);
+    let initial_layer = layers.first_layer_with(&["initial"]);
     let most = i64::from(RISE_FALL_MAX);
     let rise = keys::number(layers, "rise", 1, most)?.unwrap_or(2);
     let fall = keys::number(layers, "fall", 1, most)?.unwrap_or(3);
@@ -385,16 +386,24 @@ fn parse_health_rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
             } else {
                 "fall"
             },
-            "rise and fall cannot be combined with window, threshold or initial",
+            "rise and fall cannot be combined with window or threshold",
             "use either rise and fall, or window and threshold",
         )),
-        (Some(counts), Some(windows)) if counts > windows => {
+        (Some(counts), Some(windows))
+            if counts > initial_layer.map_or(windows, |it| it.min(windows)) =>
+        {
             build_window_rule(window, threshold, initial)
         }
         (None, Some(_)) => build_window_rule(window, threshold, initial),
         _ => Ok(HealthRule::RiseFall {
             rise: saturate_to_u8(rise),
             fall: saturate_to_u8(fall),
+            // The initial verdict of an overridden window is overridden with it.
+            initial: if initial_layer == windows {
+                Verdict::Unknown
+            } else {
+                initial
+            },
         }),
     }
 }
