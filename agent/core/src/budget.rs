@@ -60,35 +60,19 @@ impl Class {
         Self::Ack,
     ];
 
-    /// Returns the name of this class for use as a metric label.
+    /// Returns the metric label of this class, and the name of its counter of withheld datagrams.
     #[must_use]
-    pub(crate) const fn as_str(self) -> &'static str {
+    pub(crate) const fn metric_names(self) -> (&'static str, &'static str) {
         match self {
-            Self::Echo => "echo",
-            Self::Repair => "repair",
-            Self::Opinion => "opinion",
-            Self::Update => "news",
-            Self::Retry => "retry",
-            Self::Pull => "pull",
-            Self::View => "view",
-            Self::Vital => "vital",
-            Self::Ack => "ack",
-        }
-    }
-
-    /// Returns the name of the counter for withheld datagrams of this class.
-    #[must_use]
-    pub(crate) const fn withheld_counter_name(self) -> &'static str {
-        match self {
-            Self::Echo => "datagrams_withheld_echo",
-            Self::Repair => "datagrams_withheld_repair",
-            Self::Opinion => "datagrams_withheld_opinion",
-            Self::Update => "datagrams_withheld_news",
-            Self::Retry => "datagrams_withheld_retry",
-            Self::Pull => "datagrams_withheld_pull",
-            Self::View => "datagrams_withheld_view",
-            Self::Vital => "datagrams_withheld_vital",
-            Self::Ack => "datagrams_withheld_ack",
+            Self::Echo => ("echo", "datagrams_withheld_echo"),
+            Self::Repair => ("repair", "datagrams_withheld_repair"),
+            Self::Opinion => ("opinion", "datagrams_withheld_opinion"),
+            Self::Update => ("news", "datagrams_withheld_news"),
+            Self::Retry => ("retry", "datagrams_withheld_retry"),
+            Self::Pull => ("pull", "datagrams_withheld_pull"),
+            Self::View => ("view", "datagrams_withheld_view"),
+            Self::Vital => ("vital", "datagrams_withheld_vital"),
+            Self::Ack => ("ack", "datagrams_withheld_ack"),
         }
     }
 
@@ -188,14 +172,15 @@ pub(crate) struct Budget {
     /// The bucket for bulk streams, in bytes.
     bulk: TokenBucket,
     acks: BTreeMap<SocketAddr, TokenBucket>,
-    withheld: [u64; Class::ALL.len()],
-    bulk_deferred: u64,
+    pub(crate) withheld: [u64; Class::ALL.len()],
+    /// The number of times that a bulk frame had to wait for the bulk bucket.
+    pub(crate) bulk_deferred: u64,
 }
 
 impl Budget {
     /// Creates a budget whose buckets are full.
     #[must_use]
-    pub(crate) const fn new(_now: Time) -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             datagrams: datagram_bucket(DATAGRAMS_PER_SECOND, DATAGRAM_BURST),
             bulk: TokenBucket::metered(BULK_BYTES_PER_SECOND as i64, 1_000_000, BULK_BURST as i64),
@@ -273,18 +258,6 @@ impl Budget {
     pub(crate) const fn record_withheld(&mut self, class: Class) {
         self.withheld[class as usize] += 1;
     }
-
-    /// Returns the number of withheld datagrams for each class, in the order of [`Class::ALL`].
-    #[must_use]
-    pub(crate) const fn withheld_counts(&self) -> &[u64; Class::ALL.len()] {
-        &self.withheld
-    }
-
-    /// Returns how many times a bulk frame had to wait for the bulk bucket.
-    #[must_use]
-    pub(crate) const fn bulk_deferred_count(&self) -> u64 {
-        self.bulk_deferred
-    }
 }
 
 /// Returns a full bucket for `per_s` datagrams per second, which counts thousandths of a datagram.
@@ -329,7 +302,7 @@ mod tests {
     #[test]
     fn classes_are_withheld_in_priority_order() {
         let now = Time::from_millis(1);
-        let mut budget = Budget::new(now);
+        let mut budget = Budget::new();
         let mut counts = Vec::new();
         for class in Class::ALL {
             let mut sent = 0;
@@ -349,7 +322,7 @@ mod tests {
     #[test]
     fn one_member_cannot_use_up_the_acks_of_others() {
         let now = Time::from_millis(1);
-        let mut budget = Budget::new(now);
+        let mut budget = Budget::new();
         let granted = (0..1_000)
             .filter(|_| budget.try_grant_ack(now, peer_addr(1)))
             .count();
@@ -365,7 +338,7 @@ mod tests {
     #[test]
     fn the_number_of_ack_buckets_is_bounded() {
         let now = Time::from_millis(1);
-        let mut budget = Budget::new(now);
+        let mut budget = Budget::new();
         let many = crate::limits::ACK_BUCKETS as u64 + 10;
         let granted = (0..many)
             .filter(|&n| budget.try_grant_ack(now, peer_addr(n)))
@@ -377,7 +350,7 @@ mod tests {
     #[test]
     fn a_bulk_frame_waits_while_the_bucket_is_overdrawn() {
         let now = Time::from_millis(1);
-        let mut budget = Budget::new(now);
+        let mut budget = Budget::new();
         assert!(budget.try_grant_bulk_frame(now));
         budget.charge_bulk_frame(now, BULK_BURST as usize + 1_000);
         assert!(!budget.try_grant_bulk_frame(now));
@@ -397,7 +370,7 @@ mod tests {
             )
         ) {
             let mut now = Time::from_millis(5);
-            let mut budget = Budget::new(now);
+            let mut budget = Budget::new();
             let mut sent: Vec<(Time, usize)> = Vec::new();
             for (wait_us, class, bytes) in requests {
                 now += Duration::from_micros(wait_us);

@@ -311,11 +311,7 @@ impl Gate {
         };
         let known = match self.unknown_keys.iter().position(|known| known.id == id) {
             Some(at) => &mut self.unknown_keys[at],
-            None if self.unknown_keys.len() < UNKNOWN_KEYS => {
-                self.unknown_keys.push(new);
-                let last = self.unknown_keys.len() - 1;
-                &mut self.unknown_keys[last]
-            }
+            None if self.unknown_keys.len() < UNKNOWN_KEYS => self.unknown_keys.push_mut(new),
             None => {
                 let least = self.unknown_keys.iter_mut().min_by_key(|known| known.count);
                 let least = least.expect("the table is full");

@@ -18,19 +18,15 @@ pub(crate) struct NodeMap<V> {
 
 impl<V> Default for NodeMap<V> {
     fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl<V> NodeMap<V> {
-    pub(crate) fn new() -> Self {
         Self {
             bucket_starts: Box::new([0; 257]),
             ids: Vec::new(),
             values: Vec::new(),
         }
     }
+}
 
+impl<V> NodeMap<V> {
     pub(crate) const fn len(&self) -> usize {
         self.ids.len()
     }
@@ -114,7 +110,7 @@ mod tests {
             shift in prop_oneof![Just(0_u32), Just(56)],
             steps in prop::collection::vec((any::<u8>(), any::<Option<u8>>()), 0..400),
         ) {
-            let (mut map, mut tree) = (NodeMap::new(), BTreeMap::new());
+            let (mut map, mut tree) = (NodeMap::default(), BTreeMap::new());
             for (id, value) in steps {
                 let id = NodeId(u64::from(id) << shift);
                 prop_assert_eq!(map.get(id), tree.get(&id));

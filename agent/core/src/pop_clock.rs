@@ -48,7 +48,7 @@ impl PopClock {
     pub(crate) fn new(own: Wall, now: Time) -> Self {
         Self {
             own,
-            peer_clocks: NodeMap::new(),
+            peer_clocks: NodeMap::default(),
             started: now,
             at_zero_ms: None,
             clocks: 0,
@@ -58,7 +58,7 @@ impl PopClock {
     /// Records a new reading of this node's own wall clock, and updates POP time.
     pub(crate) fn set_own_wall_clock(&mut self, own: Wall) {
         self.own = own;
-        self.recompute_median(None);
+        self.recompute_median(false);
     }
 
     /// Records that the wall clock of the member `from` shows `wall_ms` at `now`, and updates POP
@@ -76,14 +76,14 @@ impl PopClock {
         };
         let before = self.peer_clocks.insert(from, (wall, now));
         if before.is_none_or(|(before, _)| before != wall) {
-            self.recompute_median(None);
+            self.recompute_median(false);
         }
     }
 
     /// Discards the clocks of the members for which `living` returns `false`, and updates POP time.
     pub(crate) fn retain_live_members(&mut self, living: impl Fn(NodeId) -> bool) {
         self.peer_clocks.retain(living);
-        self.recompute_median(None);
+        self.recompute_median(false);
     }
 
     /// If POP time is still unknown, computes it from the available clocks once every live member's
@@ -96,7 +96,7 @@ impl PopClock {
         let waited = now.saturating_duration_since(self.started) >= CLOCK_WAIT_TIMEOUT;
         let all = others.is_some_and(|others| self.peer_clocks.len() >= others);
         if waited || all {
-            self.recompute_median(Some(()));
+            self.recompute_median(true);
         }
     }
 
@@ -166,9 +166,9 @@ impl PopClock {
         Some((i64::try_from(off).unwrap_or(i64::MAX), *at))
     }
 
-    /// Recomputes POP time as the median of the known clocks. If `allow_too_few` is `Some`, fewer
+    /// Recomputes POP time as the median of the known clocks. If `allows_too_few` is set, fewer
     /// than [`MIN_CLOCKS`] clocks suffice for a first estimate.
-    fn recompute_median(&mut self, allow_too_few: Option<()>) {
+    fn recompute_median(&mut self, allows_too_few: bool) {
         let peer_clocks = || self.peer_clocks.values().map(|(wall, _)| wall);
         let all = || peer_clocks().chain([&self.own]);
         let enough_synchronised = all().filter(|wall| wall.synchronised).count() >= MIN_CLOCKS;
@@ -176,7 +176,7 @@ impl PopClock {
         let mut zeros = Vec::with_capacity(self.peer_clocks.len() + 1);
         zeros.extend(counted.map(|wall| wall.at_zero_ms));
         let known_by_few = self.at_zero_ms.is_some() && self.clocks < MIN_CLOCKS;
-        if zeros.len() < MIN_CLOCKS && allow_too_few.is_none() && !known_by_few {
+        if zeros.len() < MIN_CLOCKS && !allows_too_few && !known_by_few {
             return;
         }
         // Never replace an estimate from enough clocks with one from too few.

@@ -123,11 +123,7 @@ impl PopQueries {
         question: ProbeRequest,
         able: bool,
     ) -> Option<u64> {
-        let ProbeRequest {
-            request_id: query,
-            check,
-            ..
-        } = question;
+        let (query, check) = (question.request_id, question.check);
         self.remove_expired_requests(now);
         let known = self
             .accepted
@@ -162,23 +158,11 @@ impl PopQueries {
             return;
         };
         accepted.summary = Some(summary);
-        let AcceptedRequest {
-            requester,
-            query,
-            check,
-            ..
-        } = *accepted;
-        match requester {
-            Some(requester) => self.answers.push((requester, query, check, summary)),
-            None => {
-                if let Some(first) = self
-                    .running
-                    .get_mut(&query)
-                    .and_then(|it| it.results.first_mut())
-                {
-                    first.1 = Some(summary);
-                }
-            }
+        let (query, check) = (accepted.query, accepted.check);
+        if let Some(requester) = accepted.requester {
+            self.answers.push((requester, query, check, summary));
+        } else if let Some(round) = self.running.get_mut(&query) {
+            round.results[0].1 = Some(summary);
         }
     }
 
@@ -203,15 +187,11 @@ impl PopQueries {
         if self.running.is_empty() {
             return Vec::new();
         }
-        let finished_ids = self.running.iter().filter(|(_, round)| {
+        let finished = self.running.extract_if(.., |_, round| {
             round.deadline <= now || round.results.iter().all(|(_, summary)| summary.is_some())
         });
-        let finished_ids: Vec<u64> = finished_ids.map(|(&query, _)| query).collect();
-        let finished = finished_ids.into_iter().filter_map(|query| {
-            let round = self.running.remove(&query)?;
-            Some((query, round.results))
-        });
-        finished.collect()
+        let results = finished.map(|(query, round)| (query, round.results));
+        results.collect()
     }
 
     /// Returns the next probe request and its recipient, if one is due. Requests are at least

@@ -118,19 +118,10 @@ impl ReplayFilter {
 }
 
 /// A sliding bitmap of the most recent frame numbers that one sender has used.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Window {
     greatest: u64,
     seen: [u64; REPLAY_WORDS],
-}
-
-impl Default for Window {
-    fn default() -> Self {
-        Self {
-            greatest: 0,
-            seen: [0; REPLAY_WORDS],
-        }
-    }
 }
 
 /// The number of frame numbers that a window covers. One word of the bitmap is excluded, because it

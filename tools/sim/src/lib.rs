@@ -34,7 +34,7 @@
 //! broken. Call it from `oracle/mod.rs`, or from `send_datagram` in `driver/outputs.rs` to inspect
 //! datagrams. Every oracle needs a mutation that makes it fail.
 //!
-//! To add a mutation, extend the enum, `ALL` and `as_str` in `agent/core/src/mutations.rs`, and
+//! To add a mutation, add a line to the table in `agent/core/src/mutations.rs`, and
 //! disable the rule if `config.mutations.is_enabled` returns true for it. In `mutate.rs`, select
 //! the POP and the faults that expose the bug, and then run the `mutations` subcommand. A
 //! membership mutation also needs a test in `agent/core/src/swim/tests/mutations.rs`.

@@ -31,39 +31,23 @@ use crate::limits::{
     SETS_REQUESTED,
 };
 
-/// The delays for advertising this node's set of checks and for querying other members' sets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HoldingsConfig {
-    /// The delay from a change of this node's set until its new hash is advertised. Further changes
-    /// within the delay are batched.
-    pub advertise_delay: Duration,
-    /// The time that this node waits, after a member advertises an unknown hash of its checks,
-    /// before it requests that member's list of checks.
-    pub query_delay: Duration,
-    /// The delay between a partial reply and the request for the next part of the same set.
-    pub request_interval: Duration,
-    /// The initial timeout of a request for a member's set of checks. It doubles with each retry.
-    pub retry_timeout: Duration,
-    /// The maximum timeout of a request for a member's set of checks.
-    pub max_retry_timeout: Duration,
-}
+/// The delay from a change of this node's set until its new hash is advertised. Further changes
+/// within the delay are batched.
+const ADVERTISE_DELAY: Duration = Duration::from_millis(150);
 
-impl Default for HoldingsConfig {
-    fn default() -> Self {
-        Self {
-            advertise_delay: Duration::from_millis(150),
-            query_delay: Duration::from_millis(300),
-            request_interval: Duration::from_millis(20),
-            retry_timeout: Duration::from_millis(200),
-            max_retry_timeout: Duration::from_secs(10),
-        }
-    }
-}
+/// The time that this node waits, after a member advertises an unknown hash of its checks, before
+/// it requests that member's list of checks.
+const QUERY_DELAY: Duration = Duration::from_millis(300);
+
+/// The delay between a partial reply and the request for the next part of the same set.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The timeouts of successive requests for a member's set of checks.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// Tracks this node's set of configured checks, and how each other member's set differs from it.
 #[derive(Clone, Debug)]
 pub struct Holdings {
-    config: HoldingsConfig,
     me: NodeId,
     own: OwnSet,
     /// The set hash that this node currently advertises. It is updated at `advertise_at`.
@@ -89,7 +73,7 @@ pub struct Holdings {
     moved: BTreeSet<u64>,
     all_moved: bool,
     out: Vec<(NodeId, Replica)>,
-    counters: HoldingsCounters,
+    pub(crate) counters: HoldingsCounters,
 }
 
 crate::counters::counters! {
@@ -152,9 +136,8 @@ struct SetQuery {
 impl Holdings {
     /// Creates the tracker for the node `me`, with no configured checks and no other members.
     #[must_use]
-    pub(crate) fn new(config: HoldingsConfig, me: NodeId) -> Self {
+    pub(crate) fn new(me: NodeId) -> Self {
         Self {
-            config,
             me,
             own: OwnSet::default(),
             advertised: 0,
@@ -172,12 +155,6 @@ impl Holdings {
             out: Vec::new(),
             counters: HoldingsCounters::default(),
         }
-    }
-
-    /// Returns the counters of set requests and replies since the start.
-    #[must_use]
-    pub(crate) const fn counters(&self) -> HoldingsCounters {
-        self.counters
     }
 
     /// Returns the hash of this node's set of checks to advertise at `now`. After a change, returns
@@ -235,12 +212,12 @@ impl Holdings {
             .iter()
             .take_while(|_| !self.are_all_sets_identical());
         sets.filter(move |(_, set)| set.extra.contains(&check.prefix()))
-            .flat_map(|(listing, _)| {
-                self.members
-                    .iter()
-                    .filter(move |(_, hash)| *hash == listing)
-                    .map(|(node, _)| *node)
-            })
+            .flat_map(|(&listing, _)| self.members_with_set(listing))
+    }
+
+    fn members_with_set(&self, set: u64) -> impl Iterator<Item = NodeId> {
+        let members = self.members.iter();
+        members.filter_map(move |(&node, &hash)| (hash == set).then_some(node))
     }
 
     /// Returns whether a member has adopted a known set since the checks were last ranked.
@@ -292,7 +269,7 @@ impl Holdings {
                 .map(|hash| self.known.remove(&hash));
         }
         self.enforce_prefix_limit();
-        self.advertise_at = self.advertise_at.min(now + self.config.advertise_delay);
+        self.advertise_at = self.advertise_at.min(now + ADVERTISE_DELAY);
         let own = self.own.hash();
         self.set_differing_members(self.members.values().filter(|&&hash| hash != own).count());
         self.schedule_unknown_set_queries(now);
@@ -385,12 +362,7 @@ impl Holdings {
     }
 
     fn send_set_request(&mut self, now: Time, set: u64) {
-        let holders: Vec<NodeId> = self
-            .members
-            .iter()
-            .filter(|&(_, &hash)| hash == set)
-            .map(|(&node, _)| node)
-            .collect();
+        let holders: Vec<NodeId> = self.members_with_set(set).collect();
         let base = self.own.hash();
         let Some(query) = self.queries.get_mut(&set) else {
             return;
@@ -405,8 +377,7 @@ impl Holdings {
         let Some(&holder) = holders.get(at) else {
             return;
         };
-        let backoff = Backoff::new(self.config.retry_timeout, self.config.max_retry_timeout);
-        query.next = now + backoff.delay(query.tries.min(8));
+        query.next = now + RETRY_BACKOFF.delay(query.tries.min(8));
         query.tries += 1;
         let from = query.from;
         self.counters.questions += 1;
@@ -516,7 +487,7 @@ impl Holdings {
         if last < u64::MAX {
             query.from = last + 1;
             query.tries = 0;
-            query.next = now + self.config.request_interval;
+            query.next = now + REQUEST_INTERVAL;
             return;
         }
         if let Some(query) = self.queries.remove(&set) {
@@ -539,7 +510,7 @@ impl Holdings {
             let open = hash != 0 && hash != own && !self.known.contains_key(&hash);
             if open && self.queries.len() < SETS_REQUESTED && !self.queries.contains_key(&hash) {
                 let query = SetQuery {
-                    next: now + self.config.query_delay,
+                    next: now + QUERY_DELAY,
                     tries: 0,
                     from: 0,
                     base: own,

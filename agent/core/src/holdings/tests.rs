@@ -14,7 +14,7 @@ fn check_ids(numbers: impl IntoIterator<Item = u32>) -> Vec<CheckId> {
 }
 
 fn holdings_with_checks(node: NodeId, set: &[CheckId]) -> Holdings {
-    let mut holdings = Holdings::new(HoldingsConfig::default(), node);
+    let mut holdings = Holdings::new(node);
     holdings.update_own_checks(Time::ZERO, set, &[]);
     let _ = holdings.advertised_hash(Time::ZERO);
     holdings
@@ -169,7 +169,7 @@ fn set_that_differs_too_much_stays_unresolved() {
     mine.tick(now);
     let mut from = 0;
     let step = 1 << 40;
-    while mine.counters().given_up == 0 {
+    while mine.counters.given_up == 0 {
         let prefixes: Vec<u64> = (0..100_000).map(|n| from + n).collect();
         let last = from + step;
         mine.on_set_reply(now, 99, from, last, u64::MAX, &prefixes);

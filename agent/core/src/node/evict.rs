@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rkyv::rancor::Failure;
-use watchfire_wire::message::Body;
 use watchfire_wire::message::overrides::{ArchivedOverridesBody, Override as WireOverride};
+use watchfire_wire::message::{Body, Packet};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::transport::Datagram;
@@ -184,18 +184,17 @@ impl Evictions {
         overrides: &Overrides,
     ) -> Option<(Datagram, bool)> {
         let bar = self.blocked.get_mut(&node)?;
-        if !bar.is_eviction() || bar.next_notice > now {
+        if bar.until.is_some() || bar.next_notice > now {
             return None;
         }
         bar.next_notice = now + NOTICE_INTERVAL;
-        let notice = Datagram {
+        let packet = Packet {
             from: me,
-            to,
-            class: Class::Opinion,
             body: Body::Overrides(overrides.build_member_notice(&bar.key, &bar.record)?),
             rumors: Vec::new(),
         };
-        Some((notice, bar.addr == Some(to)))
+        let class = Class::Opinion;
+        Some((Datagram { to, class, packet }, bar.addr == Some(to)))
     }
 }
 
@@ -232,12 +231,5 @@ impl BlockedMember {
     #[must_use]
     pub fn name(&self) -> &str {
         member_name_from_key(&self.key).unwrap_or_default()
-    }
-
-    /// Returns `true` if the member is evicted until the override expires or is cancelled, and
-    /// `false` if it is only blocked briefly by `forget`.
-    #[must_use]
-    pub(crate) const fn is_eviction(&self) -> bool {
-        self.until.is_none()
     }
 }

@@ -12,6 +12,7 @@ use core::time::Duration;
 use watchfire_wire::Time;
 
 use crate::limits::{LATE, LATE_HOLD, LATE_LONG, QUEUEING_TIME_MAX, SLOWDOWN_MAX};
+use crate::ownership::Load;
 
 /// The number of members for each step of the slowdown. The gossip of a smaller POP costs little.
 const MEMBERS_PER_SLOWDOWN: usize = 16;
@@ -27,7 +28,8 @@ pub(super) struct LoadMeter {
     longest_delay: Duration,
     /// The time at which a delay last counted against this node's local health.
     counted: Option<Time>,
-    episodes: u64,
+    /// The number of times that this node has started to run behind schedule.
+    pub(super) episodes: u64,
 }
 
 impl LoadMeter {
@@ -61,23 +63,13 @@ impl LoadMeter {
         self.late_until.is_some_and(|until| until > now)
     }
 
-    /// Returns the time at which the earliest delayed work of the current episode was due, or `now`
-    /// if this node is on time.
-    pub(super) fn backlog_start_time(&self, now: Time) -> Time {
-        if self.is_behind_schedule(now) {
-            self.behind_since
-        } else {
-            now
-        }
-    }
-
-    /// Returns the time at which the current episode of delays was detected, or `now` if this node
-    /// is on time.
-    pub(super) fn late_episode_start(&self, now: Time) -> Time {
-        if self.is_behind_schedule(now) {
-            self.late_since
-        } else {
-            now
+    /// Returns the overload state at `now`, as ownership sees it.
+    pub(super) fn load_at(&self, now: Time) -> Load {
+        let late = self.is_behind_schedule(now);
+        Load {
+            late,
+            behind_since: if late { self.behind_since } else { now },
+            late_since: if late { self.late_since } else { now },
         }
     }
 
@@ -113,11 +105,6 @@ impl LoadMeter {
         }
         (self.longest_delay * 3).min(QUEUEING_TIME_MAX)
     }
-
-    /// Returns the number of times that this node has started to run behind schedule.
-    pub(super) const fn late_episode_count(&self) -> u64 {
-        self.episodes
-    }
 }
 
 #[cfg(test)]
@@ -138,7 +125,7 @@ mod tests {
         assert!(load.is_behind_schedule(at(20) + LATE_HOLD - Duration::from_micros(1)));
         assert!(!load.is_behind_schedule(at(20) + LATE_HOLD));
         assert!(load.record_delay(at(20) + LATE_HOLD, LATE));
-        assert_eq!(load.late_episode_count(), 2);
+        assert_eq!(load.episodes, 2);
     }
 
     #[test]
@@ -173,7 +160,7 @@ mod tests {
     fn stall_backdates_the_backlog_but_not_the_late_episode() {
         let (mut load, now) = (LoadMeter::default(), Time::from_millis(5_000));
         load.record_delay(now, Duration::from_secs(3));
-        assert_eq!(load.backlog_start_time(now), Time::from_millis(2_000));
-        assert_eq!(load.late_episode_start(now), now);
+        assert_eq!(load.load_at(now).behind_since, Time::from_millis(2_000));
+        assert_eq!(load.load_at(now).late_since, now);
     }
 }

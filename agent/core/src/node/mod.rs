@@ -55,8 +55,8 @@ use crate::overrides::{
     AcceptedOverride, OverrideError, OverrideRequest, Overrides, PersistedOverrides, Wall,
 };
 use crate::ownership::{
-    Candidacy, Clearance, Ctx, Failures, Load, Ownership, OwnershipCounters, PathState, Stretch,
-    Symptom, family_of,
+    Candidacy, Clearance, Ctx, Failures, Ownership, OwnershipCounters, PathState, Stretch, Symptom,
+    family_of,
 };
 use crate::query::{PopQueries, TooManyQueries};
 use crate::replica::{self, Peer, ReplicaCounters, ReplicaOutput, Replicator, Slowdown, Store};
@@ -371,7 +371,7 @@ impl Node {
 
     /// Passes a new reading of this node's wall clock to the POP clock and to membership.
     fn set_wall_clock(&mut self, wall: Wall) {
-        self.overrides.clock_mut().set_own_wall_clock(wall);
+        self.overrides.clock.set_own_wall_clock(wall);
         self.swim.set_wall_clock(wall.at_zero_ms, wall.synchronised);
     }
 
@@ -441,13 +441,13 @@ impl Node {
             .min(self.reports.next_timeout())
             .min(self.evictions.next_timeout())
             .min(self.next_phase_deadline())
-            .min(self.replicator.next_reply_time())
+            .min(self.replicator.server.next_reply_time())
             .min(if self.ownership.has_vote_messages() {
                 self.vote_pace.open_at
             } else {
                 Time::NEVER
             })
-            .min(if self.replicator.has_frames() {
+            .min(if self.replicator.server.streams.has_frames() {
                 self.transport.budget.next_bulk_send_time()
             } else {
                 Time::NEVER
@@ -463,7 +463,7 @@ impl Node {
     /// Returns whether frames of a replication reply are queued for the TCP connection `conn`.
     #[must_use]
     pub fn is_serving_stream(&self, conn: ConnId) -> bool {
-        self.replicator.is_serving_stream(conn)
+        self.replicator.server.streams.is_serving(conn)
     }
 
     /// Records the load of the probe threads: the factor `stretch` by which probe intervals are
@@ -520,7 +520,7 @@ impl Node {
 
     /// Iterates over the checks that this node currently probes.
     pub fn probed_checks(&self) -> impl Iterator<Item = CheckId> + '_ {
-        self.ownership.checks().probed_ids()
+        self.ownership.checks().probed_checks().map(|it| it.id)
     }
 
     /// Returns whether this node currently probes `check`.
@@ -568,24 +568,19 @@ impl Node {
     /// overrides.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        self.replicator.store().digest() ^ self.overrides.digest()
+        self.replicator.store.digest() ^ self.overrides.digest()
     }
 
     /// Iterates over the actor, latest sequence number and digest of each stored replication log.
     pub fn log_claims(&self) -> impl Iterator<Item = (Actor, u64, u64)> + '_ {
-        let store = self.replicator.store();
-        store.iter_log_positions().map(|(actor, seq)| {
-            let digest = store
-                .log_seq_and_digest(actor)
-                .map_or(0, |(_, digest)| digest);
-            (actor, seq, digest)
-        })
+        let positions = self.store().iter_log_positions();
+        positions.map(|(actor, seq)| (actor, seq, self.store().claim_for_actor(actor).digest))
     }
 
     /// Returns this node's copy of the replicated verdict records.
     #[must_use]
     pub const fn store(&self) -> &Store {
-        self.replicator.store()
+        &self.replicator.store
     }
 
     /// Returns whether this node has concluded that it cannot reach origins that other members can
@@ -664,7 +659,7 @@ impl Node {
         let spare = self.transport.remaining_budget(now);
         self.swim.set_send_allowance(spare);
         self.swim.set_overload_level(self.load.lateness_level(now));
-        self.replicator.set_send_budget(spare);
+        self.replicator.spare = spare;
         let slowdown = self.load.slowdown(now, self.replicator.member_count());
         self.swim
             .set_slowdown(slowdown, self.load.queueing_time(now));
@@ -675,8 +670,8 @@ impl Node {
             false => 0,
         };
         self.swim
-            .set_pop_time(now, self.overrides.clock().now_ms(now));
-        let pop_ms = self.overrides.clock().now_or_local_ms(now);
+            .set_pop_time(now, self.overrides.clock.now_ms(now));
+        let pop_ms = self.overrides.clock.now_or_local_ms(now);
         let epoch_max = if self.config.mutations.is_enabled(Mutation::AnyEpoch) {
             swim::limits::EPOCH_MAX
         } else {
@@ -684,9 +679,7 @@ impl Node {
         };
         self.swim.set_epoch_max(epoch_max);
         let term_max = pop_ms.saturating_add(limits::TERM_AHEAD_MS);
-        self.replicator.set_pop_time(pop_ms);
-        self.replicator
-            .set_max_term_and_epoch(now, term_max, epoch_max);
+        (self.replicator).set_pop_time(now, pop_ms, term_max, epoch_max);
     }
 
     /// Records that this node's own work ran `delay` behind schedule.
@@ -719,7 +712,7 @@ impl Node {
         if self.swim.next_timeout() <= now {
             if let Some(since) = self.swim.unexplained_isolation_start(now)
                 && self.prober_healthy
-                && self.ownership.can_reach_origins(now, since)
+                && self.ownership.checks().can_reach_origins(now, since)
             {
                 self.swim.mark_origins_reachable();
             }
@@ -731,7 +724,7 @@ impl Node {
         if self.ownership.next_timeout() <= now {
             self.with_ownership(now, Ownership::tick);
         }
-        if self.collector.next_round_at() <= now {
+        if self.collector.next <= now {
             self.collect_garbage(now);
         }
         self.review_connectivity(now);
@@ -772,7 +765,7 @@ impl Node {
                 }
                 self.refresh_component_inputs(now);
             }
-            let changed = self.replicator.store_mut().take_changed_checks();
+            let changed = self.replicator.store.take_changed_checks();
             if !changed.is_empty() {
                 self.with_ownership(now, |ownership, ctx| {
                     ownership.on_slots_changed(ctx, &changed)
@@ -790,12 +783,7 @@ impl Node {
             if !same || checks != advertised.checks {
                 self.publish_own_profile(now);
             }
-            let own = self.own.actor;
-            let seq = self
-                .replicator
-                .store()
-                .log_seq_and_digest(own)
-                .map_or(0, |(seq, _)| seq);
+            let seq = self.store().claim_for_actor(self.own.actor).seq;
             if seq != self.own_seq {
                 self.own_seq = seq;
                 self.replicator.on_local_write(now);
@@ -818,7 +806,7 @@ impl Node {
 
     fn send_batches(&mut self, now: Time) {
         for (to, packet) in core::mem::take(&mut self.replicator.broadcast.outbox) {
-            self.transport.send_batch(now, to, &packet, &mut self.out);
+            (self.transport).send_packet(now, Class::Update, to, &packet, &mut self.out);
         }
     }
 
@@ -926,11 +914,12 @@ impl Node {
         self.swim
             .set_profile(now, profile.clone(), &mut self.swim_out);
         self.own.profile = profile;
-        let view = candidacy_of(&self.own);
-        let me = self.own.actor.node;
-        self.with_ownership(now, |ownership, ctx| {
-            ownership.set_member(ctx, me, Some(view))
-        });
+        self.update_own_candidacy(now);
+    }
+
+    fn update_own_candidacy(&mut self, now: Time) {
+        let (me, view) = (self.own.actor.node, Some(candidacy_of(&self.own)));
+        self.with_ownership(now, |ownership, ctx| ownership.set_member(ctx, me, view));
     }
 
     fn with_ownership(&mut self, now: Time, act: impl FnOnce(&mut Ownership, &mut Ctx<'_>)) {
@@ -939,13 +928,9 @@ impl Node {
             wall_ms: self.pop_time_ms(now),
             silence: self.swim.silence_duration(now),
             last_silence: self.swim.last_isolation(now),
-            load: Load {
-                late: self.load.is_behind_schedule(now),
-                behind_since: self.load.backlog_start_time(now),
-                late_since: self.load.late_episode_start(now),
-            },
+            load: self.load.load_at(now),
             config: &self.config.ownership,
-            store: self.replicator.store_mut(),
+            store: &mut self.replicator.store,
             out: &mut self.out,
             counters: &mut self.ownership_counters,
         };
@@ -955,7 +940,7 @@ impl Node {
     /// Returns POP time in milliseconds since 1970, or the local wall-clock time until it is known.
     /// POP time is preferred because the local clock may be wrong or may be stepped.
     fn pop_time_ms(&self, now: Time) -> u64 {
-        self.overrides.clock().now_or_local_ms(now)
+        self.overrides.clock.now_or_local_ms(now)
     }
 
     fn handle_swim_output(&mut self, now: Time, output: swim::Output) {
@@ -1002,7 +987,7 @@ impl Node {
                 wall_ms,
                 synchronised,
             } => {
-                let clock = self.overrides.clock_mut();
+                let clock = &mut self.overrides.clock;
                 clock.record_peer_clock(now, node, wall_ms, synchronised);
             }
             swim::Output::EpochNeeded(epoch) => self.switch_to_higher_epoch(now, epoch),
@@ -1041,13 +1026,7 @@ impl Node {
                 self.out.push_back(Action::BulkClose { conn }.into())
             }
             ReplicaOutput::EpochNeeded(epoch) => self.switch_to_higher_epoch(now, epoch),
-            ReplicaOutput::Implausible(actor, violation) => {
-                let event = Event::Implausible(actor, violation);
-                self.out.push_back(Output::Event(event));
-            }
-            ReplicaOutput::Repaired(actor) => {
-                self.out.push_back(Output::Event(Event::Repaired(actor)))
-            }
+            ReplicaOutput::Event(event) => self.out.push_back(Output::Event(event)),
         }
     }
 
@@ -1069,17 +1048,14 @@ impl Node {
         self.own.actor = self.swim.actor();
         self.own.incarnation = self.swim.incarnation();
         let me = self.own.actor;
-        self.replicator.store_mut().switch_local_actor(me);
+        self.replicator.store.switch_local_actor(me);
         self.collector.on_own_instance_replaced(now, old);
         self.own_seq = 0;
         self.counters.epochs_taken += 1;
         self.out.push_back(Action::PersistEpoch(me.epoch).into());
         self.out
             .push_back(Output::Event(Event::EpochTaken(me.epoch)));
-        let view = candidacy_of(&self.own);
-        self.with_ownership(now, |ownership, ctx| {
-            ownership.set_member(ctx, me.node, Some(view));
-        });
+        self.update_own_candidacy(now);
     }
 
     /// Passes the changed state of the member `node` to ownership, and marks the list of peers as
@@ -1123,7 +1099,7 @@ impl Node {
             transport: &mut self.transport,
             out: &mut self.out,
         };
-        for send in self.overrides.take_outgoing_messages() {
+        for send in core::mem::take(&mut self.overrides.out) {
             sender.send_datagram(send.class, send.to, Body::Overrides(send.body), Vec::new());
         }
         sender.send_second_opinions(&mut self.ownership, &mut self.vote_pace);
@@ -1238,8 +1214,9 @@ impl Node {
             }
             (ArchivedBody::Overrides(body), None) => {
                 for eviction in extract_own_evictions(&self.own.profile.name, body.get()) {
-                    self.overrides
-                        .on_own_eviction_received(now, &eviction, &mut self.out);
+                    // After this number of hops, the override is not forwarded to other members.
+                    let hops = limits::HOPS - 1;
+                    (self.overrides).on_override_received(now, &eviction, hops, &mut self.out);
                 }
                 self.counters.non_member_messages += 1;
             }
@@ -1753,7 +1730,7 @@ impl Node {
         rank: usize,
     ) -> Option<u64> {
         self.ownership
-            .request_prompt_vote(self.replicator.store(), check, limit, rank)
+            .request_prompt_vote(&self.replicator.store, check, limit, rank)
     }
 
     /// Removes and returns a reply to [`request_prompt_vote`](Self::request_prompt_vote).
@@ -1881,7 +1858,7 @@ impl Node {
         }
         // If this node ignores the replies of the last peer, that is the whole explanation.
         let explained = Vec::from_iter(faults.iter().filter_map(|fault| fault.peer));
-        if let Some((since, peer)) = self.replicator.ignored_since()
+        if let Some((since, peer)) = self.replicator.progress().ignored_since()
             && !explained.contains(&peer.actor.node)
         {
             faults.push(GossipFault {
@@ -1890,7 +1867,7 @@ impl Node {
             });
             return faults;
         }
-        for stall in self.replicator.stalled_logs(now) {
+        for stall in self.replicator.progress().stalled_logs(now) {
             let kind = match stall.is_tcp {
                 true => GossipFaultKind::TransferStalled,
                 false => GossipFaultKind::RequestUnanswered,
@@ -1976,7 +1953,11 @@ impl Node {
             fault.kind,
             GossipFaultKind::TransferStalled | GossipFaultKind::WrongSource
         ) || self.swim.living_count() == 1
-            || self.replicator.peers_agreed_at().is_some_and(has_agreed)
+            || self
+                .replicator
+                .progress()
+                .peers_agreed_at
+                .is_some_and(has_agreed)
     }
 }
 
@@ -1992,32 +1973,34 @@ impl Node {
     /// Returns all counters since the start, each with its metric name and help text.
     #[must_use]
     pub fn counters_with_help(&self) -> Vec<Counter> {
-        let withheld = self.transport.budget.withheld_counts();
-        let withheld = Class::ALL.map(|class| Counter {
-            family: Some(MetricFamily {
-                name: "datagrams_withheld",
-                label: "class",
-                value: class.as_str(),
-            }),
-            ..Counter::new(
-                class.withheld_counter_name(),
-                "Gossip datagrams that were not sent because the send rate limit was \
-                 reached, by traffic class.",
-                withheld[class as usize],
-            )
+        let withheld = Class::ALL.map(|class| {
+            let (value, counter_name) = class.metric_names();
+            Counter {
+                family: Some(MetricFamily {
+                    name: "datagrams_withheld",
+                    label: "class",
+                    value,
+                }),
+                ..Counter::new(
+                    counter_name,
+                    "Gossip datagrams that were not sent because the send rate limit was \
+                     reached, by traffic class.",
+                    self.transport.budget.withheld[class as usize],
+                )
+            }
         });
         let own = [
             Counter::new(
                 "bulk_frames_deferred",
                 "Replication frames over TCP that were delayed because the bandwidth \
                  limit was reached.",
-                self.transport.budget.bulk_deferred_count(),
+                self.transport.budget.bulk_deferred,
             ),
             Counter::new(
                 "late_episodes",
                 "Episodes in which this agent's gossip loop ran 50 ms or more behind \
                  schedule, counted at most once per second.",
-                self.load.late_episode_count(),
+                self.load.episodes,
             ),
             Counter::new(
                 "reports_in_background",
@@ -2025,26 +2008,24 @@ impl Node {
                 self.reports.in_background,
             ),
         ];
-        self.transport
-            .counters()
-            .iter_counters()
+        (self.transport.counters.iter_counters())
             .chain(self.counters.iter_counters())
             .chain(withheld)
             .chain(own)
             .chain(self.transport.gate.counters().iter_counters())
             .chain(self.swim.counters().iter_counters())
-            .chain(self.replicator.counters().iter_counters())
+            .chain(self.replicator.counters.iter_counters())
             .chain(self.ownership_counters.iter_counters())
-            .chain(self.ownership.holdings().counters().iter_counters())
-            .chain(self.overrides.counters().iter_counters())
-            .chain(self.reports.counters().iter_counters())
+            .chain(self.ownership.holdings().counters.iter_counters())
+            .chain(self.overrides.counters.iter_counters())
+            .chain(self.reports.counters.iter_counters())
             .collect()
     }
 
     /// Returns the replication counters since the start.
     #[must_use]
     pub const fn replica_counters(&self) -> ReplicaCounters {
-        self.replicator.counters()
+        self.replicator.counters
     }
 
     /// Returns the number of received frames that used a known key ID but failed authentication.

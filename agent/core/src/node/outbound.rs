@@ -4,10 +4,10 @@ use core::net::SocketAddr;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::Body;
 use watchfire_wire::message::evidence::EvidencePacket;
 use watchfire_wire::message::replica::Replica;
 use watchfire_wire::message::swim::Rumor;
+use watchfire_wire::message::{Body, Packet};
 use watchfire_wire::{Actor, NodeId, Time};
 
 use super::transport::{Datagram, SealedTransport};
@@ -54,13 +54,9 @@ impl MessageSender<'_> {
         body: Body,
         rumors: Vec<Rumor>,
     ) {
-        let datagram = Datagram {
-            from: self.me,
-            to,
-            class,
-            body,
-            rumors,
-        };
+        let from = self.me;
+        let packet = Packet { from, body, rumors };
+        let datagram = Datagram { to, class, packet };
         self.transport
             .send_datagram(self.now, datagram, usize::MAX, self.out);
     }
@@ -148,7 +144,8 @@ impl MessageSender<'_> {
             .take(members.min(living.len()))
         {
             if let Some(member) = self.swim.member(node) {
-                (self.transport).send_evidence(self.now, member.addr, &evidence, self.out);
+                let (class, to) = (Class::Opinion, member.addr);
+                (self.transport).send_packet(self.now, class, to, &evidence, self.out);
             }
         }
     }
@@ -163,8 +160,9 @@ impl MessageSender<'_> {
     /// Sends the queued frames of replication replies over TCP, as far as the bandwidth limit
     /// allows.
     pub(super) fn send_bulk_frames(&mut self, replicator: &mut Replicator) {
-        while replicator.has_frames() && self.transport.budget.try_grant_bulk_frame(self.now) {
-            let Some(Frame { conn, body, last }) = replicator.next_frame() else {
+        let streams = &mut replicator.server.streams;
+        while streams.has_frames() && self.transport.budget.try_grant_bulk_frame(self.now) {
+            let Some(Frame { conn, body, last }) = streams.next_frame() else {
                 return;
             };
             if let Some(bytes) = self.transport.seal_bulk_frame(self.now, self.me, body) {

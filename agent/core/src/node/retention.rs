@@ -15,7 +15,8 @@ use crate::swim::Membership;
 #[derive(Clone, Debug)]
 pub(super) struct Collector {
     config: Retention,
-    next: Time,
+    /// The time at which the next collection is due. The node does not wake up for it.
+    pub(super) next: Time,
     /// Periodic samples of the sequence number of this node's log, which give the age of a slot.
     marks: VecDeque<(Time, u64)>,
     /// The time at which this node last garbage-collected its own released verdict records.
@@ -33,11 +34,6 @@ impl Collector {
             collected_at: now,
             departed: BTreeMap::new(),
         }
-    }
-
-    /// Returns the time at which the next collection is due. The node does not wake up for it.
-    pub(super) const fn next_round_at(&self) -> Time {
-        self.next
     }
 
     /// Records that this node has replaced its own instance `actor` with a new one.
@@ -61,14 +57,14 @@ impl Collector {
         swim: &Membership,
     ) -> u64 {
         self.next = now + self.config.every;
-        self.collect_released(now, me, replicator.store_mut(), ownership);
+        self.collect_released(now, me, &mut replicator.store, ownership);
         self.collect_departed(now, me, replicator, ownership, swim)
     }
 
     /// Deletes or rewrites this node's expired released verdict records, if a collection is due.
     fn collect_released(&mut self, now: Time, me: Actor, store: &mut Store, ownership: &Ownership) {
         let config = &self.config;
-        let own_seq = |store: &Store| store.log_seq_and_digest(me).map_or(0, |(seq, _)| seq);
+        let own_seq = |store: &Store| store.claim_for_actor(me).seq;
         let mut superseded_seq = 0;
         let mut orphaned_seq = 0;
         for &(at, seq) in &self.marks {
@@ -123,7 +119,7 @@ impl Collector {
         swim: &Membership,
     ) -> u64 {
         let claims = replicator
-            .store()
+            .store
             .iter_log_positions()
             .map(|(actor, _)| actor);
         let logs: Vec<Actor> = claims
@@ -135,7 +131,7 @@ impl Collector {
             self.departed.entry(actor).or_insert(now);
         }
         let has_too_many_logs =
-            replicator.store().iter_log_positions().count() > limits::LOGS / 4 * 3;
+            replicator.store.iter_log_positions().count() > limits::LOGS / 4 * 3;
         let mut held_back = None;
         let mut collected = 0;
         for actor in logs {
@@ -146,7 +142,7 @@ impl Collector {
             }
             if has_too_many_logs || self.is_log_expired(now, actor, me, replicator, ownership, swim)
             {
-                collected += collect_log(replicator.store_mut(), actor);
+                collected += collect_log(&mut replicator.store, actor);
                 self.departed.remove(&actor);
             } else {
                 held_back = Some(actor.node);
@@ -176,7 +172,7 @@ impl Collector {
             || was_suspended()
             || (gone >= self.config.superseded
                 && is_superseded()
-                && !provides_verdict(actor, replicator.store(), ownership))
+                && !provides_verdict(actor, &replicator.store, ownership))
     }
 }
 
@@ -197,8 +193,8 @@ fn provides_verdict(actor: Actor, store: &Store, ownership: &Ownership) -> bool 
 
 fn collect_log(store: &mut Store, actor: Actor) -> u64 {
     let epoch = actor.epoch.saturating_add(1);
-    if store.floors().min_epoch(actor.node).is_none() && store.floors().len() >= limits::FLOORS {
-        store.floors_mut().remove_lowest_floor();
+    if store.floors.min_epoch(actor.node).is_none() && store.floors.len() >= limits::FLOORS {
+        store.floors.remove_lowest_floor();
     }
     store.raise_floor(actor.node, epoch) as u64
 }

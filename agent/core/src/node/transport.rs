@@ -3,10 +3,7 @@
 use core::net::SocketAddr;
 use std::collections::VecDeque;
 
-use watchfire_wire::message::batch::BatchPacket;
-use watchfire_wire::message::evidence::EvidencePacket;
 use watchfire_wire::message::replica::Replica;
-use watchfire_wire::message::swim::Rumor;
 use watchfire_wire::message::traffic::TrafficPacket;
 use watchfire_wire::message::{ArchivedPacket, Body, Message, Packet};
 use watchfire_wire::{Actor, Time};
@@ -23,7 +20,7 @@ use crate::mutations::{Mutation, Mutations};
 pub(super) struct SealedTransport {
     pub(super) gate: Gate,
     pub(super) budget: Budget,
-    counters: TransportCounters,
+    pub(super) counters: TransportCounters,
     /// The maximum size of an outgoing datagram, in bytes.
     pub(super) datagram_bytes: usize,
     /// The seeded bugs that are enabled.
@@ -35,27 +32,21 @@ pub(super) struct SealedTransport {
 /// An outgoing gossip datagram, before it is encoded and encrypted.
 #[derive(Debug)]
 pub(super) struct Datagram {
-    pub(super) from: Actor,
     pub(super) to: SocketAddr,
     pub(super) class: Class,
-    pub(super) body: Body,
-    pub(super) rumors: Vec<Rumor>,
+    pub(super) packet: Packet,
 }
 
 impl SealedTransport {
     pub(super) fn new(gate: Gate, datagram_bytes: usize, mutations: Mutations, now: Time) -> Self {
         Self {
             gate,
-            budget: Budget::new(now),
+            budget: Budget::new(),
             counters: TransportCounters::default(),
             datagram_bytes,
             mutations,
             next_unknown_key_event: now,
         }
-    }
-
-    pub(super) const fn counters(&self) -> &TransportCounters {
-        &self.counters
     }
 
     /// Returns the send budget that remains at `now`.
@@ -97,30 +88,17 @@ impl SealedTransport {
         self.send(now, to, packet, out)
     }
 
-    /// Sends `packet` with the priority of second opinions.
-    pub(super) fn send_evidence(
+    /// Sends `packet`, unless the send budget for `class` is exhausted.
+    pub(super) fn send_packet(
         &mut self,
         now: Time,
+        class: Class,
         to: SocketAddr,
-        packet: &EvidencePacket,
+        packet: &impl Message,
         out: &mut VecDeque<Output>,
     ) {
-        if !self.remaining_budget(now).allows(Class::Opinion) {
-            return self.budget.record_withheld(Class::Opinion);
-        }
-        self.send(now, to, packet, out);
-    }
-
-    /// Sends a batch of deltas, or a submission for one, with the priority of notifications.
-    pub(super) fn send_batch(
-        &mut self,
-        now: Time,
-        to: SocketAddr,
-        packet: &BatchPacket,
-        out: &mut VecDeque<Output>,
-    ) {
-        if !self.remaining_budget(now).allows(Class::Update) {
-            return self.budget.record_withheld(Class::Update);
+        if !self.remaining_budget(now).allows(class) {
+            return self.budget.record_withheld(class);
         }
         self.send(now, to, packet, out);
     }
@@ -177,19 +155,13 @@ impl SealedTransport {
         max_bytes: usize,
         out: &mut VecDeque<Output>,
     ) {
-        let (class, to) = (datagram.class, datagram.to);
+        let Datagram { to, class, packet } = datagram;
         if !self.remaining_budget(now).allows(class) {
             return self.budget.record_withheld(class);
         }
         if class == Class::Ack && !self.budget.try_grant_ack(now, to) {
             return;
         }
-        let is_swim = matches!(datagram.body, Body::Swim(_));
-        let packet = Packet {
-            from: datagram.from,
-            body: datagram.body,
-            rumors: datagram.rumors,
-        };
         let Ok(bytes) = self.gate.seal(&packet, self.datagram_bytes) else {
             self.counters.unsendable += 1;
             return;
@@ -199,7 +171,7 @@ impl SealedTransport {
         }
         self.budget.charge_datagram(now, bytes.len());
         self.counters.datagrams_out += 1;
-        let counter = if is_swim {
+        let counter = if matches!(packet.body, Body::Swim(_)) {
             &mut self.counters.bytes_out_swim
         } else {
             &mut self.counters.bytes_out_replica

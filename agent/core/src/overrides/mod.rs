@@ -78,7 +78,7 @@ struct EarlyOverride {
 #[derive(Clone, Debug)]
 pub struct Overrides {
     map: Map,
-    clock: PopClock,
+    pub(crate) clock: PopClock,
     pushes: push::OverridePushes,
     peers: Vec<Peer>,
     datagram_bytes: usize,
@@ -96,8 +96,9 @@ pub struct Overrides {
     members: Vec<Arc<str>>,
     early: Vec<EarlyOverride>,
     rng: Rng,
-    out: Vec<OutgoingMessage>,
-    counters: OverrideCounters,
+    /// The messages that are queued for other members.
+    pub(crate) out: Vec<OutgoingMessage>,
+    pub(crate) counters: OverrideCounters,
 }
 
 impl Overrides {
@@ -155,17 +156,6 @@ impl Overrides {
         &self.clock
     }
 
-    /// Returns the POP clock, for recording wall-clock readings.
-    pub(crate) const fn clock_mut(&mut self) -> &mut PopClock {
-        &mut self.clock
-    }
-
-    /// Returns the override counters since the start.
-    #[must_use]
-    pub(crate) const fn counters(&self) -> &OverrideCounters {
-        &self.counters
-    }
-
     /// Returns a hash of all stored overrides, or 0 if there are none.
     #[must_use]
     pub(crate) fn digest(&self) -> u64 {
@@ -175,18 +165,11 @@ impl Overrides {
     /// Returns a snapshot of the overrides for writing to disk.
     #[must_use]
     pub(crate) fn snapshot_for_disk(&self) -> PersistedOverrides {
-        let mut by_record: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
-        for (name, record, _) in self.map.iter() {
-            let names = by_record.entry(record).or_default();
-            names.push(Arc::clone(name));
-        }
+        let by_record = group_by_record(self.map.iter().map(|(name, record, _)| (name, record)));
         PersistedOverrides {
             version: self.version,
             counter: self.map.max_counter(),
-            records: by_record
-                .into_iter()
-                .map(|(record, names)| (Arc::clone(record), names))
-                .collect(),
+            records: by_record.into_iter().collect(),
         }
     }
 
@@ -312,13 +295,9 @@ impl Overrides {
         let counters = self.early.iter().map(|early| early.record.id.counter);
         let given = counters.max().unwrap_or(0);
         let mut last = given;
-        for EarlyOverride {
-            record,
-            names,
-            given: at,
-        } in core::mem::take(&mut self.early)
-        {
-            let Some(at_ms) = self.clock.now_ms(at).filter(|ms| *ms > given) else {
+        for early in core::mem::take(&mut self.early) {
+            let (record, names) = (early.record, early.names);
+            let Some(at_ms) = self.clock.now_ms(early.given).filter(|ms| *ms > given) else {
                 continue;
             };
             last = at_ms.max(last + 1);
@@ -357,10 +336,7 @@ impl Overrides {
             }
             ArchivedOverridesBody::Compare { sums, answer } => {
                 if sums.len() == OVERRIDE_BUCKETS {
-                    let mut theirs = [0; OVERRIDE_BUCKETS];
-                    for (sum, sent) in theirs.iter_mut().zip(sums.iter()) {
-                        *sum = sent.to_native();
-                    }
+                    let theirs = core::array::from_fn(|bucket| sums[bucket].to_native());
                     self.on_bucket_hashes_received(now, from, &theirs, *answer);
                 }
             }
@@ -390,11 +366,7 @@ impl Overrides {
     pub fn next_timeout(&self) -> Time {
         let end = self.map.next_expiry_ms();
         let ends = end.map_or(Time::NEVER, |end| self.clock.to_monotonic_time(end));
-        let waits = if end.is_some() {
-            self.clock.fallback_deadline()
-        } else {
-            Time::NEVER
-        };
+        let waits = end.map_or(Time::NEVER, |_| self.clock.fallback_deadline());
         let keeps = if self.is_dirty {
             self.next_persist
         } else {
@@ -429,24 +401,8 @@ impl Overrides {
         }
     }
 
-    /// Removes and returns the messages that are queued for other members.
-    pub(crate) fn take_outgoing_messages(&mut self) -> Vec<OutgoingMessage> {
-        core::mem::take(&mut self.out)
-    }
-
-    /// Applies `wire_record`, an override that evicts this node, without forwarding it to other
-    /// members.
-    pub(crate) fn on_own_eviction_received(
-        &mut self,
-        now: Time,
-        wire_record: &WireOverride,
-        out: &mut VecDeque<Output>,
-    ) {
-        self.on_override_received(now, wire_record, HOPS - 1, out);
-    }
-
     /// Validates and applies `wire_record`, an override received from a peer after `hops` hops.
-    fn on_override_received(
+    pub(crate) fn on_override_received(
         &mut self,
         now: Time,
         wire_record: &WireOverride,
@@ -535,12 +491,10 @@ impl Overrides {
     /// Expires the overrides that end at or before `pop_ms`, and publishes the changes.
     fn expire_overrides(&mut self, pop_ms: u64, out: &mut VecDeque<Output>) {
         let ended = self.map.expire_overrides(pop_ms);
-        let mut names: BTreeMap<Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
-        for (name, record) in ended {
-            self.publish_override(&name, out);
-            names.entry(record).or_default().push(name);
+        for (name, _) in &ended {
+            self.publish_override(name, out);
         }
-        for (record, names) in names {
+        for (record, names) in group_by_record(ended.iter().map(|(name, record)| (name, record))) {
             out.push_back(Output::Event(Event::OverrideExpired { record, names }));
         }
     }
@@ -616,15 +570,22 @@ impl Overrides {
     }
 }
 
+/// Groups the target names in `entries` by their override.
+fn group_by_record<'a>(
+    entries: impl Iterator<Item = (&'a Arc<str>, &'a Arc<Override>)>,
+) -> BTreeMap<Arc<Override>, Vec<Arc<str>>> {
+    let mut by_record: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (name, record) in entries {
+        let names = by_record.entry(Arc::clone(record)).or_default();
+        names.push(Arc::clone(name));
+    }
+    by_record
+}
+
 /// Returns `text` without control characters, truncated to `max_bytes` bytes.
 fn truncate_to_printable(text: &str, max_bytes: usize) -> String {
-    let mut printed = String::new();
-    for char in text.chars().filter(|char| !char.is_control()) {
-        if printed.len() + char.len_utf8() > max_bytes {
-            break;
-        }
-        printed.push(char);
-    }
+    let mut printed = text.replace(char::is_control, "");
+    printed.truncate(printed.floor_char_boundary(max_bytes));
     printed
 }
 
@@ -648,14 +609,10 @@ fn pack_differing_buckets(
     names.sort_unstable_by_key(|(bucket, _, _)| rank(*bucket));
     // Each name takes at least 8 bytes, so more names than this cannot fit.
     names.truncate(OVERRIDE_DATAGRAMS * datagram_bytes / 8);
-    let mut by_record: BTreeMap<&Arc<Override>, Vec<Arc<str>>> = BTreeMap::new();
-    for (_, name, record) in names {
-        let names = by_record.entry(record).or_default();
-        names.push(Arc::clone(name));
-    }
+    let by_record = group_by_record(names.into_iter().map(|(_, name, record)| (name, record)));
     let all = by_record
         .iter()
-        .map(|(record, names)| (*record, names.as_slice()));
+        .map(|(record, names)| (record, names.as_slice()));
     let mut bodies = push::pack_into_messages(all, HOPS, datagram_bytes);
     let first = rng.random_below(bodies.len().max(1));
     bodies.rotate_left(first);

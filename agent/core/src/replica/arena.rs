@@ -22,9 +22,9 @@ use crate::prefetch::{BATCH, prefetch};
 /// Stores the verdict records (slots) of all agent instances, indexed by log and by check.
 #[derive(Clone, Debug)]
 pub(super) struct Arena {
-    logs: Logs,
-    checks: CheckCells,
-    slots: Cells,
+    pub(super) logs: Logs,
+    pub(super) checks: CheckCells,
+    pub(super) slots: Cells,
     mutations: Mutations,
     /// This node's local weight for each node. Only the seeded bug `ViewPriority` reads it.
     view: BTreeMap<NodeId, u64>,
@@ -41,32 +41,10 @@ impl Arena {
         }
     }
 
-    /// Returns the total number of slots in all logs.
-    pub(super) const fn len(&self) -> usize {
-        self.slots.len()
-    }
-
     /// Returns the number of allocated cells and the number of tracked checks.
     #[cfg(test)]
     pub(super) fn allocation_counts(&self) -> (usize, usize) {
         (self.slots.allocated_count(), self.checks.len())
-    }
-
-    pub(super) const fn logs(&self) -> &Logs {
-        &self.logs
-    }
-
-    /// Returns the table of logs, for creating a log or updating its sequence numbers.
-    pub(super) const fn logs_mut(&mut self) -> &mut Logs {
-        &mut self.logs
-    }
-
-    pub(super) fn log_at(&self, log: u32) -> &Log {
-        &self.logs[log]
-    }
-
-    pub(super) fn cell_at(&self, cell: u32) -> &Cell {
-        &self.slots[cell]
     }
 
     /// Returns the entry for the check `id`, if the check has a slot or is configured on this node.
@@ -90,26 +68,9 @@ impl Arena {
         }
     }
 
-    /// Returns the index of the check `id`, and creates its entry if necessary.
-    pub(super) fn get_or_insert_check(&mut self, id: CheckId) -> u32 {
-        self.checks.get_or_insert(id)
-    }
-
-    /// Returns the cell index of the winning slot of `check`, or `None` if it has no slot.
-    pub(super) fn winning_cell(&self, check: u32) -> Option<u32> {
-        let winner = self.checks[check].winner;
-        (winner != NIL).then_some(winner)
-    }
-
     /// Iterates over a check's list of cells, starting at `first`. The order is unspecified.
     pub(super) fn iter_check_cells(&self, first: u32) -> impl Iterator<Item = u32> {
         self.slots.iter_linked_list(first, |cell| cell.chain)
-    }
-
-    /// Iterates over the cell indices of `log` in ascending order of sequence number.
-    pub(super) fn cells_oldest_first(&self, log: u32) -> impl Iterator<Item = u32> {
-        self.slots
-            .iter_linked_list(self.logs[log].head, |cell| cell.next)
     }
 
     /// Iterates over the cell indices of `log` in descending order of sequence number.
@@ -133,10 +94,6 @@ impl Arena {
             actor: self.logs[self.slots[cell].log].actor,
             slot: self.slot_in_cell(cell),
         }
-    }
-
-    pub(super) fn is_winner(&self, cell: u32) -> bool {
-        self.checks[self.slots[cell].check].winner == cell
     }
 
     /// Returns the key `(term, priority, actor, seq)` of the slot in `cell`. Among the slots of a
@@ -180,11 +137,6 @@ impl Arena {
         true
     }
 
-    /// Returns the checks whose slots have changed since the last call, without duplicates.
-    pub(super) fn take_changed_checks(&mut self) -> Vec<CheckId> {
-        self.checks.take_changed_checks()
-    }
-
     /// Sets the local weight of `node`. Has no effect unless the seeded bug `ViewPriority` is
     /// enabled.
     pub(super) fn set_view_weight(&mut self, node: NodeId, weight: u64) {
@@ -222,19 +174,18 @@ impl Arena {
         });
         let found = self.find_cell(&self.checks[at], log);
         let check = &mut self.checks[at];
-        let (cell, chain) = if let Some(cell) = found {
+        let cell = if let Some(cell) = found {
             let before = self.slots[cell];
             check.declined -= u32::from(before.hold == Hold::Declined);
             self.unlink_from_log(cell);
-            (cell, before.chain)
+            self.slots[cell] = Cell::new(&slot, at, log, before.chain);
+            cell
         } else {
-            let cell = self.slots.allocate();
-            let chain = core::mem::replace(&mut check.chain, cell);
+            check.chain = self.slots.insert(Cell::new(&slot, at, log, check.chain));
             self.logs[log].foreign += u32::from(!check.configured);
-            (cell, chain)
+            check.chain
         };
         self.checks[at].declined += u32::from(slot.hold == Hold::Declined);
-        self.slots[cell] = Cell::new(&slot, at, log, chain);
         self.link_at_log_tail(cell);
         if slot.hold.is_released() {
             let log_now = &mut self.logs[log];

@@ -59,26 +59,6 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    pub(super) const EMPTY: Self = Self {
-        seq: 0,
-        term: 0,
-        priority: 0,
-        since_ms: 0,
-        confirmed_by: NodeId(0),
-        latency_us: 0,
-        prev: NIL,
-        next: NIL,
-        chain: NIL,
-        check: NIL,
-        log: NIL,
-        hold: Hold::Live,
-        verdict: Verdict::Unknown,
-        reason: Cause::PASSED,
-        contrary: 0,
-        agreed: 0,
-        dissented: 0,
-    };
-
     /// Creates a cell for `slot` that is not yet linked into the list of `log`. `chain` is the next
     /// cell of `check`.
     pub(super) const fn new(slot: &Slot, check: u32, log: u32, chain: u32) -> Self {
@@ -149,11 +129,6 @@ impl Cell {
             *to = word.to_le_bytes();
         }
         xxh3_64(&bytes)
-    }
-
-    /// Returns whether this slot records that its author could not measure the check.
-    pub(super) fn is_unmeasured(&self) -> bool {
-        self.reason.unmeasured().is_some()
     }
 }
 

@@ -16,7 +16,7 @@ use crate::limits::RECENT_DIGESTS;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Comparison {
     /// The peer of the running comparison, and the ID of the pull for the current range of actors.
-    running: Option<(Peer, u64)>,
+    pub(super) running: Option<(Peer, u64)>,
     /// The time at which the last comparison started.
     last: Option<Time>,
     /// The last time at which a peer's digest equalled this node's.
@@ -26,7 +26,7 @@ pub(super) struct Comparison {
     own_digests: RecentDigests,
     peer_digests: RecentDigests,
     /// Whether at least one comparison has completed.
-    synced: bool,
+    pub(super) synced: bool,
     mismatch: Option<DigestMismatch>,
 }
 
@@ -59,16 +59,6 @@ struct DigestMismatch {
 }
 
 impl Comparison {
-    /// Returns whether this node has compared its version vector with a peer's at least once since
-    /// it started.
-    pub(super) const fn is_synced(&self) -> bool {
-        self.synced
-    }
-
-    pub(super) const fn is_running(&self) -> bool {
-        self.running.is_some()
-    }
-
     pub(super) fn next_timeout(&self) -> Time {
         self.mismatch.map_or(Time::NEVER, |mismatch| mismatch.due)
     }
@@ -101,7 +91,7 @@ impl Comparison {
         let busy =
             ctx.is_mass_event() && !self.has_not_started_within(now, ctx.config.sync_overdue);
         let is_expected = ctx.are_batches_flowing() && !self.is_lasting(ctx);
-        if self.mismatch.is_none() && !self.is_running() && !early && !busy && !is_expected {
+        if self.mismatch.is_none() && self.running.is_none() && !early && !busy && !is_expected {
             self.mismatch = Some(DigestMismatch {
                 due: now
                     + ctx
@@ -133,7 +123,7 @@ impl Comparison {
     /// Records the start of a comparison and returns the traffic class for its pulls. Returns
     /// `None` if a comparison is already running.
     pub(super) fn try_start(&mut self, ctx: &mut Ctx<'_>) -> Option<Class> {
-        if self.is_running() {
+        if self.running.is_some() {
             return None;
         }
         let class = self.traffic_class(ctx);
@@ -142,21 +132,11 @@ impl Comparison {
         Some(class)
     }
 
-    /// Records that the pull with ID `pull` has requested the next range of actors from `peer`.
-    pub(super) const fn on_pull_sent(&mut self, peer: Peer, pull: u64) {
-        self.running = Some((peer, pull));
-    }
-
     /// Handles the completion or failure of the pull with ID `pull`. Returns the peer if the pull
     /// belongs to the running comparison.
     pub(super) fn on_pull_finished(&mut self, pull: u64) -> Option<Peer> {
         let (peer, _) = self.running.take_if(|(_, other)| *other == pull)?;
         Some(peer)
-    }
-
-    /// Records that a comparison has completed its last range of actors.
-    pub(super) const fn mark_synced(&mut self) {
-        self.synced = true;
     }
 
     /// Records a completed anti-entropy round over TCP, which counts as a comparison. It counts as

@@ -111,7 +111,7 @@ impl<'a> PullRequest<'a> {
     fn unclaimed_logs(&self) -> impl Iterator<Item = MissingSlots<'a>> + 'a {
         let &Self { arena, claims, .. } = self;
         let cover = self.cover.filter(|cover| cover.first <= cover.last);
-        let logs = cover.map(|cover| arena.logs().iter_range(cover.first..=cover.last));
+        let logs = cover.map(|cover| arena.logs.iter_range(cover.first..=cover.last));
         let named = |actor: Actor| claims.binary_search_by_key(&actor, |claim| claim.actor);
         let unnamed = logs.into_iter().flatten();
         unnamed
@@ -134,8 +134,7 @@ impl<'a> PullRequest<'a> {
             answer.floors.push(Floor { node, epoch });
             return None;
         }
-        let log = self.arena.logs().index_of(actor);
-        let log = log.map(|log| self.arena.log_at(log));
+        let log = self.arena.logs.get(actor);
         let Some(log) = log.filter(|log| claim.seq <= log.seq) else {
             if claim.seq == 0 {
                 return None;
@@ -172,7 +171,7 @@ impl<'a> PullRequest<'a> {
     fn missing_cells(&self, missing: MissingSlots<'a>) -> impl Iterator<Item = u32> + 'a {
         let arena = self.arena;
         let slots = arena.cells_newest_first(missing.log);
-        slots.take_while(move |&cell| missing.snapshot || arena.cell_at(cell).seq > missing.above)
+        slots.take_while(move |&cell| missing.snapshot || arena.slots[cell].seq > missing.above)
     }
 
     fn build_delta(&self, missing: MissingSlots<'a>) -> Delta {
@@ -204,13 +203,6 @@ pub(crate) const MAX_ACTOR: Actor = Actor {
     epoch: u64::MAX,
     boot: u64::MAX,
 };
-
-/// Returns the inclusive range of actors from `first` to `last`.
-#[must_use]
-#[cfg(any(test, feature = "exhaustive"))]
-pub(super) const fn actor_range(first: Actor, last: Actor) -> Cover {
-    Cover { first, last }
-}
 
 /// Returns the smallest actor that sorts after `actor`, or `None` if `actor` is the greatest
 /// possible one.

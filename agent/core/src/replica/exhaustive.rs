@@ -12,7 +12,7 @@
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 
-use watchfire_wire::message::replica::{Claim, Delta, Floor, Value};
+use watchfire_wire::message::replica::{Claim, Cover, Delta, Floor, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Verdict};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
@@ -166,14 +166,7 @@ enum Message {
 
 impl World {
     fn new(mutations: Mutations) -> Self {
-        let store = |node: u8| {
-            let mut store = Store::new(model_actor(node, 1, 1), mutations);
-            // Give the nodes different views: each node weights itself highest.
-            for other in 0..NODES {
-                store.set_view_weight(node_id(other), if other == node { 9 } else { 1 });
-            }
-            store
-        };
+        let store = |node| model_store(node, 1, 1, mutations);
         Self {
             stores: [store(0), store(1), store(2)],
             in_flight: Vec::new(),
@@ -229,18 +222,14 @@ impl World {
                 .store_mut(node)
                 .release_check(check_id(), 0, false, None)
                 .is_some(),
-            Move::Collect(node) => {
-                let before = next.store_mut(node).digest();
-                next.store_mut(node).garbage_collect_released(|_, wins| {
-                    if wins { Collect::Renew } else { Collect::Drop }
+            Move::Collect(node) | Move::CollectAll(node) => {
+                let store = next.store_mut(node);
+                let before = store.digest();
+                store.garbage_collect_released(|_, wins| match step {
+                    Move::Collect(_) if wins => Collect::Renew,
+                    _ => Collect::Drop,
                 });
-                next.store_mut(node).digest() != before
-            }
-            Move::CollectAll(node) => {
-                let before = next.store_mut(node).digest();
-                next.store_mut(node)
-                    .garbage_collect_released(|_, _| Collect::Drop);
-                next.store_mut(node).digest() != before
+                store.digest() != before
             }
             Move::Ask(from, to) => {
                 let request = next.build_pull_request(from, to);
@@ -258,35 +247,26 @@ impl World {
             }
             Move::Deliver(at) => {
                 let message = next.in_flight.remove(usize::from(at));
-                if let Some(answer) = next.deliver_message(message) {
-                    next.in_flight.push(answer);
-                }
+                let answer = next.deliver_message(message);
+                next.in_flight.extend(answer);
                 true
             }
             Move::Duplicate(at) => {
                 let message = next.in_flight[usize::from(at)].clone();
                 let answer = next.deliver_message(message);
-                match answer {
-                    Some(answer) if next.in_flight.len() < MAX_IN_FLIGHT => {
-                        next.in_flight.push(answer);
-                        true
-                    }
-                    Some(_) => false,
-                    None => true,
-                }
+                next.in_flight.extend(answer);
+                next.in_flight.len() <= MAX_IN_FLIGHT
             }
             Move::Lose(at) => {
                 next.in_flight.remove(usize::from(at));
                 true
             }
-            Move::Restart(node) => {
-                let me = next.store_mut(node).local_actor();
-                next.restart_node(node, me.epoch + 1, me.boot + 1);
-                true
-            }
-            Move::RestartForgetful(node) => {
-                let me = next.store_mut(node).local_actor();
-                next.restart_node(node, me.epoch, me.boot + 1);
+            Move::Restart(node) | Move::RestartForgetful(node) => {
+                next.restarts[usize::from(node)] += 1;
+                let store = next.store_mut(node);
+                let me = store.local_actor();
+                let epoch = me.epoch + u64::from(step == Move::Restart(node));
+                *store = model_store(node, epoch, me.boot + 1, store.mutations);
                 true
             }
             Move::Forget(node, other) => {
@@ -303,28 +283,14 @@ impl World {
         &mut self.stores[usize::from(node)]
     }
 
-    fn restart_node(&mut self, node: u8, epoch: u64, boot: u64) {
-        self.restarts[usize::from(node)] += 1;
-        let mutations = self.store_mut(node).mutations();
-        let mut store = Store::new(model_actor(node, epoch, boot), mutations);
-        for other in 0..NODES {
-            store.set_view_weight(node_id(other), if other == node { 9 } else { 1 });
-        }
-        *self.store_mut(node) = store;
-    }
-
     fn build_pull_request(&mut self, from: u8, to: u8) -> Message {
-        let (claims, cover) = self
-            .store_mut(from)
-            .claims_starting_at(MIN_ACTOR, usize::MAX);
+        let store = self.store_mut(from);
+        let (claims, cover) = store.claims_starting_at(MIN_ACTOR, usize::MAX);
         Message::Request {
             from,
             to,
             claims,
-            floors: self
-                .store_mut(from)
-                .floors()
-                .floors_in_range(cover, usize::MAX),
+            floors: store.floors.floors_in_range(cover, usize::MAX),
         }
     }
 
@@ -338,10 +304,10 @@ impl World {
             } => {
                 self.apply_floors(to, &floors);
                 let requester = self.stores[usize::from(from)].local_actor();
-                let cover = super::delta::actor_range(MIN_ACTOR, MAX_ACTOR);
-                let answer = self
-                    .store_mut(to)
-                    .build_pull_reply(requester, &claims, Some(cover));
+                let (first, last) = (MIN_ACTOR, MAX_ACTOR);
+                let store = self.store_mut(to);
+                let answer =
+                    store.build_pull_reply(requester, &claims, Some(Cover { first, last }));
                 if answer.claims_unwritten_own_slots {
                     let me = self.store_mut(to).local_actor();
                     self.switch_epoch(to, me.epoch + 1);
@@ -357,10 +323,7 @@ impl World {
                 for delta in deltas {
                     let applied = self.store_mut(to).apply_delta(&delta);
                     let me = self.store_mut(to).local_actor();
-                    let own = self
-                        .store_mut(to)
-                        .log_seq_and_digest(me)
-                        .map_or(0, |(seq, _)| seq);
+                    let own = self.store_mut(to).claim_for_actor(me).seq;
                     if let Applied::Own(seq) = applied
                         && seq > own
                     {
@@ -488,12 +451,14 @@ const fn node_id(node: u8) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
-const fn model_actor(node: u8, epoch: u64, boot: u64) -> Actor {
-    Actor {
-        node: node_id(node),
-        epoch,
-        boot,
+/// Returns an empty store. Each node weights itself highest, so that the nodes' views differ.
+fn model_store(index: u8, epoch: u64, boot: u64, mutations: Mutations) -> Store {
+    let node = node_id(index);
+    let mut store = Store::new(Actor { node, epoch, boot }, mutations);
+    for other in 0..NODES {
+        store.set_view_weight(node_id(other), if other == index { 9 } else { 1 });
     }
+    store
 }
 
 const fn check_id() -> CheckId {

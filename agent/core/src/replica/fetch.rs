@@ -20,7 +20,7 @@ use super::server::PeerHeads;
 use super::suspension::Suspensions;
 use super::{Applied, MAX_ACTOR, next_actor};
 use crate::budget::Class;
-use crate::io::{ConnId, Implausible};
+use crate::io::{ConnId, Event, Implausible};
 use crate::limits;
 use crate::mutations::Mutation;
 use crate::rtt::RttEstimator;
@@ -62,7 +62,7 @@ impl Fetcher {
     /// Sets the greatest value that a peer may announce as a node's minimum accepted epoch, and
     /// passes `now` to the suspension timers.
     pub(super) fn set_epoch_max(&mut self, now: Time, epoch_max: u64) {
-        self.suspensions.set_now(now);
+        self.suspensions.now = now;
         self.epoch_max = epoch_max.min(crate::swim::limits::EPOCH_MAX);
     }
 
@@ -167,7 +167,7 @@ impl Fetcher {
         let most = limits::claims_per_pull(ctx.config.datagram_bytes);
         let (claims, cover) = self.build_claims(ctx, first, most);
         let pull = self.send_pull(ctx, peer, claims, Some(cover), class);
-        self.comparison.on_pull_sent(peer, pull);
+        self.comparison.running = Some((peer, pull));
     }
 
     fn build_claims(&self, ctx: &Ctx<'_>, first: Actor, most: usize) -> (Vec<Claim>, Cover) {
@@ -182,7 +182,7 @@ impl Fetcher {
     /// this node's own epoch is below its floor.
     pub(super) fn apply_floors(&self, ctx: &mut Ctx<'_>, floors: &[Floor]) {
         for floor in floors {
-            let known = ctx.store.floors_mut();
+            let known = &mut ctx.store.floors;
             // A floor above `epoch_max` would lock the node's name out permanently.
             if known.is_blocked(floor.node) || floor.epoch > self.epoch_max {
                 continue;
@@ -202,15 +202,16 @@ impl Fetcher {
         }
     }
 
-    /// Queues fetches for the logs in which the sender of a pull is ahead of this node, or has the
+    /// Fetches the logs in which the sender of a pull is ahead of this node, or has the
     /// authoritative copy.
-    pub(super) fn queue_peer_heads(&mut self, ctx: &mut Ctx<'_>, peer_heads: PeerHeads) {
+    pub(super) fn fetch_peer_heads(&mut self, ctx: &mut Ctx<'_>, peer_heads: PeerHeads) {
         for head in peer_heads.heads {
             self.queue_missing_update(ctx, head, peer_heads.by, false, false);
         }
         for head in peer_heads.repairs {
             self.queue_missing_update(ctx, head, peer_heads.by, false, true);
         }
+        self.send_pending_pulls(ctx);
     }
 
     /// Records that `source` has a log up to `head`, and queues a fetch if this node lacks part of
@@ -579,7 +580,7 @@ impl Fetcher {
         let Some(open) = self.pulls.open.get_mut(&id) else {
             return;
         };
-        let overlong = open.logs_larger_than(ctx.store.slot_quota().max_slots_per_log());
+        let overlong = open.logs_larger_than(ctx.store.quota.max_slots_per_log());
         if overlong.is_empty() || ctx.mutations.is_enabled(Mutation::ForeignWithoutShare) {
             return;
         }
@@ -597,7 +598,8 @@ impl Fetcher {
             Implausible::Foreign => ctx.counters.foreign += 1,
         }
         if self.suspensions.suspend(ctx.now, actor, hi) {
-            ctx.out.push(ReplicaOutput::Implausible(actor, violation));
+            let event = Event::Implausible(actor, violation);
+            ctx.out.push(ReplicaOutput::Event(event));
         }
     }
 
@@ -632,7 +634,7 @@ impl Fetcher {
         let is_announceable = deltas.len() <= limits::TREE_HEADS && !ctx.are_batches_flowing();
         for delta in deltas {
             let want = self.pulls.wanted.get(&delta.actor);
-            let relays = want.map_or(is_announceable && self.comparison.is_synced(), |want| {
+            let relays = want.map_or(is_announceable && self.comparison.synced, |want| {
                 want.relays
             });
             self.apply_received_delta(ctx, delta, relays && !pull.is_round && !ctx.is_mass_event());
@@ -650,7 +652,7 @@ impl Fetcher {
             let next = pull.cover.and_then(|cover| next_actor(cover.last));
             match next.filter(|&next| next < MAX_ACTOR) {
                 Some(next) => self.send_comparison_pull(ctx, peer, next, pull.class),
-                None => self.comparison.mark_synced(),
+                None => self.comparison.synced = true,
             }
         }
         self.send_pending_pulls(ctx);
@@ -668,7 +670,7 @@ impl Fetcher {
                 let same_claim = before.is_some_and(|(seq, _)| seq == hi);
                 if same_claim && ctx.store.log_seq_and_digest(actor) != before {
                     ctx.counters.repairs += 1;
-                    ctx.out.push(ReplicaOutput::Repaired(actor));
+                    ctx.out.push(ReplicaOutput::Event(Event::Repaired(actor)));
                 }
                 if relays {
                     (ctx.broadcast).queue_update(ctx.now, actor, before.unwrap_or_default().0);

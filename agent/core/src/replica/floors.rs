@@ -55,7 +55,9 @@ impl Floors {
         if cover.first > cover.last {
             return Vec::new();
         }
-        self.iter_range(cover).take(at_most).collect()
+        let floors = self.by_node.range(cover.first.node..=cover.last.node);
+        let floors = floors.map(|(&node, &epoch)| Floor { node, epoch });
+        floors.take(at_most).collect()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, u64)> {
@@ -86,11 +88,5 @@ impl Floors {
 
     pub(crate) fn unblock_node(&mut self, node: NodeId) {
         self.blocked.remove(&node);
-    }
-
-    fn iter_range(&self, cover: Cover) -> impl Iterator<Item = Floor> {
-        let nodes = cover.first.node..=cover.last.node;
-        let floors = self.by_node.range(nodes);
-        floors.map(|(&node, &epoch)| Floor { node, epoch })
     }
 }

@@ -6,7 +6,7 @@ use watchfire_wire::Actor;
 use watchfire_wire::message::replica::Replica;
 
 use crate::budget::Class;
-use crate::io::{ConnId, Implausible};
+use crate::io::{ConnId, Event};
 
 /// A live member of the POP and its gossip address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,10 +46,6 @@ pub(crate) enum ReplicaOutput {
     /// Requests that this node switch to at least the given epoch, because a peer holds newer state
     /// under this node's name than this agent instance has.
     EpochNeeded(u64),
-    /// Reports that the local copy of this actor's log was replaced, because it differed from a
-    /// peer's copy at the same sequence number.
-    Repaired(Actor),
-    /// Reports that replication from this actor was suspended for the first time, because its log
-    /// contains implausible data.
-    Implausible(Actor, Implausible),
+    /// Reports a repaired log, or the first suspension of an actor.
+    Event(Event),
 }

@@ -70,7 +70,7 @@ pub(crate) struct StalledLog {
 
 /// The progress of this node's pulls.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     lags: BTreeMap<Actor, Lag>,
     unanswered: Option<Unanswered>,
     /// The first and the last connection to each peer since it has sent a part of a reply over TCP.
@@ -78,7 +78,7 @@ pub(super) struct Progress {
     /// The last digest that differed from this node's, and its sender.
     other_digest: Option<(u64, NodeId)>,
     /// The last time at which two peers had the same such digest.
-    pub(super) peers_agreed_at: Option<Time>,
+    pub(crate) peers_agreed_at: Option<Time>,
 }
 
 impl Progress {
@@ -176,7 +176,7 @@ impl Progress {
             .retain(|_, (_, last)| now.saturating_duration_since(*last) < CONNECTION_MEMORY);
     }
 
-    pub(super) fn stalled_logs(&self, now: Time) -> impl Iterator<Item = StalledLog> + '_ {
+    pub(crate) fn stalled_logs(&self, now: Time) -> impl Iterator<Item = StalledLog> + '_ {
         let stalled = self.lags.iter();
         let stalled = stalled.filter(|(_, lag)| lag.waited >= TRANSFER_TIMEOUT);
         stalled.map(move |(actor, lag)| {
@@ -201,7 +201,7 @@ impl Progress {
 
     /// Returns the time of the first pull and the peer of the last one, if no peer has answered any
     /// for [`TRANSFER_TIMEOUT`].
-    pub(super) fn ignored_since(&self) -> Option<(Time, Peer)> {
+    pub(crate) fn ignored_since(&self) -> Option<(Time, Peer)> {
         let ignored = self.unanswered.filter(|it| it.waited >= TRANSFER_TIMEOUT)?;
         Some((ignored.since, ignored.peer))
     }

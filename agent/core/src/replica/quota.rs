@@ -55,12 +55,12 @@ impl SlotQuota {
     /// index of the author's log, if it is already stored.
     pub(super) fn is_exceeded_by(&self, arena: &Arena, known: Option<u32>, delta: &Delta) -> bool {
         let share = self.max_foreign_slots();
-        if arena.len() + delta.slots.len() <= share {
+        if arena.slots.len() + delta.slots.len() <= share {
             return false;
         }
         let node = delta.actor.node;
         let held: usize = arena
-            .logs()
+            .logs
             .iter_for_node(node)
             .map(|log| log.len as usize)
             .sum();
@@ -68,7 +68,7 @@ impl SlotQuota {
             return false;
         }
         let replaced = known.filter(|_| delta.snapshot);
-        let replaced = replaced.map_or(0, |log| arena.log_at(log).foreign as usize);
+        let replaced = replaced.map_or(0, |log| arena.logs[log].foreign as usize);
         let is_new = |check: CheckId| match arena.find_check(check) {
             None => true,
             Some(cell) if cell.configured => false,
@@ -83,8 +83,8 @@ impl SlotQuota {
 }
 
 /// Counts the slots that all actors of `node` have for checks that are not configured on this node.
-pub(super) fn count_foreign_slots(arena: &Arena, node: NodeId) -> usize {
-    let instances = arena.logs().iter_for_node(node);
+fn count_foreign_slots(arena: &Arena, node: NodeId) -> usize {
+    let instances = arena.logs.iter_for_node(node);
     instances.map(|log| log.foreign as usize).sum()
 }
 
@@ -161,7 +161,10 @@ mod tests {
             store.apply_delta(&delta_for_checks(liar, 20, 30..40, true)),
             Applied::New
         );
-        assert_eq!((store.foreign_slot_count(NodeId(1)), store.len()), (10, 20));
+        assert_eq!(
+            (count_foreign_slots(&store.arena, NodeId(1)), store.len()),
+            (10, 20)
+        );
     }
 
     #[test]
@@ -171,16 +174,19 @@ mod tests {
             store.set_check_configured(check_id(n), true);
         }
         let other = test_actor(1, 1);
-        let share = store.slot_quota().max_foreign_slots() as u64;
+        let share = store.quota.max_foreign_slots() as u64;
         assert_eq!(
             store.apply_delta(&delta_for_checks(other, 0, 0..share + 100, true)),
             Applied::New
         );
-        assert_eq!(store.foreign_slot_count(NodeId(1)) as u64, share);
+        assert_eq!(count_foreign_slots(&store.arena, NodeId(1)) as u64, share);
         for n in 0..100 {
             store.set_check_configured(check_id(n), false);
         }
-        assert_eq!(store.foreign_slot_count(NodeId(1)) as u64, share + 100);
+        assert_eq!(
+            count_foreign_slots(&store.arena, NodeId(1)) as u64,
+            share + 100
+        );
         // The stored slots remain, but updates are rejected while the quota is exceeded.
         let delta = delta_for_checks(other, share + 100, 0..5, false);
         assert_eq!(
@@ -193,16 +199,19 @@ mod tests {
         }
         assert_eq!(store.apply_delta(&delta), Applied::New);
         store.raise_floor(NodeId(1), 2);
-        assert_eq!((store.foreign_slot_count(NodeId(1)), store.len()), (0, 0));
+        assert_eq!(
+            (count_foreign_slots(&store.arena, NodeId(1)), store.len()),
+            (0, 0)
+        );
         store.take_changed_checks();
         assert_eq!(
-            store.allocation_counts().1,
+            store.arena.allocation_counts().1,
             100,
             "configured checks stay known"
         );
         for n in 0..100 {
             store.set_check_configured(check_id(n), false);
         }
-        assert_eq!(store.allocation_counts().1, 0);
+        assert_eq!(store.arena.allocation_counts().1, 0);
     }
 }

@@ -15,8 +15,8 @@ use super::config::{ReplicaConfig, ReplicaCounters};
 use super::context::Ctx;
 use super::fetch::Fetcher;
 use super::output::{Peer, ReplicaOutput};
-use super::progress::StalledLog;
-use super::reply::{Frame, WaitingPull};
+use super::progress::Progress;
+use super::reply::WaitingPull;
 use super::rounds::PullRounds;
 use super::server::{PullServer, reject_stream};
 use super::store::Store;
@@ -31,18 +31,19 @@ use crate::rng::Rng;
 pub struct Replicator {
     config: ReplicaConfig,
     mutations: Mutations,
-    store: Store,
+    /// After a local write, call [`on_local_write`](Self::on_local_write) to notify the peers.
+    pub(crate) store: Store,
     rng: Rng,
     peers: Vec<Peer>,
     /// The remaining send budget.
-    spare: Allowance,
+    pub(crate) spare: Allowance,
     pub(crate) broadcast: Broadcast,
     /// The head of this node's log when it was last queued for the peers.
     own_head: Head,
     rounds: PullRounds,
     fetcher: Fetcher,
-    server: PullServer,
-    counters: ReplicaCounters,
+    pub(crate) server: PullServer,
+    pub(crate) counters: ReplicaCounters,
 }
 
 impl Replicator {
@@ -65,17 +66,12 @@ impl Replicator {
         }
     }
 
-    /// Sets the greatest term and the greatest epoch that are accepted from peers. Greater values
-    /// are rejected as implausible.
-    pub(crate) fn set_max_term_and_epoch(&mut self, now: Time, term_max: u64, epoch_max: u64) {
-        self.store.set_term_max(term_max);
-        self.fetcher.set_epoch_max(now, epoch_max);
-    }
-
-    /// Sets the current POP time (the median of the members' clocks) in milliseconds, which numbers
-    /// the pull rounds.
-    pub(crate) const fn set_pop_time(&mut self, pop_ms: u64) {
+    /// Sets POP time, which numbers the pull rounds, and the greatest term and epoch that are plausible
+    /// at that time. Greater values from peers are rejected.
+    pub(crate) fn set_pop_time(&mut self, now: Time, pop_ms: u64, term_max: u64, epoch_max: u64) {
         self.rounds.pop_ms = pop_ms;
+        self.store.term_max = term_max;
+        self.fetcher.set_epoch_max(now, epoch_max);
     }
 
     /// Returns whether replication from `actor` has been suspended for implausible data, even if
@@ -85,34 +81,11 @@ impl Replicator {
         self.fetcher.suspensions.was_suspended(actor)
     }
 
-    /// Sets the remaining send budget, which limits the datagrams that replication sends.
-    pub(crate) const fn set_send_budget(&mut self, spare: Allowance) {
-        self.spare = spare;
-    }
-
-    /// Returns this node's copy of the replicated state.
-    #[must_use]
-    pub(crate) const fn store(&self) -> &Store {
-        &self.store
-    }
-
-    /// Returns the store for local writes. After writing, call
-    /// [`on_local_write`](Self::on_local_write) to notify the peers.
-    pub(crate) const fn store_mut(&mut self) -> &mut Store {
-        &mut self.store
-    }
-
-    /// Returns the replication counters since the start.
-    #[must_use]
-    pub(crate) const fn counters(&self) -> ReplicaCounters {
-        self.counters
-    }
-
     /// Returns whether this node has compared all of its logs with a peer at least once since it
     /// started.
     #[must_use]
     pub(crate) const fn is_synced(&self) -> bool {
-        self.fetcher.comparison.is_synced()
+        self.fetcher.comparison.synced
     }
 
     /// Adds `elapsed` to the time for which each known update has been missing.
@@ -127,18 +100,8 @@ impl Replicator {
         fetcher.review_progress(&ctx, elapsed, is_suspect);
     }
 
-    pub(crate) fn stalled_logs(&self, now: Time) -> impl Iterator<Item = StalledLog> + '_ {
-        self.fetcher.progress.stalled_logs(now)
-    }
-
-    /// Returns since when no peer has answered a pull, and the last one asked, if that has lasted too long.
-    pub(crate) fn ignored_since(&self) -> Option<(Time, Peer)> {
-        self.fetcher.progress.ignored_since()
-    }
-
-    /// Returns the last time at which two peers had the same verdicts, and this node had others.
-    pub(crate) const fn peers_agreed_at(&self) -> Option<Time> {
-        self.fetcher.progress.peers_agreed_at
+    pub(crate) const fn progress(&self) -> &Progress {
+        &self.fetcher.progress
     }
 
     /// Sets the other live members. `peers` must be sorted by node ID and must not include this
@@ -178,7 +141,7 @@ impl Replicator {
 
     /// Accepts the logs of a previously blocked `node` again.
     pub(crate) fn unblock_node(&mut self, node: NodeId) {
-        self.store.floors_mut().unblock_node(node);
+        self.store.floors.unblock_node(node);
     }
 
     /// Queues the new slots of this node's own log for the peers.
@@ -196,31 +159,6 @@ impl Replicator {
             .next_timeout()
             .min(self.broadcast.next_timeout())
             .min(self.rounds.next_timeout())
-    }
-
-    /// Returns the time at which [`serve_queued_pulls`](Self::serve_queued_pulls) is due. This is
-    /// the arrival time of the oldest queued pull, or [`Time::NEVER`] if there is none.
-    #[must_use]
-    pub(crate) fn next_reply_time(&self) -> Time {
-        self.server.next_reply_time()
-    }
-
-    /// Removes and returns the next frame to send over TCP. Connections are served in round-robin
-    /// order.
-    pub(crate) fn next_frame(&mut self) -> Option<Frame> {
-        self.server.streams.next_frame()
-    }
-
-    /// Returns whether reply frames are queued for the TCP connection `conn`.
-    #[must_use]
-    pub(crate) fn is_serving_stream(&self, conn: ConnId) -> bool {
-        self.server.streams.is_serving(conn)
-    }
-
-    /// Returns whether reply frames are queued for any TCP connection.
-    #[must_use]
-    pub(crate) fn has_frames(&self) -> bool {
-        self.server.streams.has_frames()
     }
 
     /// Runs the timers that are due at `now`, and appends the resulting actions to `out`.
@@ -261,12 +199,11 @@ impl Replicator {
     pub(crate) fn serve_queued_pulls(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         let (mut ctx, fetcher, server) = self.split_borrow(now, out);
         for _ in 0..limits::ANSWERS_PER_TURN {
-            let Some(queued) = server.pop_queued_pull() else {
+            let Some(queued) = server.queued.pop_front() else {
                 return;
             };
             if let Some(peer_heads) = server.serve_pull(&mut ctx, queued) {
-                fetcher.queue_peer_heads(&mut ctx, peer_heads);
-                fetcher.send_pending_pulls(&mut ctx);
+                fetcher.fetch_peer_heads(&mut ctx, peer_heads);
             }
         }
     }
@@ -372,8 +309,7 @@ impl Replicator {
             _ => return reject_stream(ctx.counters, conn, ctx.out),
         };
         if let Some(peer_heads) = peer_heads {
-            fetcher.queue_peer_heads(ctx, peer_heads);
-            fetcher.send_pending_pulls(ctx);
+            fetcher.fetch_peer_heads(ctx, peer_heads);
         }
     }
 

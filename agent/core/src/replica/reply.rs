@@ -35,18 +35,18 @@ pub struct Frame {
 /// The queued reply frames of each TCP connection. Each reply is built from one snapshot of the
 /// store when its request is accepted.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ServedStreams(VecDeque<(ConnId, VecDeque<Replica>)>);
+pub(crate) struct ServedStreams(VecDeque<(ConnId, VecDeque<Replica>)>);
 
 impl ServedStreams {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(super) fn has_frames(&self) -> bool {
+    pub(crate) fn has_frames(&self) -> bool {
         !self.0.is_empty()
     }
 
-    pub(super) fn is_serving(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_serving(&self, conn: ConnId) -> bool {
         self.0.iter().any(|(other, _)| *other == conn)
     }
 
@@ -60,7 +60,8 @@ impl ServedStreams {
         self.0.retain(|(other, _)| *other != conn);
     }
 
-    pub(super) fn next_frame(&mut self) -> Option<Frame> {
+    /// Removes and returns the next frame. Connections are served in round-robin order.
+    pub(crate) fn next_frame(&mut self) -> Option<Frame> {
         let (conn, mut parts) = self.0.pop_front()?;
         let body = parts.pop_front()?;
         let last = parts.is_empty();

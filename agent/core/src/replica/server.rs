@@ -16,12 +16,12 @@ use crate::limits;
 
 /// The serving side of replication, which queues peers' pulls and replies to them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PullServer {
+pub(crate) struct PullServer {
     /// The received pulls, which are answered at the end of a gossip loop iteration.
-    queued: VecDeque<WaitingPull>,
+    pub(super) queued: VecDeque<WaitingPull>,
     offers: Offers,
     /// The replies that are being sent over TCP, one frame at a time.
-    pub(super) streams: ServedStreams,
+    pub(crate) streams: ServedStreams,
 }
 
 /// The logs that this node should fetch from the sender of a pull, according to its version vector.
@@ -57,7 +57,7 @@ impl PeerHeads {
 impl PullServer {
     /// Returns the arrival time of the oldest queued pull, which is when a reply became due, or
     /// [`Time::NEVER`] if there is none.
-    pub(super) fn next_reply_time(&self) -> Time {
+    pub(crate) fn next_reply_time(&self) -> Time {
         self.queued.front().map_or(Time::NEVER, |queued| queued.at)
     }
 
@@ -73,11 +73,6 @@ impl PullServer {
             ctx.counters.pulls_dropped += 1;
         }
         self.queued.push_back(queued);
-    }
-
-    /// Removes and returns the oldest queued pull.
-    pub(super) fn pop_queued_pull(&mut self) -> Option<WaitingPull> {
-        self.queued.pop_front()
     }
 
     /// Replies to a queued pull, and returns the logs in which its sender is ahead. Drops the pull

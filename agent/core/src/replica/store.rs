@@ -13,7 +13,7 @@ use super::arena::Arena;
 use super::cells::{AuthoredSlot, NIL, append_actor_bytes};
 use super::delta::{MAX_ACTOR, PullReply, PullRequest};
 use super::floors::Floors;
-use super::merge::{self, Applied, MergeLimits};
+use super::merge::{self, Applied};
 use super::quota::SlotQuota;
 use crate::limits;
 use crate::mutations::{Mutation, Mutations};
@@ -22,14 +22,15 @@ use crate::mutations::{Mutation, Mutations};
 #[derive(Clone, Debug)]
 pub struct Store {
     me: Actor,
-    arena: Arena,
-    floors: Floors,
-    quota: SlotQuota,
-    /// The highest sequence number of this node's own log that has been sent to a peer.
-    own_seq_sent: u64,
+    pub(super) arena: Arena,
+    pub(crate) floors: Floors,
+    pub(super) quota: SlotQuota,
+    /// The highest sequence number of this node's own log that a peer has pulled or holds. The slots up
+    /// to that number are propagating through the POP.
+    pub(crate) own_seq_sent: u64,
     /// The greatest term that is currently accepted in a delta.
-    term_max: u64,
-    mutations: Mutations,
+    pub(super) term_max: u64,
+    pub(super) mutations: Mutations,
 }
 
 impl Store {
@@ -54,11 +55,6 @@ impl Store {
         self
     }
 
-    /// Sets the greatest accepted term. A delta with a greater term is rejected as implausible.
-    pub(super) const fn set_term_max(&mut self, term_max: u64) {
-        self.term_max = term_max;
-    }
-
     /// Returns the agent instance that authors this store's local writes.
     #[must_use]
     pub const fn local_actor(&self) -> Actor {
@@ -69,20 +65,20 @@ impl Store {
     /// equal digests.
     #[must_use]
     pub const fn digest(&self) -> u64 {
-        self.arena.logs().digest()
+        self.arena.logs.digest()
     }
 
     /// Returns the latest sequence number and the digest of the local copy of `actor`'s log, or
     /// `None` if there is no copy.
     #[must_use]
     pub fn log_seq_and_digest(&self, actor: Actor) -> Option<(u64, u64)> {
-        let log = self.arena.log_at(self.arena.logs().index_of(actor)?);
+        let log = self.arena.logs.get(actor)?;
         Some((log.seq, log.digest()))
     }
 
     /// Iterates over the actor and latest sequence number of each stored log, sorted by actor.
     pub fn iter_log_positions(&self) -> impl Iterator<Item = (Actor, u64)> + '_ {
-        let logs = self.arena.logs().iter_range(..);
+        let logs = self.arena.logs.iter_range(..);
         logs.map(|log| (log.actor, log.seq))
     }
 
@@ -93,28 +89,22 @@ impl Store {
         &self.floors
     }
 
-    /// Returns the minimum accepted epochs and the blocked nodes, for removing entries.
-    pub(crate) const fn floors_mut(&mut self) -> &mut Floors {
-        &mut self.floors
-    }
-
     /// Returns the total number of slots in all logs.
     #[must_use]
     pub const fn len(&self) -> usize {
-        self.arena.len()
+        self.arena.slots.len()
     }
 
     /// Returns whether the store has no slots.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.arena.len() == 0
+        self.arena.slots.len() == 0
     }
 
     /// Returns the number of checks for which `actor` has the winning slot.
     #[must_use]
     pub(crate) fn winning_slot_count(&self, actor: Actor) -> u32 {
-        let log = self.arena.logs().index_of(actor);
-        log.map_or(0, |log| self.arena.log_at(log).wins)
+        self.arena.logs.get(actor).map_or(0, |log| log.wins)
     }
 
     /// Returns the winning slot of `check`, which is the greatest by `(term, priority, actor,
@@ -147,10 +137,10 @@ impl Store {
             return Some(winner);
         }
         let measures = |&at: &u32| {
-            let cell = arena.cell_at(at);
+            let cell = &arena.slots[at];
             cell.hold == Hold::Live
-                && !cell.is_unmeasured()
-                && is_live(arena.log_at(cell.log).actor)
+                && cell.reason.unmeasured().is_none()
+                && is_live(arena.logs[cell.log].actor)
         };
         let measured = arena.iter_check_cells(known.chain).filter(measures);
         let best = measured.max_by_key(|&at| arena.precedence_key(at));
@@ -180,23 +170,23 @@ impl Store {
         let chain = self
             .arena
             .iter_check_cells(declined.map_or(NIL, |known| known.chain));
-        let cells = chain.map(|cell| self.arena.cell_at(cell));
+        let cells = chain.map(|cell| &self.arena.slots[cell]);
         let decline = cells.filter(|cell| cell.hold == Hold::Declined);
-        decline.map(|cell| self.arena.log_at(cell.log).actor)
+        decline.map(|cell| self.arena.logs[cell.log].actor)
     }
 
     /// Returns the slot that `actor` has written for `check`, if any.
     #[must_use]
     pub fn find_slot(&self, actor: Actor, check: CheckId) -> Option<Slot> {
-        let log = self.arena.logs().index_of(actor)?;
+        let log = self.arena.logs.index_of(actor)?;
         let cell = self.arena.find_cell(self.arena.find_check(check)?, log)?;
         Some(self.arena.slot_in_cell(cell))
     }
 
     /// Iterates over all slots in the log of `actor`, oldest first.
     pub fn slots_by_actor(&self, actor: Actor) -> impl Iterator<Item = Slot> + '_ {
-        let log = self.arena.logs().index_of(actor).into_iter();
-        let cells = log.flat_map(|log| self.arena.cells_oldest_first(log));
+        let head = self.arena.logs.get(actor).map_or(NIL, |log| log.head);
+        let cells = self.arena.slots.iter_linked_list(head, |cell| cell.next);
         cells.map(|cell| self.arena.slot_in_cell(cell))
     }
 
@@ -205,10 +195,10 @@ impl Store {
     /// the winning record's term plus one.
     pub fn write_slot(&mut self, check: CheckId, priority: u64, value: Value) -> Head {
         let arena = &mut self.arena;
-        let me = arena.logs_mut().get_or_insert(self.me);
-        let at = arena.get_or_insert_check(check);
-        let winner = arena.winning_cell(at);
-        let term = match winner.map(|cell| arena.cell_at(cell)) {
+        let me = arena.logs.get_or_insert(self.me);
+        let at = arena.checks.get_or_insert(check);
+        let winner = Some(arena.checks[at].winner).filter(|&cell| cell != NIL);
+        let term = match winner.map(|cell| &arena.slots[cell]) {
             None => 1,
             Some(cell) if cell.log == me => cell.term,
             Some(cell) => cell.term.saturating_add(1),
@@ -229,13 +219,6 @@ impl Store {
             value,
         };
         arena.append_slot(me, at, slot)
-    }
-
-    /// Returns the highest sequence number of this node's own log that a peer has pulled or holds. The
-    /// slots up to that number are propagating through the POP.
-    #[must_use]
-    pub(crate) const fn own_seq_sent(&self) -> u64 {
-        self.own_seq_sent
     }
 
     /// Records that this node's own log has been sent to a peer up to the sequence number `own`.
@@ -312,13 +295,14 @@ impl Store {
         mut select_action: impl FnMut(Slot, bool) -> Collect,
     ) -> Option<Head> {
         let arena = &mut self.arena;
-        let me = arena.logs().index_of(self.me)?;
+        let me = arena.logs.index_of(self.me)?;
         let mut trim = 0;
         let mut renew = Vec::new();
-        let last = arena.log_at(me).seq;
+        let last = arena.logs[me].seq;
         while let Some(cell) = arena.oldest_released_cell(me, last) {
             let slot = arena.slot_in_cell(cell);
-            match select_action(slot, arena.is_winner(cell)) {
+            let wins = arena.checks[arena.slots[cell].check].winner == cell;
+            match select_action(slot, wins) {
                 Collect::Keep => break,
                 Collect::Drop => {}
                 Collect::Renew => renew.push(slot),
@@ -330,19 +314,19 @@ impl Store {
             return None;
         }
         if self.mutations.is_enabled(Mutation::CollectWithoutTrim) {
-            arena.logs_mut().update_log(me, |_| {});
+            arena.logs.update_log(me, |_| {});
             return None;
         }
         // Garbage collection takes a sequence number like any other change, so that equal claims
         // still imply equal state.
-        arena.logs_mut().update_log(me, |log| {
+        arena.logs.update_log(me, |log| {
             log.trim = trim;
             log.seq += 1;
         });
         for slot in renew {
             self.append_own_slot(slot);
         }
-        Some(self.arena.log_at(me).head())
+        Some(self.arena.logs[me].head())
     }
 
     /// Raises the minimum accepted epoch of `node` to `epoch` and deletes the node's logs with
@@ -361,7 +345,7 @@ impl Store {
     }
 
     fn remove_logs_matching(&mut self, node: NodeId, which: impl Fn(Actor) -> bool) -> usize {
-        let is_live = self.arena.logs().iter_for_node(node);
+        let is_live = self.arena.logs.iter_for_node(node);
         let gone: Vec<Actor> = is_live
             .map(|log| log.actor)
             .filter(|&actor| which(actor))
@@ -393,7 +377,7 @@ impl Store {
 
     /// Returns the checks whose slots have changed since the last call, without duplicates.
     pub fn take_changed_checks(&mut self) -> Vec<CheckId> {
-        self.arena.take_changed_checks()
+        self.arena.checks.take_changed_checks()
     }
 
     /// Sets whether `check` is configured on this node. Slots of unconfigured checks count against
@@ -404,30 +388,48 @@ impl Store {
         }
     }
 
-    /// Returns the number of slots that all actors of `node` have for checks that are not
-    /// configured on this node.
-    #[must_use]
-    #[cfg(test)]
-    pub(crate) fn foreign_slot_count(&self, node: NodeId) -> usize {
-        super::quota::count_foreign_slots(&self.arena, node)
-    }
-
-    /// Returns the quota that limits each node's slots for checks that are not configured on this
-    /// node.
-    pub(super) const fn slot_quota(&self) -> &SlotQuota {
-        &self.quota
-    }
-
     /// Validates `delta`, and merges it into the store either completely or not at all.
     pub fn apply_delta(&mut self, delta: &Delta) -> Applied {
-        let merge_limits = MergeLimits {
-            me: self.me,
-            floors: &self.floors,
-            quota: &self.quota,
-            term_max: self.term_max,
-            mutations: self.mutations,
-        };
-        merge::apply_delta(&mut self.arena, delta, &merge_limits)
+        if let Some(refused) = self.rejection_reason(delta) {
+            return refused;
+        }
+        merge::apply_delta(&mut self.arena, delta);
+        Applied::New
+    }
+
+    /// Returns the reason why `delta` must not be applied, or `None` if it can be applied.
+    fn rejection_reason(&self, delta: &Delta) -> Option<Applied> {
+        let (actor, arena) = (delta.actor, &self.arena);
+        if actor == self.me {
+            return Some(Applied::Own(delta.hi));
+        }
+        if self.floors.is_below_floor(actor) || self.floors.is_blocked(actor.node) {
+            return Some(Applied::BelowFloor);
+        }
+        if !merge::is_well_formed(delta) {
+            return Some(Applied::Malformed);
+        }
+        if delta.slots.iter().any(|slot| slot.term > self.term_max)
+            && !self.mutations.is_enabled(Mutation::AnyTerm)
+        {
+            return Some(Applied::Implausible);
+        }
+        let known = arena.logs.index_of(actor);
+        let claim = known.map_or(0, |log| arena.logs[log].seq);
+        if delta.hi < claim || (delta.hi == claim && !delta.snapshot && known.is_some()) {
+            return Some(Applied::Known);
+        }
+        if !delta.snapshot && delta.lo > claim {
+            return Some(Applied::Gap);
+        }
+        if self.quota.is_exceeded_by(arena, known, delta)
+            && !self.mutations.is_enabled(Mutation::ForeignWithoutShare)
+        {
+            return Some(Applied::Foreign);
+        }
+        let is_full = arena.slots.len() + delta.slots.len() > limits::SLOTS
+            || (known.is_none() && arena.logs.len() >= limits::LOGS);
+        is_full.then_some(Applied::Full)
     }
 
     /// Implements the seeded bugs that apply each part of a reply as it arrives. If `raise` is set,
@@ -495,7 +497,7 @@ impl Store {
     /// ends at the greatest possible actor.
     #[must_use]
     pub(crate) fn claims_starting_at(&self, first: Actor, at_most: usize) -> (Vec<Claim>, Cover) {
-        let mut logs = self.arena.logs().iter_range(first..);
+        let mut logs = self.arena.logs.iter_range(first..);
         let claims = logs.by_ref().take(at_most).map(|log| Claim {
             actor: log.actor,
             seq: log.seq,
@@ -530,7 +532,7 @@ impl Store {
         let mut bytes = Vec::with_capacity(256);
         append_actor_bytes(&mut bytes, self.me);
         bytes.extend_from_slice(&self.digest().to_le_bytes());
-        for log in self.arena.logs().iter_range(..) {
+        for log in self.arena.logs.iter_range(..) {
             append_actor_bytes(&mut bytes, log.actor);
             bytes.extend_from_slice(&log.digest().to_le_bytes());
             bytes.extend_from_slice(&log.seq.to_le_bytes());
@@ -542,20 +544,9 @@ impl Store {
         xxh3_64(&bytes)
     }
 
-    #[cfg(any(test, feature = "exhaustive"))]
-    pub(super) const fn mutations(&self) -> Mutations {
-        self.mutations
-    }
-
-    /// Returns the number of allocated cells and the number of tracked checks.
-    #[cfg(test)]
-    pub(super) fn allocation_counts(&self) -> (usize, usize) {
-        self.arena.allocation_counts()
-    }
-
     fn append_own_slot(&mut self, slot: Slot) -> Head {
-        let me = self.arena.logs_mut().get_or_insert(self.me);
-        let at = self.arena.get_or_insert_check(slot.check);
+        let me = self.arena.logs.get_or_insert(self.me);
+        let at = self.arena.checks.get_or_insert(slot.check);
         self.arena.append_slot(me, at, slot)
     }
 }

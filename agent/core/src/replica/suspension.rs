@@ -16,7 +16,8 @@ use crate::limits::{
 #[derive(Clone, Debug, Default)]
 pub(super) struct Suspensions {
     until: BTreeMap<Actor, Suspension>,
-    now: Time,
+    /// The current time, which determines whether a suspension has ended.
+    pub(super) now: Time,
 }
 
 /// The end and duration of an actor's suspension, and the last sequence number (`hi`) of the
@@ -29,11 +30,6 @@ struct Suspension {
 }
 
 impl Suspensions {
-    /// Sets the current time, which determines whether a suspension has ended.
-    pub(super) const fn set_now(&mut self, now: Time) {
-        self.now = now;
-    }
-
     /// Returns whether replication from `actor` is currently suspended.
     pub(super) fn is_suspended(&self, actor: Actor) -> bool {
         let row = self.until.get(&actor);

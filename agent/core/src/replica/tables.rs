@@ -37,6 +37,10 @@ impl Logs {
         latest.or_else(|| self.by_actor.get(&actor)).copied()
     }
 
+    pub(super) fn get(&self, actor: Actor) -> Option<&Log> {
+        Some(&self[self.index_of(actor)?])
+    }
+
     /// Iterates over the logs of the actors in the range `actors`, sorted by actor.
     pub(super) fn iter_range(&self, actors: impl RangeBounds<Actor>) -> impl Iterator<Item = &Log> {
         let logs = self.by_actor.range(actors);
@@ -177,14 +181,15 @@ impl Cells {
         self.all.len()
     }
 
-    pub(super) fn allocate(&mut self) -> u32 {
+    /// Stores `cell` and returns its index.
+    pub(super) fn insert(&mut self, cell: Cell) -> u32 {
         self.len += 1;
         if self.free != NIL {
-            let cell = self.free;
-            self.free = self[cell].next;
-            return cell;
+            let at = self.free;
+            self.free = core::mem::replace(&mut self[at], cell).next;
+            return at;
         }
-        compact::push_with_small_growth(&mut self.all, Cell::EMPTY);
+        compact::push_with_small_growth(&mut self.all, cell);
         to_u32(self.all.len() - 1)
     }
 

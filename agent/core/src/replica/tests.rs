@@ -2,13 +2,18 @@
 
 use proptest::prelude::*;
 use watchfire_wire::message::batch::{BatchPacket, Route};
-use watchfire_wire::message::replica::{Delta, Hold, Value};
+use watchfire_wire::message::replica::{Cover, Delta, Hold, Value};
 use watchfire_wire::{Actor, Cause, CheckId, NodeId, Time, Verdict};
 
-use super::delta::{MAX_ACTOR, MIN_ACTOR, PullReply, actor_range};
+use super::delta::{MAX_ACTOR, MIN_ACTOR, PullReply};
 use super::{Applied, Collect, Peer, ReplicaConfig, Replicator, Store};
 use crate::mutations::Mutations;
 use crate::rng::Rng;
+
+const ALL_ACTORS: Cover = Cover {
+    first: MIN_ACTOR,
+    last: MAX_ACTOR,
+};
 
 fn test_actor(node: u64, epoch: u64) -> Actor {
     Actor {
@@ -44,11 +49,7 @@ fn test_value(n: u64) -> Value {
 
 fn pull_all_logs(from: &Store, to: &Store) -> PullReply {
     let (claims, _) = from.claims_starting_at(MIN_ACTOR, usize::MAX);
-    to.build_pull_reply(
-        from.local_actor(),
-        &claims,
-        Some(actor_range(MIN_ACTOR, MAX_ACTOR)),
-    )
+    to.build_pull_reply(from.local_actor(), &claims, Some(ALL_ACTORS))
 }
 
 /// Applies one random local operation to `store`, on one of the first `checks` checks.
@@ -228,7 +229,7 @@ proptest! {
         }
         let floors: Vec<_> = stores
             .iter()
-            .flat_map(|store| store.floors().floors_in_range(actor_range(MIN_ACTOR, MAX_ACTOR), usize::MAX))
+            .flat_map(|store| store.floors().floors_in_range(ALL_ACTORS, usize::MAX))
             .collect();
         for store in &mut stores {
             for floor in &floors {
@@ -424,7 +425,7 @@ fn delta_with_a_term_above_the_limit_is_rejected_until_the_limit_rises() {
     let mut honest = Store::new(test_actor(2, 1), Mutations::NONE);
     honest.write_slot(check_id(2), 9, test_value(5));
     let before = honest.fingerprint();
-    honest.set_term_max(999_999);
+    honest.term_max = 999_999;
     assert_eq!(honest.apply_delta(&delta), Applied::Implausible);
     assert_eq!(honest.fingerprint(), before);
     assert_eq!(
@@ -432,7 +433,7 @@ fn delta_with_a_term_above_the_limit_is_rejected_until_the_limit_rises() {
         None,
         "no claim is stored"
     );
-    honest.set_term_max(1_000_000);
+    honest.term_max = 1_000_000;
     assert_eq!(honest.apply_delta(&delta), Applied::New);
     assert_eq!(
         honest.log_seq_and_digest(test_actor(1, 1)).unwrap().0,
@@ -452,7 +453,7 @@ fn memory_is_reused_through_ten_thousand_changes() {
         }
     }
     assert!(store.len() <= 16);
-    let (cells, _) = store.allocation_counts();
+    let (cells, _) = store.arena.allocation_counts();
     assert!(cells <= 32, "{cells} cells");
 }
 
@@ -482,6 +483,6 @@ fn a_peer_that_is_one_batch_behind_or_ahead_causes_no_comparison() {
             let (_, digest) = history[index.saturating_add_signed(lead)];
             replicator.on_peer_digest(now, peer, digest ^ mask);
         }
-        assert_eq!(replicator.counters().syncs > 0, mask != 0, "{lead}");
+        assert_eq!(replicator.counters.syncs > 0, mask != 0, "{lead}");
     }
 }

@@ -125,12 +125,6 @@ impl FailureReports {
         }
     }
 
-    /// Returns the counts of failure reports by outcome since the agent started.
-    #[must_use]
-    pub(crate) const fn counters(&self) -> &ReportCounters {
-        &self.counters
-    }
-
     /// Returns the local proxy's recent failure reports about `check`, with the member that was
     /// probing the check at the last one.
     #[must_use]

@@ -11,15 +11,13 @@ use super::dissemination::pack::pack_rumors;
 use super::limits::{ROSTER_DATAGRAMS, ROSTER_DATAGRAMS_BUSY, VIEW_GAP, VIEW_GAP_BUSY};
 use super::members::ViewDigest;
 use super::outbox::Outbox;
-use super::output::Output;
 use crate::budget::Class;
 
 /// Sends this node's view summary to `addr` if the peer's view `digest` differs from the local one,
 /// subject to a cooldown and the send budget.
 pub(crate) fn send_view_if_different(outbox: &mut Outbox<'_>, addr: SocketAddr, digest: u64) {
     let (now, allowance) = (outbox.ctx.now, outbox.ctx.shared.allowance);
-    let may_send =
-        outbox.dissemination.view_cooldown.has_elapsed(now) && allowance.allows(Class::View);
+    let may_send = now >= outbox.dissemination.next_view_at && allowance.allows(Class::View);
     let is_equal = digest == outbox.members.view_digests().digest();
     if may_send || is_equal {
         outbox.dissemination.view_checked_at = now;
@@ -31,10 +29,7 @@ pub(crate) fn send_view_if_different(outbox: &mut Outbox<'_>, addr: SocketAddr, 
     // so that the other traffic still gets a share.
     let is_busy = !allowance.allows(Class::Repair);
     let gap = if is_busy { VIEW_GAP_BUSY } else { VIEW_GAP };
-    outbox
-        .dissemination
-        .view_cooldown
-        .start(now, gap * outbox.ctx.shared.slowdown);
+    outbox.dissemination.next_view_at = now + gap * outbox.ctx.shared.slowdown;
     send_view(outbox, addr, false);
 }
 
@@ -64,20 +59,13 @@ pub(crate) fn on_view_received(
     } else {
         ROSTER_DATAGRAMS_BUSY
     };
-    for rumors in pack_rumors(rumors, shared.rumor_capacity_bytes())
-        .into_iter()
-        .take(max_datagrams)
-    {
-        if !shared.allowance.try_spend(Class::View) {
+    let datagrams = pack_rumors(rumors, shared.rumor_capacity_bytes());
+    for rumors in datagrams.into_iter().take(max_datagrams) {
+        if !outbox.ctx.shared.allowance.try_spend(Class::View) {
             return;
         }
-        shared.counters.rosters += 1;
-        outbox.ctx.out.push(Output::Send {
-            class: Class::View,
-            to: addr,
-            body: Body::Roster,
-            rumors,
-        });
+        outbox.ctx.shared.counters.rosters += 1;
+        outbox.ctx.send(Class::View, addr, Body::Roster, rumors);
     }
     if !proves_reachability {
         send_view(outbox, addr, true);
@@ -86,6 +74,6 @@ pub(crate) fn on_view_received(
 
 fn send_view(outbox: &mut Outbox<'_>, addr: SocketAddr, answer: bool) {
     outbox.ctx.shared.counters.views += 1;
-    let parts = outbox.members.view_digests().parts().to_vec();
+    let parts = outbox.members.view_digests().0.to_vec();
     outbox.send_without_rumors(Class::View, addr, Body::View { parts, answer });
 }

@@ -1,15 +1,17 @@
 //! The state that all components of the membership protocol share.
 
+use core::net::SocketAddr;
 use core::time::Duration;
 
 use watchfire_wire::Time;
 use watchfire_wire::message::PACKET_BYTES;
+use watchfire_wire::message::swim::{Rumor, Swim as Body};
 
 use super::config::SwimConfig;
 use super::counters::SwimCounters;
 use super::limits::SUSPICION_STRETCH_MAX;
 use super::output::Output;
-use crate::budget::Allowance;
+use crate::budget::{Allowance, Class};
 use crate::mutations::Mutation;
 use crate::rng::Rng;
 
@@ -37,6 +39,18 @@ pub(crate) struct Ctx<'a> {
     pub(crate) now: Time,
     pub(crate) shared: &'a mut Shared,
     pub(crate) out: &'a mut Vec<Output>,
+}
+
+impl Ctx<'_> {
+    /// Outputs a packet without charging it to the send allowance.
+    pub(crate) fn send(&mut self, class: Class, to: SocketAddr, body: Body, rumors: Vec<Rumor>) {
+        self.out.push(Output::Send {
+            class,
+            to,
+            body,
+            rumors,
+        });
+    }
 }
 
 impl Shared {

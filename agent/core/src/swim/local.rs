@@ -11,9 +11,9 @@ use super::members::merge::compare_instances;
 /// The identity and metadata that this node publishes to the other members.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalMember {
-    actor: Actor,
-    incarnation: u32,
-    profile: Profile,
+    pub(crate) actor: Actor,
+    pub(crate) incarnation: u32,
+    pub(crate) profile: Profile,
     /// The highest epoch that this node has asked its caller to adopt.
     requested_epoch: u64,
     /// The digest of the replicated state, which is sent in pings and acks.
@@ -52,20 +52,8 @@ impl LocalMember {
         }
     }
 
-    pub(crate) const fn actor(&self) -> Actor {
-        self.actor
-    }
-
     pub(crate) const fn node(&self) -> NodeId {
         self.actor.node
-    }
-
-    pub(crate) const fn incarnation(&self) -> u32 {
-        self.incarnation
-    }
-
-    pub(crate) const fn profile(&self) -> &Profile {
-        &self.profile
     }
 
     /// Returns the Unix time in milliseconds at `now`, and whether the clock is synchronized.
@@ -81,15 +69,6 @@ impl LocalMember {
             incarnation: self.incarnation,
             state: MemberState::Alive(self.profile.clone()),
         }
-    }
-
-    pub(crate) fn set_profile(&mut self, profile: Profile) {
-        self.profile = profile;
-    }
-
-    /// Sets the incarnation, in order to publish a new profile or to refute a rumor.
-    pub(crate) const fn set_incarnation(&mut self, incarnation: u32) {
-        self.incarnation = incarnation;
     }
 
     /// Sets the epoch and resets the incarnation. Other members then see a new agent instance.

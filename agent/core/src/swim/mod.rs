@@ -21,7 +21,6 @@
 mod anti_entropy;
 mod config;
 mod context;
-mod cooldown;
 mod counters;
 mod detection;
 mod dissemination;
@@ -119,7 +118,7 @@ impl Membership {
 
     /// Replaces the seed addresses through which this node joins the POP.
     pub(crate) fn set_seeds(&mut self, now: Time, seeds: Vec<SocketAddr>) {
-        let me = self.router.local.profile().addr;
+        let me = self.router.local.profile.addr;
         self.router.identity.joining.set_seeds(seeds, me, now);
     }
 
@@ -285,19 +284,19 @@ impl Membership {
     /// Returns the identity of this node's current agent instance.
     #[must_use]
     pub const fn actor(&self) -> Actor {
-        self.router.local.actor()
+        self.router.local.actor
     }
 
     /// Returns this node's incarnation, which increases with each refutation and profile change.
     #[must_use]
     pub(crate) const fn incarnation(&self) -> u32 {
-        self.router.local.incarnation()
+        self.router.local.incarnation
     }
 
     /// Returns the profile that this node publishes about itself.
     #[must_use]
     pub const fn profile(&self) -> &Profile {
-        self.router.local.profile()
+        &self.router.local.profile
     }
 
     /// Returns a digest of all living members, including this node. Two nodes have the same digest

@@ -10,7 +10,6 @@ use super::dissemination::Dissemination;
 use super::local::LocalMember;
 use super::members::Members;
 use super::members::member::State;
-use super::output::Output;
 use crate::budget::Class;
 
 /// The borrowed state that is needed to build and send membership packets during one call.
@@ -53,12 +52,7 @@ impl Outbox<'_> {
         let living = self.members.living_count();
         self.dissemination
             .append_rumors(left, &shared.config, living, &mut rumors);
-        self.ctx.out.push(Output::Send {
-            class,
-            to,
-            body,
-            rumors,
-        });
+        self.ctx.send(class, to, body, rumors);
         true
     }
 
@@ -69,12 +63,7 @@ impl Outbox<'_> {
             shared.counters.withheld += 1;
             return;
         }
-        self.ctx.out.push(Output::Send {
-            class,
-            to,
-            body,
-            rumors: Vec::new(),
-        });
+        self.ctx.send(class, to, body, Vec::new());
     }
 
     /// Sends `rumor` to `to` in its own datagram, if the send budget allows a datagram of `class`.
@@ -82,12 +71,7 @@ impl Outbox<'_> {
         let shared = &mut *self.ctx.shared;
         if shared.allowance.try_spend(class) {
             shared.counters.pushes += 1;
-            self.ctx.out.push(Output::Send {
-                class,
-                to,
-                body: Body::Gossip,
-                rumors: vec![rumor],
-            });
+            self.ctx.send(class, to, Body::Gossip, vec![rumor]);
         } else {
             shared.counters.pushes_withheld += 1;
         }
@@ -98,18 +82,14 @@ impl Outbox<'_> {
     /// system).
     pub(crate) fn send_ping(&mut self, ping: Ping) -> bool {
         let by = self.local.node();
-        let is_local = self.members.suspicions().is_local(ping.target);
+        let is_local = self.members.suspicions.is_local(ping.target);
         let state_rumor = self.members.get(ping.target).and_then(|member| {
             let claimed = match member.state {
                 State::Suspect if !is_local => MemberState::Suspect { by },
                 State::Dead => MemberState::Dead { by },
                 State::Suspect | State::Alive | State::Left => return None,
             };
-            Some(Rumor {
-                about: member.actor,
-                incarnation: member.incarnation,
-                state: claimed,
-            })
+            Some(member.build_rumor(claimed))
         });
         let alive_rumor = ping.includes_alive_rumor.then(|| self.local.alive_rumor());
         let first = state_rumor.into_iter().chain(alive_rumor).collect();

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use smallvec::SmallVec;
 use watchfire_wire::limits::RUMORS_PER_PACKET;
 use watchfire_wire::message::swim::{
-    ArchivedMemberState, ArchivedRumor, ArchivedSwim, MemberState, Profile, Rumor,
+    ArchivedMemberState, ArchivedRumor, ArchivedSwim, MemberState, Profile,
 };
 use watchfire_wire::{Actor, NodeId, Time};
 
@@ -117,7 +117,7 @@ impl Router {
                 self.detector.roll_calls.next_reping_deadline()
             }
             Timer::RepingSuspects => Time::NEVER,
-            Timer::Suspicion => self.members.suspicions().next_deadline(),
+            Timer::Suspicion => self.members.suspicions.next_deadline(),
             Timer::Relay => self.detector.relays.next_deadline(),
             Timer::NameConflict => self.identity.name_conflicts.next_deadline(),
             Timer::Join => self.identity.joining.next_deadline(),
@@ -159,7 +159,7 @@ impl Router {
             Timer::NameConflict => {
                 if let Some(silent) = identity.name_conflicts.advance_inquiry(&mut outbox) {
                     identity.joining.retry_without_conflict(now);
-                    let (holder, me) = (silent.holder, self.local.actor());
+                    let (holder, me) = (silent.holder, self.local.actor);
                     if silent.is_known_to_pop && compare_instances(holder, me).is_gt() {
                         self.request_higher_epoch(holder.epoch, out);
                     }
@@ -250,7 +250,7 @@ impl Router {
         claimed: &ArchivedMemberState,
         out: &mut Vec<Output>,
     ) {
-        let is_accusation = about == self.local.actor()
+        let is_accusation = about == self.local.actor
             && matches!(
                 claimed,
                 ArchivedMemberState::Suspect { .. } | ArchivedMemberState::Dead { .. }
@@ -311,9 +311,9 @@ impl Router {
     fn raise_incarnation(&mut self, above: u32, is_urgent: bool, out: &mut Vec<Output>) {
         // All members reject the incarnation `u32::MAX`, so the counter cannot overflow.
         if above >= u32::MAX - 1 {
-            return self.request_higher_epoch(self.local.actor().epoch, out);
+            return self.request_higher_epoch(self.local.actor.epoch, out);
         }
-        self.update_local_member(|local| local.set_incarnation(above + 1));
+        self.update_local_member(|local| local.incarnation = above + 1);
         let alive_rumor = self.local.alive_rumor();
         if is_urgent {
             self.dissemination.queue_priority_push(alive_rumor);
@@ -337,9 +337,9 @@ impl Router {
 
     /// Replaces this node's profile and announces it under a new incarnation.
     pub(super) fn publish_profile(&mut self, profile: Profile, out: &mut Vec<Output>) {
-        let is_urgent = !profile.differs_in_files_only(self.local.profile());
-        self.local.set_profile(profile);
-        self.raise_incarnation(self.local.incarnation(), is_urgent, out);
+        let is_urgent = !profile.differs_in_files_only(&self.local.profile);
+        self.local.profile = profile;
+        self.raise_incarnation(self.local.incarnation, is_urgent, out);
     }
 
     /// Switches this node to `epoch`, and then announces the new instance or retries the join.
@@ -354,9 +354,9 @@ impl Router {
 
     /// Applies `change` to this node's epoch or incarnation, and updates the view digest to match.
     fn update_local_member(&mut self, change: impl FnOnce(&mut LocalMember)) {
-        let before = (self.local.actor(), self.local.incarnation());
+        let before = (self.local.actor, self.local.incarnation);
         change(&mut self.local);
-        let after = (self.local.actor(), self.local.incarnation());
+        let after = (self.local.actor, self.local.incarnation);
         self.members.update_local_digest(before, after);
     }
 
@@ -368,7 +368,7 @@ impl Router {
     /// Handles a seed's reply to a join. The join completes unless this node first needs an epoch
     /// above `epoch_floor`, the seed reports that the name `is_taken`, or an inquiry is pending.
     pub(super) fn on_welcome(&mut self, epoch_floor: u64, is_taken: bool, out: &mut Vec<Output>) {
-        if epoch_floor >= self.local.actor().epoch && epoch_floor < self.epoch_max {
+        if epoch_floor >= self.local.actor.epoch && epoch_floor < self.epoch_max {
             self.request_higher_epoch(epoch_floor, out);
         }
         let is_contested = is_taken || self.identity.name_conflicts.is_inquiry_pending();
@@ -437,13 +437,9 @@ impl Router {
         let Some(member) = self.members.get_living(suspect) else {
             return;
         };
-        let (incarnation, addr, by) = (member.incarnation, member.addr, self.local.node());
+        let (addr, by) = (member.addr, self.local.node());
+        let rumor = member.build_rumor(MemberState::Suspect { by });
         self.shared.counters.accusations += 1;
-        let rumor = Rumor {
-            about: suspect,
-            incarnation,
-            state: MemberState::Suspect { by },
-        };
         let outbox = &mut self.borrow_parts(now, out).outbox;
         outbox.send_rumor(Class::Retry, addr, rumor);
         self.declare_member_state(now, suspect, State::Suspect, out);
@@ -474,7 +470,7 @@ impl Router {
     }
 
     fn is_accusing_any_member(&self) -> bool {
-        let mut accused = self.members.suspicions().accused_by(self.local.node());
+        let mut accused = self.members.suspicions.accused_by(self.local.node());
         accused.next().is_some()
     }
 
@@ -503,14 +499,14 @@ impl Router {
             }
         }
         if silent.is_mass_failure {
-            let suspicions = self.members.suspicions_mut().iter_mut();
+            let suspicions = self.members.suspicions.iter_mut();
             suspicions.for_each(Suspicion::waive_confirmations);
         }
     }
 
     /// Declares the members dead whose suspicions have timed out.
     fn expire_suspicions(&mut self, now: Time, out: &mut Vec<Output>) {
-        while let Some(node) = self.members.suspicions().find_expired(now) {
+        while let Some(node) = self.members.suspicions.find_expired(now) {
             let Some(actor) = self.members.get(node).map(|member| member.actor) else {
                 return;
             };
@@ -518,7 +514,7 @@ impl Router {
             // pinged again in time. A local suspicion was never broadcast, so the suspect has had
             // no chance to refute it.
             if self.detector.roll_calls.has_seen_packet_loss()
-                && let Some(suspicion) = self.members.suspicions_mut().get_mut(node)
+                && let Some(suspicion) = self.members.suspicions.get_mut(node)
                 && suspicion.is_local()
             {
                 suspicion.restart(now);
@@ -535,7 +531,7 @@ impl Router {
     pub(super) fn adjust_suspicion_deadlines(&mut self, now: Time, out: &mut Vec<Output>) {
         let until = now + self.shared.config.period;
         if self.is_isolated(now) {
-            let suspicions = self.members.suspicions_mut().iter_mut();
+            let suspicions = self.members.suspicions.iter_mut();
             suspicions.for_each(|suspicion| suspicion.postpone_if_expired(now, until));
             if self.detector.isolation.can_reach_origins() {
                 // Origins answer, so the other members may all have failed. Find any survivors.
@@ -545,11 +541,11 @@ impl Router {
         }
         if self.detector.isolation.has_isolation_expired(now) {
             // No member is left that could confirm the suspicions.
-            let suspicions = self.members.suspicions_mut().iter_mut();
+            let suspicions = self.members.suspicions.iter_mut();
             suspicions.for_each(Suspicion::waive_confirmations);
         }
         if self.shared.overload_level > 0 && !self.shared.is_stall_protection_disabled() {
-            let (suspicions, wait) = (self.members.suspicions_mut(), self.shared.queueing_time);
+            let (suspicions, wait) = (&mut self.members.suspicions, self.shared.queueing_time);
             for suspect in suspicions.postpone_for_overload(now, wait, until) {
                 self.borrow_parts(now, out).outbox.ping_to_refute(suspect);
             }
@@ -579,7 +575,7 @@ impl Router {
             .isolation
             .on_packet_received(now, sender, living, shared)
         {
-            let suspicions = self.members.suspicions_mut().iter_mut();
+            let suspicions = self.members.suspicions.iter_mut();
             suspicions.for_each(|suspicion| suspicion.on_isolation_ended(now));
             for suspect in self.members.locally_suspected_members() {
                 self.clear_local_suspicion(now, suspect, out);
@@ -598,7 +594,7 @@ impl Router {
     /// A slowdown lengthens that period, or a crash would go unnoticed for as long as it lasts.
     pub(super) fn on_late_wakeup(&mut self, now: Time, delay: Duration) {
         let period = self.shared.slowed_period();
-        let suspicions = self.members.suspicions_mut().iter_mut();
+        let suspicions = self.members.suspicions.iter_mut();
         if delay < period {
             let wait = period / 4;
             suspicions.for_each(|suspicion| suspicion.grant_grace_period(now, wait));
@@ -703,14 +699,14 @@ impl Router {
         rumors.iter().any(|rumor| {
             Actor::from(&rumor.about).node == self.local.node()
                 && matches!(&rumor.state, ArchivedMemberState::Alive(profile)
-                    if SocketAddr::from(&profile.addr) != self.local.profile().addr)
+                    if SocketAddr::from(&profile.addr) != self.local.profile.addr)
         })
     }
 
     /// Records a conflict if another process with this node's name has sent `body`, and `body`
     /// belongs to that process's inquiry or join.
     fn record_duplicate_of_own_name(&mut self, now: Time, from: Sender, body: &ArchivedSwim) {
-        let (me, addr) = (self.local.actor(), self.local.profile().addr);
+        let (me, addr) = (self.local.actor, self.local.profile.addr);
         if from.actor.node != me.node || from.actor.boot == me.boot || from.addr == addr {
             return;
         }
@@ -798,11 +794,7 @@ impl Router {
             }
             ArchivedSwim::Nack { seq } => detector.rounds.on_nack_received(sender, seq.to_native()),
             ArchivedSwim::View { parts, answer } if is_verified && parts.len() == PARTS => {
-                let mut theirs = [0; PARTS];
-                for (part, sent) in theirs.iter_mut().zip(parts.iter()) {
-                    *part = sent.to_native();
-                }
-                let theirs = ViewDigest::from_parts(theirs);
+                let theirs = ViewDigest(core::array::from_fn(|part| parts[part].to_native()));
                 anti_entropy::on_view_received(&mut outbox, addr, &theirs, *answer);
             }
             _ => {}

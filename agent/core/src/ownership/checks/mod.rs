@@ -70,14 +70,8 @@ impl IndexMut<CheckIx> for Checks {
 impl Checks {
     /// Returns the number of configured checks.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_id.len()
-    }
-
-    /// Returns `true` if no check is configured.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.by_id.is_empty()
     }
 
     /// Returns the index of the check `id`, or `None` if it is not configured.
@@ -131,11 +125,6 @@ impl Checks {
         self.index_of(id).is_some_and(|ix| self[ix].is_probed())
     }
 
-    /// Returns the IDs of the checks that this node probes, in index order.
-    pub(crate) fn probed_ids(&self) -> impl Iterator<Item = CheckId> + '_ {
-        self.probed_checks().map(|check| check.id)
-    }
-
     /// Returns the checks that this node probes, in index order.
     pub(crate) fn probed_checks(&self) -> impl Iterator<Item = &Check> {
         self.probed.all().map(|ix| &self[ix])
@@ -158,11 +147,6 @@ impl Checks {
         let previous = core::mem::replace(&mut check.probing_mut()?.streak, streak);
         self.probed.update_silent(check);
         previous
-    }
-
-    /// Returns the current time between two probes of `check`, if this node probes it.
-    pub(crate) fn stretched_interval(&self, check: &Check) -> Duration {
-        self.load.stretch.apply(check.meta.interval)
     }
 
     /// Returns the number of probes per second that this node's checks are scheduled for.
@@ -328,7 +312,8 @@ impl Checks {
                     .saturating_duration_since(since)
                     .saturating_sub(check.meta.timeout)
                     .as_micros();
-                let interval_us = self.stretched_interval(check).as_micros().max(1);
+                let interval = self.load.stretch.apply(check.meta.interval);
+                let interval_us = interval.as_micros().max(1);
                 probed += (ended_us * 1_000 / interval_us).min(1_000) as u64;
                 failed += 1_000
                     * u64::from(

@@ -135,7 +135,7 @@ impl Ownership {
         store: &Store,
         config: &OwnershipConfig,
     ) -> Option<Proximity> {
-        let check = &self.checks[self.checks.index_of(check)?];
+        let check = self.find_check(check)?;
         Some(compute_proximity(now, check, &self.roster, store, config))
     }
 
@@ -183,12 +183,6 @@ impl Ownership {
     pub(crate) fn held_check_count(&self) -> usize {
         self.failing_checks(|family| self.brake.engaged_families()[family])
             .count()
-    }
-
-    /// Returns whether at least a few probes have run after `since`, and most got a response.
-    #[must_use]
-    pub(crate) fn can_reach_origins(&self, now: Time, since: Time) -> bool {
-        self.checks.can_reach_origins(now, since)
     }
 
     /// Returns the time at which `tick` must be called next.
@@ -281,9 +275,9 @@ impl Ownership {
         add: &[(CheckId, CheckMeta)],
         remove: &[CheckId],
     ) {
-        let written = ctx.store.log_seq_and_digest(ctx.store.local_actor());
+        let written = ctx.store.claim_for_actor(ctx.store.local_actor()).seq;
         self.remove_checks(ctx, remove);
-        self.add_checks(ctx, add, written.map_or(0, |(seq, _)| seq));
+        self.add_checks(ctx, add, written);
     }
 
     /// Adds or updates `checks`. `written` is the sequence number of this node's log before the
@@ -868,15 +862,11 @@ impl Ownership {
     fn expire_prompt_votes(&mut self, ctx: &mut Ctx<'_>) {
         while let Some(request_id) = self.opinions.prompt.served.pop_due(ctx.now) {
             let is_own_delay = ctx.load.late || self.checks.load.stretch != Stretch::NONE;
-            self.cast_vote(
-                ctx,
-                request_id,
-                if is_own_delay {
-                    Vote::Abstain
-                } else {
-                    Vote::Fail
-                },
-            );
+            let answer = match is_own_delay {
+                true => Vote::Abstain,
+                false => Vote::Fail,
+            };
+            self.cast_vote(ctx, request_id, answer);
         }
     }
 

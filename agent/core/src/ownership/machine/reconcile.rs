@@ -34,7 +34,7 @@ use crate::ownership::placement::slot_view::{SlotView, is_lone_down, is_weak, ve
 use crate::ownership::placement::slot_writes::{
     self, Stamp, WriteDecision, WriteFacts, decide_write,
 };
-use crate::ownership::second_opinion::{SecondOpinions, VoterPool};
+use crate::ownership::second_opinion::SecondOpinions;
 use crate::prefetch::BATCH;
 use crate::replica::AuthoredSlot;
 
@@ -457,11 +457,7 @@ impl Reconciler<'_, '_> {
             return None;
         }
         // The votes are collected while the test runs.
-        let pool = VoterPool {
-            roster: self.roster,
-            checks: self.checks,
-            paths: self.paths,
-        };
+        let pool = voter_pool(self.roster, self.checks, self.paths);
         let votes = (self.checks[ix].probing()?.confirmed).or_else(|| {
             self.opinions
                 .request_opinion(self.ctx, pool, ix)
@@ -1183,7 +1179,7 @@ impl Reconciler<'_, '_> {
         match (obstacle, check.probing_mut()) {
             (None, _) => {
                 let pool = voter_pool(self.roster, self.checks, self.paths);
-                self.opinions.start_early_round(self.ctx, pool, ix);
+                self.opinions.start_round(self.ctx, pool, ix);
             }
             // The end of the test reconciles the check.
             (Some(Obstacle::Untested), Some(probing)) => probing.next.early_vote_at = Some(at),

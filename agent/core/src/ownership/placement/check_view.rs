@@ -42,7 +42,7 @@ impl<'a> CheckView<'a> {
         Self {
             now: ctx.now,
             late: ctx.load.late,
-            sent_seq: ctx.store.own_seq_sent(),
+            sent_seq: ctx.store.own_seq_sent,
             config: ctx.config,
             roster,
             checks,

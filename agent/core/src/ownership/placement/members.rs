@@ -103,7 +103,7 @@ pub(crate) struct MemberChanges {
 impl Candidates {
     pub(crate) fn new() -> Self {
         Self {
-            views: NodeMap::new(),
+            views: NodeMap::default(),
             living: 0,
             suspects: BTreeMap::new(),
             silent: BTreeSet::new(),

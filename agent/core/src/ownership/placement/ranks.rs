@@ -34,6 +34,13 @@ struct Node {
     capacity: u16,
 }
 
+impl Node {
+    /// Returns the value by which this node is ranked for `check`.
+    fn sort_key(self, check: CheckId) -> (u64, NodeId) {
+        (hrw::score(self.id, self.capacity, check), self.id)
+    }
+}
+
 /// The cached highest-ranked nodes for one check, best first. Scores are recomputed when needed.
 #[derive(Clone, Copy, Debug)]
 struct TopRanks {
@@ -111,7 +118,7 @@ impl Ranks {
         for at in 0..self.checks.len() {
             let top = &self.checks[at];
             if top.used && !is_unaffected(top) && self.update_top_ranks(at, &gone, &come) {
-                moved(to_check_index(at), self.cached_first_node(at));
+                moved(to_check_index(at), self.cached_nodes(at).next());
             }
         }
         let freed = gone.into_iter();
@@ -159,14 +166,10 @@ impl Ranks {
     /// Calls `pred` on the eligible nodes in rank order, and returns the first that it accepts.
     #[must_use]
     pub fn find_first(&self, ix: CheckIx, mut pred: impl FnMut(NodeId) -> bool) -> Option<NodeId> {
-        let top = &self.checks[ix as usize];
-        let cached = usize::from(top.len);
-        for &at in &top.nodes[..cached] {
-            let id = self.nodes[usize::from(at)].id;
-            if pred(id) {
-                return Some(id);
-            }
+        if let Some(id) = self.cached_nodes(ix as usize).find(|&id| pred(id)) {
+            return Some(id);
         }
+        let cached = usize::from(self.checks[ix as usize].len);
         if cached < self.eligible_count().min(RANKS) || cached == RANKS {
             return self
                 .ranked_nodes(ix)
@@ -185,11 +188,7 @@ impl Ranks {
         holds: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         let top = &self.checks[ix as usize];
-        let mut cached = top.nodes[..usize::from(top.len)].iter();
-        let first = cached.find_map(|&at| {
-            let id = self.nodes[usize::from(at)].id;
-            holds(id).then_some(id)
-        });
+        let first = self.cached_nodes(ix as usize).find(|&id| holds(id));
         if first.is_some() || usize::from(top.len) == self.eligible_count() {
             return first;
         }
@@ -197,7 +196,7 @@ impl Ranks {
         self.nodes
             .iter()
             .filter(|node| node.capacity > 0 && holds(node.id))
-            .max_by_key(|node| (hrw::score(node.id, node.capacity, check), node.id))
+            .max_by_key(|node| node.sort_key(check))
             .map(|node| node.id)
     }
 
@@ -210,10 +209,8 @@ impl Ranks {
         most: usize,
         holds: impl Fn(NodeId) -> bool,
     ) -> usize {
-        let top = &self.checks[ix as usize];
         let mut count = 0;
-        for &at in &top.nodes[..usize::from(top.len)] {
-            let other = self.nodes[usize::from(at)].id;
+        for other in self.cached_nodes(ix as usize) {
             if other == id || count == most {
                 return count;
             }
@@ -227,7 +224,7 @@ impl Ranks {
         self.nodes
             .iter()
             .filter(|node| node.capacity > 0 && node.id != id)
-            .filter(|node| (hrw::score(node.id, node.capacity, check), node.id) > mine)
+            .filter(|node| node.sort_key(check) > mine)
             .filter(|node| holds(node.id))
             .take(most)
             .count()
@@ -241,15 +238,17 @@ impl Ranks {
             .nodes
             .iter()
             .filter(|node| node.capacity > 0)
-            .map(|node| (hrw::score(node.id, node.capacity, check), node.id))
+            .map(|node| node.sort_key(check))
             .collect();
         order.sort_unstable_by(|a, b| b.cmp(a));
         order.into_iter().map(|(_, id)| id).collect()
     }
 
-    fn cached_first_node(&self, at: usize) -> Option<NodeId> {
+    /// Iterates over the cached top ranks of the check at `at`, best first.
+    fn cached_nodes(&self, at: usize) -> impl Iterator<Item = NodeId> {
         let top = &self.checks[at];
-        (top.len > 0).then(|| self.nodes[usize::from(top.nodes[0])].id)
+        let cached = top.nodes[..usize::from(top.len)].iter();
+        cached.map(|&node| self.nodes[usize::from(node)].id)
     }
 
     fn capacity(&self, id: NodeId) -> u16 {
@@ -300,7 +299,7 @@ impl Ranks {
         // If the cache is full, a node must reach the score of the last entry to get in.
         let last = (usize::from(top.len) == RANKS).then_some(top.nodes[RANKS - 1]);
         let check = self.ids[at];
-        let least = last.map_or(0, |last| self.sort_key(last, check).0);
+        let least = last.map_or(0, |last| self.nodes[usize::from(last)].sort_key(check).0);
         for (so_far, &(node_index, node)) in come.iter().enumerate() {
             if let Some(score) = hrw::score_at_least(least, node.id, node.capacity, check) {
                 moved |= self.insert_into_top_ranks(at, node_index, score, others + so_far);
@@ -315,7 +314,7 @@ impl Ranks {
         let key = (score, self.nodes[usize::from(node)].id);
         let (mut top, check) = (self.checks[at], self.ids[at]);
         let len = usize::from(top.len);
-        let is_above = |&other: &u16| self.sort_key(other, check) > key;
+        let is_above = |&other: &u16| self.nodes[usize::from(other)].sort_key(check) > key;
         let last_above = top.nodes[..len].iter().rposition(is_above);
         let rank = last_above.map_or(0, |above| above + 1);
         // If uncached nodes follow the last cached one, the new node's rank among them is unknown.
@@ -328,12 +327,6 @@ impl Ranks {
         top.len = u8::try_from(end).expect("RANKS is small");
         self.checks[at] = top;
         true
-    }
-
-    /// Returns the value by which the node at `node_index` is ranked for `check`.
-    fn sort_key(&self, node_index: u16, check: CheckId) -> (u64, NodeId) {
-        let node = self.nodes[usize::from(node_index)];
-        (hrw::score(node.id, node.capacity, check), node.id)
     }
 
     fn recompute_top_ranks(&mut self, at: usize) {

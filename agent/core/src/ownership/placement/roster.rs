@@ -8,7 +8,7 @@ use watchfire_wire::{Actor, CheckId, NodeId, Time};
 
 use super::members::{Candidacy, Candidates, MemberChanges};
 use super::ranks::Ranks;
-use crate::holdings::{Holdings, HoldingsConfig};
+use crate::holdings::Holdings;
 use crate::limits::RANKS_WITHOUT_EVIDENCE;
 use crate::mutations::Mutation;
 use crate::ownership::checks::{Check, CheckIx, Checks, Standby};
@@ -64,7 +64,7 @@ impl Roster {
             me,
             members: Candidates::new(),
             ranks: Ranks::default(),
-            holdings: Holdings::new(HoldingsConfig::default(), me),
+            holdings: Holdings::new(me),
             overload_period: (Time::ZERO, Time::ZERO),
             resume_at: Time::ZERO,
         }

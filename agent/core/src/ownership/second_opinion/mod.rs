@@ -56,30 +56,24 @@ impl SecondOpinions {
         pool: VoterPool<'_>,
         ix: CheckIx,
     ) -> bool {
-        let subject = pool.round_subject(ix, ctx.now);
-        let request_id = |env: RoundEnv<'_>| self.rounds.start_round(env, subject);
-        match pool.with_round_env(ctx, request_id) {
-            RoundStart::Running { new } => {
-                ctx.counters.second_opinions += u64::from(new);
-                false
-            }
-            RoundStart::NoPeers => {
-                let round = RoundResult::without_peers(ix, ctx.now);
-                self.decide_down(ctx, pool, &round) != Confirmation::Held
-            }
+        if self.start_round(ctx, pool, ix) != RoundStart::NoPeers {
+            return false;
         }
+        let round = RoundResult::without_peers(ix, ctx.now);
+        self.decide_down(ctx, pool, &round) != Confirmation::Held
     }
 
-    /// Starts the round on the check at `ix` beside this node's deciding probe.
-    pub(crate) fn start_early_round(
+    /// Starts a round on the check at `ix`, unless one is running.
+    pub(crate) fn start_round(
         &mut self,
         ctx: &mut Ctx<'_>,
         pool: VoterPool<'_>,
         ix: CheckIx,
-    ) {
+    ) -> RoundStart {
         let subject = pool.round_subject(ix, ctx.now);
         let start = pool.with_round_env(ctx, |env| self.rounds.start_round(env, subject));
         ctx.counters.second_opinions += u64::from(start == RoundStart::Running { new: true });
+        start
     }
 
     /// Returns the votes of a finished early round on `ix`, if they are recent and unanimous. Any

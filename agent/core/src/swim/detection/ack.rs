@@ -4,7 +4,7 @@ use core::cmp::Ordering;
 use core::net::SocketAddr;
 
 use watchfire_wire::Actor;
-use watchfire_wire::message::swim::{MemberState, Rumor, Swim as Body};
+use watchfire_wire::message::swim::{MemberState, Swim as Body};
 
 use crate::budget::Class;
 use crate::swim::members::member::State;
@@ -52,11 +52,7 @@ pub(crate) fn answer_ping(outbox: &mut Outbox<'_>, from: SocketAddr, sender: Act
     let mut first = Vec::new();
     if member.actor == sender && member.state == State::Dead {
         let by = outbox.local.node();
-        first.push(Rumor {
-            about: sender,
-            incarnation: member.incarnation,
-            state: MemberState::Dead { by },
-        });
+        first.push(member.build_rumor(MemberState::Dead { by }));
         first.push(outbox.local.alive_rumor());
     }
     outbox.send_with_rumors(Class::Ack, from, body, first);

@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use watchfire_wire::{Actor, NodeId, Time};
 
 use crate::budget::Class;
-use crate::swim::cooldown::Cooldown;
 use crate::swim::limits::{MASS_PERCENT, ROLL_CALL_GAP, ROLL_CALL_TRIES, SUSPECTS_REPINGED};
 use crate::swim::members::member::State;
 use crate::swim::outbox::{Outbox, Ping};
@@ -26,7 +25,8 @@ use crate::swim::outbox::{Outbox, Ping};
 #[derive(Clone, Debug)]
 pub(crate) struct RollCalls {
     current: Option<RollCall>,
-    cooldown: Cooldown,
+    /// The earliest time at which another roll call may start.
+    allowed_at: Time,
     seq: u32,
     next_reping: Time,
     reping_seq: u32,
@@ -60,7 +60,7 @@ impl RollCalls {
     pub(crate) const fn new(now: Time) -> Self {
         Self {
             current: None,
-            cooldown: Cooldown::new(now),
+            allowed_at: now,
             seq: 0,
             next_reping: now,
             reping_seq: 0,
@@ -83,7 +83,7 @@ impl RollCalls {
     /// [`advance_roll_call`](Self::advance_roll_call) is due immediately.
     pub(crate) fn try_start(&mut self, outbox: &mut Outbox<'_>) -> bool {
         let now = outbox.ctx.now;
-        if self.current.is_some() || !self.cooldown.has_elapsed(now) {
+        if self.current.is_some() || now < self.allowed_at {
             return false;
         }
         let shared = &mut *outbox.ctx.shared;
@@ -97,7 +97,7 @@ impl RollCalls {
         // Keep the evidence of packet loss while local suspicions from an earlier roll call remain.
         self.is_lossy &= outbox
             .members
-            .suspicions()
+            .suspicions
             .locally_suspected()
             .next()
             .is_some();
@@ -130,7 +130,7 @@ impl RollCalls {
         };
         let is_waiting = call.silent.values().any(|&tries| tries < wanted);
         if !is_waiting || call.ends <= now {
-            self.cooldown.start(now, ROLL_CALL_GAP);
+            self.allowed_at = now + ROLL_CALL_GAP;
             return Some(self.finish_roll_call(now, period, call, wanted, reaches_origins));
         }
         for (actor, tries) in &mut call.silent {
@@ -187,7 +187,7 @@ impl RollCalls {
         self.next_reping = outbox.ctx.now + ROLL_CALL_GAP;
         let shared = &mut *outbox.ctx.shared;
         self.reping_seq = shared.next_ping_seq();
-        let accused = outbox.members.suspicions().accused_by(outbox.local.node());
+        let accused = outbox.members.suspicions.accused_by(outbox.local.node());
         let mut accused: Vec<NodeId> = accused.collect();
         shared.rng.shuffle(&mut accused);
         for node in accused.into_iter().take(SUSPECTS_REPINGED) {
@@ -218,7 +218,7 @@ impl RollCalls {
     /// Discards the current roll call after a local stall, and blocks new ones for `duration`.
     pub(crate) fn cancel_roll_call(&mut self, now: Time, duration: Duration) {
         self.current = None;
-        self.cooldown.start(now, duration);
+        self.allowed_at = now + duration;
     }
 }
 

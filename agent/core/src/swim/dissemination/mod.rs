@@ -12,7 +12,6 @@ use self::piggyback::Piggyback;
 use self::push::Push;
 use super::config::SwimConfig;
 use super::context::Ctx;
-use super::cooldown::Cooldown;
 use super::limits::{VIEW_DEFERRAL_MAX, VIEW_GAP};
 use super::members::Members;
 
@@ -21,8 +20,8 @@ use super::members::Members;
 pub(crate) struct Dissemination {
     piggyback: Piggyback,
     push: Push,
-    /// Limits how often this node sends its view summary in response to a differing digest.
-    pub(crate) view_cooldown: Cooldown,
+    /// The earliest time at which this node may send its view summary in response to a differing digest.
+    pub(crate) next_view_at: Time,
     /// The last time at which this node's view equalled a peer's or was compared with it.
     pub(crate) view_checked_at: Time,
 }
@@ -32,7 +31,7 @@ impl Dissemination {
         Self {
             piggyback: Piggyback::default(),
             push: Push::new(now),
-            view_cooldown: Cooldown::new(Time::ZERO),
+            next_view_at: Time::ZERO,
             view_checked_at: now,
         }
     }
@@ -40,7 +39,7 @@ impl Dissemination {
     /// Postpones comparisons of views while batches carry rumors, for up to [`VIEW_DEFERRAL_MAX`].
     pub(crate) fn expect_differing_views(&mut self, now: Time, slowdown: u32) {
         if now.saturating_duration_since(self.view_checked_at) < VIEW_DEFERRAL_MAX * slowdown {
-            self.view_cooldown.start(now, VIEW_GAP * slowdown);
+            self.next_view_at = now + VIEW_GAP * slowdown;
         }
     }
 

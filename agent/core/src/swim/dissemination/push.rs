@@ -11,7 +11,6 @@ use crate::budget::{Allowance, Class};
 use crate::swim::context::Ctx;
 use crate::swim::limits::{PUSH_DATAGRAMS, PUSH_GAP, PUSH_GAP_LOW, PUSH_QUEUE};
 use crate::swim::members::Members;
-use crate::swim::output::Output;
 
 /// The queue of members whose latest rumor waits to be pushed.
 #[derive(Clone, Debug)]
@@ -76,17 +75,12 @@ impl Push {
                 let Some(member) = members.get(target) else {
                     continue;
                 };
-                if !shared.allowance.try_spend(Class::Update) {
-                    shared.counters.pushes_withheld += 1;
+                if !ctx.shared.allowance.try_spend(Class::Update) {
+                    ctx.shared.counters.pushes_withheld += 1;
                     return;
                 }
-                shared.counters.pushes += 1;
-                ctx.out.push(Output::Send {
-                    class: Class::Update,
-                    to: member.addr,
-                    body: Body::Gossip,
-                    rumors: rumors.clone(),
-                });
+                ctx.shared.counters.pushes += 1;
+                ctx.send(Class::Update, member.addr, Body::Gossip, rumors.clone());
             }
             for rumor in &rumors {
                 piggyback.record_transmissions(

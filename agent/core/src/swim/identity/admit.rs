@@ -17,7 +17,6 @@ use crate::swim::dissemination::pack::pack_rumors;
 use crate::swim::limits::{TOKEN_WINDOW, WELCOME_DATAGRAMS, WELCOME_SHARE};
 use crate::swim::members::member::State;
 use crate::swim::outbox::Outbox;
-use crate::swim::output::Output;
 
 /// Issues and validates join tokens with a secret key.
 #[derive(Clone, Debug)]
@@ -96,7 +95,7 @@ impl Admission {
             epoch_floor: 0,
         };
         if sender.node == outbox.local.node() {
-            welcome.epoch_floor = outbox.local.actor().epoch;
+            welcome.epoch_floor = outbox.local.actor.epoch;
             let holder = outbox.local.alive_rumor();
             return welcome.send_deferral(outbox, vec![holder]);
         }
@@ -164,12 +163,10 @@ impl JoiningNode<'_> {
         rumors.insert(0, outbox.local.alive_rumor());
         let share = shared.allowance.available_datagrams(Class::Update) / WELCOME_SHARE;
         let max_datagrams = share.clamp(1, WELCOME_DATAGRAMS);
-        for rumors in pack_rumors(rumors, shared.rumor_capacity_bytes())
-            .into_iter()
-            .take(max_datagrams)
-        {
-            shared.allowance.force_spend();
-            outbox.ctx.out.push(self.welcome.into_output(rumors));
+        let datagrams = pack_rumors(rumors, shared.rumor_capacity_bytes());
+        for rumors in datagrams.into_iter().take(max_datagrams) {
+            outbox.ctx.shared.allowance.force_spend();
+            self.welcome.send(outbox, rumors);
         }
     }
 }
@@ -182,20 +179,16 @@ impl Welcome {
         rumors: Vec<Rumor>,
     ) -> Option<JoiningNode<'a>> {
         outbox.ctx.shared.counters.joins_deferred += 1;
-        outbox.ctx.out.push(self.into_output(rumors));
+        self.send(outbox, rumors);
         None
     }
 
-    fn into_output(self, rumors: Vec<Rumor>) -> Output {
-        Output::Send {
-            class: Class::Vital,
-            to: self.to,
-            body: Body::Welcome {
-                nonce: self.nonce,
-                epoch_floor: self.epoch_floor,
-            },
-            rumors,
-        }
+    fn send(self, outbox: &mut Outbox<'_>, rumors: Vec<Rumor>) {
+        let body = Body::Welcome {
+            nonce: self.nonce,
+            epoch_floor: self.epoch_floor,
+        };
+        outbox.ctx.send(Class::Vital, self.to, body, rumors);
     }
 }
 

@@ -8,7 +8,6 @@ use watchfire_wire::message::swim::Swim as Body;
 use watchfire_wire::{Actor, Time};
 
 use crate::budget::Class;
-use crate::swim::cooldown::Cooldown;
 use crate::swim::limits::{INQUIRY_GAP, INQUIRY_TRIES, NAME_CONFLICT_PERIODS};
 use crate::swim::members::merge::compare_instances;
 use crate::swim::outbox::Outbox;
@@ -17,25 +16,20 @@ use crate::swim::outbox::Outbox;
 #[derive(Clone, Debug)]
 pub(crate) struct NameConflicts {
     inquiry: Option<ConflictTest>,
-    cooldown: Cooldown,
+    /// The earliest time at which another inquiry may start.
+    allowed_at: Time,
 }
 
 /// A series of pings that tests whether a process with this node's name runs at another address.
 #[derive(Clone, Debug)]
-struct ConflictTest {
-    holder: Actor,
+pub(crate) struct ConflictTest {
+    pub(crate) holder: Actor,
     addr: SocketAddr,
     seq: u32,
     tries: u32,
     next: Time,
     /// Whether the other process has already answered once and was given time to withdraw.
     has_answered_before: bool,
-    is_known_to_pop: bool,
-}
-
-/// An instance with this node's name that has answered no ping of an inquiry.
-pub(crate) struct SilentHolder {
-    pub(crate) holder: Actor,
     /// Whether a third node has reported the instance. An instance that only announced itself has
     /// not displaced this node, which therefore needs no higher epoch.
     pub(crate) is_known_to_pop: bool,
@@ -45,7 +39,7 @@ impl NameConflicts {
     pub(crate) const fn new(now: Time) -> Self {
         Self {
             inquiry: None,
-            cooldown: Cooldown::new(now),
+            allowed_at: now,
         }
     }
 
@@ -74,10 +68,10 @@ impl NameConflicts {
         if let Some(inquiry) = self.inquiry.as_mut().filter(|it| it.holder == holder) {
             inquiry.is_known_to_pop |= is_known_to_pop;
         }
-        if self.inquiry.is_some() || !self.cooldown.has_elapsed(now) {
+        if self.inquiry.is_some() || now < self.allowed_at {
             return;
         }
-        self.cooldown.start(now, INQUIRY_GAP);
+        self.allowed_at = now + INQUIRY_GAP;
         self.inquiry = Some(ConflictTest {
             holder,
             addr,
@@ -91,18 +85,15 @@ impl NameConflicts {
     }
 
     /// Sends the inquiry's next ping if it is due. If all pings went unanswered, ends the inquiry
-    /// and returns the instance that did not answer.
-    pub(crate) fn advance_inquiry(&mut self, outbox: &mut Outbox<'_>) -> Option<SilentHolder> {
+    /// and returns it.
+    pub(crate) fn advance_inquiry(&mut self, outbox: &mut Outbox<'_>) -> Option<ConflictTest> {
         let now = outbox.ctx.now;
         let inquiry = self
             .inquiry
             .as_mut()
             .filter(|inquiry| inquiry.next <= now)?;
         if inquiry.tries >= INQUIRY_TRIES {
-            return self.inquiry.take().map(|inquiry| SilentHolder {
-                holder: inquiry.holder,
-                is_known_to_pop: inquiry.is_known_to_pop,
-            });
+            return self.inquiry.take();
         }
         inquiry.tries += 1;
         inquiry.next = now + outbox.ctx.shared.config.period;
@@ -132,7 +123,7 @@ impl NameConflicts {
         is_newcomer: bool,
     ) -> Option<SocketAddr> {
         let inquiry = self.inquiry.take_if(|inquiry| inquiry.seq == seq)?;
-        let is_lower = compare_instances(outbox.local.actor(), sender) == Ordering::Less;
+        let is_lower = compare_instances(outbox.local.actor, sender) == Ordering::Less;
         // A process that keeps restarting is a different instance each time, so it has not stayed.
         let has_stayed = inquiry.has_answered_before && inquiry.holder == sender;
         let must_withdraw = if is_lower { has_stayed } else { is_newcomer };

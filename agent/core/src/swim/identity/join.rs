@@ -16,7 +16,6 @@ use crate::rng::Rng;
 use crate::swim::limits::{JOIN_SEEDS, JOIN_WAIT_MAX, JOIN_WAIT_MIN, SEEDS};
 use crate::swim::members::Members;
 use crate::swim::outbox::Outbox;
-use crate::swim::output::Output;
 
 /// The state of this node's attempts to join the POP through its seeds.
 #[derive(Clone, Debug)]
@@ -204,16 +203,13 @@ impl Joining {
             return;
         }
         self.proved_nonce = Some(nonce);
-        outbox.ctx.out.push(Output::Send {
-            class: Class::Vital,
-            to: from,
-            body: Body::Join {
-                nonce,
-                token,
-                found_no_conflict: self.found_no_conflict,
-            },
-            rumors: vec![outbox.local.alive_rumor()],
-        });
+        let body = Body::Join {
+            nonce,
+            token,
+            found_no_conflict: self.found_no_conflict,
+        };
+        let rumors = vec![outbox.local.alive_rumor()];
+        outbox.ctx.send(Class::Vital, from, body, rumors);
     }
 
     /// Returns `true` if `from` is a seed and `nonce` belongs to a recent join attempt. Records the

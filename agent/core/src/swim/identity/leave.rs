@@ -59,19 +59,15 @@ impl Presence {
         *remaining_broadcasts -= 1;
         *next = now + LEAVE_INTERVAL;
         let leave_rumor = Rumor {
-            about: outbox.local.actor(),
-            incarnation: outbox.local.incarnation(),
+            about: outbox.local.actor,
+            incarnation: outbox.local.incarnation,
             state: MemberState::Left,
         };
         let rng = &mut outbox.ctx.shared.rng;
         for node in outbox.members.pick_random_living(LEAVE_FANOUT, &[], rng) {
             if let Some(member) = outbox.members.get(node) {
-                outbox.ctx.out.push(Output::Send {
-                    class: Class::Vital,
-                    to: member.addr,
-                    body: Body::Gossip,
-                    rumors: vec![leave_rumor.clone()],
-                });
+                let (to, rumors) = (member.addr, vec![leave_rumor.clone()]);
+                outbox.ctx.send(Class::Vital, to, Body::Gossip, rumors);
             }
         }
         outbox.dissemination.queue_piggyback(leave_rumor);

@@ -136,7 +136,7 @@ pub(crate) fn apply_update(
         }
         Change::Confirmed => {
             let (now, grace) = (ctx.now, ctx.shared.config.period);
-            let suspicion = members.suspicions_mut().get_mut(update.subject().node);
+            let suspicion = members.suspicions.get_mut(update.subject().node);
             let is_new = suspicion.is_some_and(|running| {
                 running.start_gossiping() | running.add_confirmation(now, update.by, grace)
             });
@@ -170,13 +170,13 @@ pub(crate) fn suspect_locally(members: &mut Members, ctx: &mut Ctx<'_>, actor: A
     };
     members.upsert(member, &mut ctx.shared.rng);
     let suspicion = new_suspicion(members, ctx, me).into_local();
-    members.suspicions_mut().insert(actor.node, suspicion);
+    members.suspicions.insert(actor.node, suspicion);
     ctx.out.push(Output::Suspected(actor));
 }
 
 /// Marks `actor` as alive again if its suspicion is local. Does nothing otherwise.
 pub(crate) fn clear_local_suspicion(members: &mut Members, ctx: &mut Ctx<'_>, actor: Actor) {
-    let is_local = members.suspicions().is_local(actor.node);
+    let is_local = members.suspicions.is_local(actor.node);
     let known = members.get_living(actor).filter(|_| is_local);
     let Some(member) = known else {
         return;
@@ -264,7 +264,7 @@ fn apply_suspect(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>, 
     };
     members.upsert(member, &mut ctx.shared.rng);
     let suspicion = new_suspicion(members, ctx, update.by);
-    members.suspicions_mut().insert(about.node, suspicion);
+    members.suspicions.insert(about.node, suspicion);
     if was_dead {
         ctx.out.push(Output::Joined(about));
     }
@@ -295,7 +295,7 @@ fn apply_dead(members: &mut Members, ctx: &mut Ctx<'_>, update: &Update<'_>) -> 
         .get(about.node)
         .is_some_and(|member| member.actor == about);
     if is_this_actor
-        && let Some(suspicion) = members.suspicions_mut().get_mut(about.node)
+        && let Some(suspicion) = members.suspicions.get_mut(about.node)
         && !suspicion.accept_death_rumor(now, grace)
     {
         return Forwarding::Skip;

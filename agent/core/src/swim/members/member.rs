@@ -73,14 +73,19 @@ impl Member {
     /// Returns this record as a rumor from the node `by`. A suspect is reported as alive, because
     /// suspicions are spread separately.
     pub(crate) fn to_rumor(&self, by: NodeId) -> Rumor {
+        self.build_rumor(match self.state {
+            State::Alive | State::Suspect => MemberState::Alive(self.profile.clone()),
+            State::Dead => MemberState::Dead { by },
+            State::Left => MemberState::Left,
+        })
+    }
+
+    /// Returns a rumor that reports `state` for this member's instance and incarnation.
+    pub(crate) const fn build_rumor(&self, state: MemberState) -> Rumor {
         Rumor {
             about: self.actor,
             incarnation: self.incarnation,
-            state: match self.state {
-                State::Alive | State::Suspect => MemberState::Alive(self.profile.clone()),
-                State::Dead => MemberState::Dead { by },
-                State::Left => MemberState::Left,
-            },
+            state,
         }
     }
 

@@ -29,7 +29,7 @@ use crate::rng::Rng;
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     known: NodeMap<Member>,
-    suspicions: Suspicions,
+    pub(crate) suspicions: Suspicions,
     /// For each node, the instance that its current instance replaced, and that instance's address.
     previous_instances: BTreeMap<NodeId, (Actor, SocketAddr)>,
     /// The dead members, which are pinged occasionally in case they have returned.
@@ -47,11 +47,11 @@ impl Members {
     /// Creates an empty member list. The view digest includes this node, `me`, from the start.
     pub(crate) fn new(me: Actor, incarnation: u32) -> Self {
         let mut members = Self {
-            known: NodeMap::new(),
+            known: NodeMap::default(),
             suspicions: Suspicions::default(),
             previous_instances: BTreeMap::new(),
             dead: BTreeSet::new(),
-            living: NodeMap::new(),
+            living: NodeMap::default(),
             order: PingOrder::default(),
             view: ViewDigest::default(),
             floors: BTreeMap::new(),
@@ -124,16 +124,6 @@ impl Members {
                 self.forget_keeping_floor(longest);
             }
         }
-    }
-
-    /// Returns the active suspicions, with their accusers and deadlines.
-    pub(crate) const fn suspicions(&self) -> &Suspicions {
-        &self.suspicions
-    }
-
-    /// Returns the active suspicions for modification, for example to move their deadlines.
-    pub(crate) const fn suspicions_mut(&mut self) -> &mut Suspicions {
-        &mut self.suspicions
     }
 
     /// Returns the members that this node suspects without having broadcast the suspicion.

@@ -9,19 +9,9 @@ pub(crate) const PARTS: usize = 16;
 
 /// One digest for each part of the member list. The digests do not depend on insertion order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ViewDigest([u32; PARTS]);
+pub(crate) struct ViewDigest(pub(crate) [u32; PARTS]);
 
 impl ViewDigest {
-    /// Wraps the per-part digests that another member sent.
-    pub(crate) const fn from_parts(parts: [u32; PARTS]) -> Self {
-        Self(parts)
-    }
-
-    /// Returns the digest of each part of the member list.
-    pub(crate) const fn parts(&self) -> &[u32; PARTS] {
-        &self.0
-    }
-
     /// Returns a single digest that covers all parts.
     pub(crate) fn digest(&self) -> u64 {
         let mut bytes = [0; PARTS * 4];

@@ -133,7 +133,7 @@ impl World {
             blocked_until: Time::ZERO,
             bytes: 0,
             packets: 0,
-            budget: Budget::new(self.now),
+            budget: Budget::new(),
         });
         self.start_node(index, epoch);
         index
