@@ -6,30 +6,24 @@
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use rkyv::rancor::Fallible;
-use rkyv::with::{ArchiveWith, DeserializeWith, SerializeWith};
-use rkyv::{Archive, Deserialize, Place, Serialize};
+use rkyv::{Archive, Deserialize, Serialize};
 
 /// A socket address in its wire format, with IPv4 addresses mapped into IPv6.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-#[rkyv(derive(Clone, Copy, PartialEq, Eq))]
+#[derive(Debug, Archive, Serialize, Deserialize)]
+#[rkyv(remote = SocketAddr, derive(Clone, Copy, PartialEq, Eq))]
 pub struct Addr {
     /// The IPv6 address, or the IPv4-mapped IPv6 address (`::ffff:a.b.c.d`).
+    #[rkyv(getter = mapped_octets)]
     pub ip: [u8; 16],
     /// The UDP or TCP port number.
+    #[rkyv(getter = SocketAddr::port)]
     pub port: u16,
 }
 
-impl From<SocketAddr> for Addr {
-    fn from(addr: SocketAddr) -> Self {
-        let ip = match addr.ip() {
-            IpAddr::V4(v4) => v4.to_ipv6_mapped(),
-            IpAddr::V6(v6) => v6,
-        };
-        Self {
-            ip: ip.octets(),
-            port: addr.port(),
-        }
+fn mapped_octets(addr: &SocketAddr) -> [u8; 16] {
+    match addr.ip() {
+        IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),
+        IpAddr::V6(v6) => v6.octets(),
     }
 }
 
@@ -41,36 +35,8 @@ impl From<Addr> for SocketAddr {
 
 impl From<&ArchivedAddr> for SocketAddr {
     fn from(archived: &ArchivedAddr) -> Self {
-        Addr {
-            ip: archived.ip,
-            port: archived.port.to_native(),
-        }
-        .into()
-    }
-}
-
-/// Makes rkyv archive a [`SocketAddr`] field as an [`Addr`].
-#[derive(Debug)]
-pub(crate) struct AsAddr;
-
-impl ArchiveWith<SocketAddr> for AsAddr {
-    type Archived = ArchivedAddr;
-    type Resolver = AddrResolver;
-
-    fn resolve_with(field: &SocketAddr, resolver: AddrResolver, out: Place<ArchivedAddr>) {
-        Addr::from(*field).resolve(resolver, out);
-    }
-}
-
-impl<S: Fallible + ?Sized> SerializeWith<SocketAddr, S> for AsAddr {
-    fn serialize_with(field: &SocketAddr, serializer: &mut S) -> Result<AddrResolver, S::Error> {
-        Addr::from(*field).serialize(serializer)
-    }
-}
-
-impl<D: Fallible + ?Sized> DeserializeWith<ArchivedAddr, SocketAddr, D> for AsAddr {
-    fn deserialize_with(field: &ArchivedAddr, _: &mut D) -> Result<SocketAddr, D::Error> {
-        Ok(field.into())
+        let (ip, port) = (archived.ip, archived.port.to_native());
+        Addr { ip, port }.into()
     }
 }
 
@@ -82,7 +48,8 @@ mod tests {
     fn ipv4_and_ipv6_addresses_round_trip() {
         for text in ["127.0.0.1:7946", "[2001:db8::1]:1", "0.0.0.0:0", "[::]:9"] {
             let addr: SocketAddr = text.parse().expect("an address");
-            assert_eq!(SocketAddr::from(Addr::from(addr)), addr);
+            let (ip, port) = (mapped_octets(&addr), addr.port());
+            assert_eq!(SocketAddr::from(Addr { ip, port }), addr);
         }
         assert_eq!(size_of::<ArchivedAddr>(), 18);
     }

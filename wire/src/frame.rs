@@ -98,7 +98,7 @@ impl FrameBuf {
 /// it into a frame.
 #[derive(Debug)]
 #[must_use = "it is no frame before it is sealed"]
-pub struct Unsealed<'a>(&'a mut FrameBuf);
+pub struct Unsealed<'a>(pub(crate) &'a mut FrameBuf);
 
 /// The method that protects a frame: authenticated encryption or only a checksum.
 #[derive(Clone, Copy, Debug)]
@@ -163,11 +163,6 @@ impl<'a> Unsealed<'a> {
     pub fn new(body: &[u8], buffer: &'a mut FrameBuf) -> Self {
         buffer.reset_with_header_space();
         buffer.0.extend_from_slice(body);
-        Self(buffer)
-    }
-
-    /// Wraps a `buffer` that already contains space for the header, followed by a body.
-    pub(crate) const fn from_filled_buffer(buffer: &'a mut FrameBuf) -> Self {
         Self(buffer)
     }
 

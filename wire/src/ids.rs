@@ -124,10 +124,3 @@ impl fmt::Display for CheckId {
         write!(f, "{:032x}", u128::from_be_bytes(self.0))
     }
 }
-
-#[cfg(feature = "gossip")]
-impl From<&ArchivedCheckId> for CheckId {
-    fn from(archived: &ArchivedCheckId) -> Self {
-        Self(archived.0)
-    }
-}

@@ -100,21 +100,21 @@ impl KeyRing {
         }
         let mut ring: Option<Self> = None;
         for (index, line) in text.lines().enumerate() {
-            let line_number = index + 1;
+            let at_line = |fault| KeyFileError::Line {
+                line: index + 1,
+                fault,
+            };
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
-            let (id, key) = parse_line(line).map_err(|fault| KeyFileError::Line {
-                line: line_number,
-                fault,
-            })?;
+            let (id, key) = parse_line(line).map_err(at_line)?;
             match &mut ring {
                 None => ring = Some(Self::new(id, key)),
-                Some(ring) => ring.add(id, key).map_err(|error| KeyFileError::Line {
-                    line: line_number,
-                    fault: LineFault::Ring(error),
-                })?,
+                Some(ring) => ring
+                    .add(id, key)
+                    .map_err(LineFault::Ring)
+                    .map_err(at_line)?,
             }
         }
         ring.ok_or(KeyFileError::Empty)

@@ -53,17 +53,6 @@ impl Verdict {
     }
 }
 
-#[cfg(feature = "gossip")]
-impl From<&ArchivedVerdict> for Verdict {
-    fn from(archived: &ArchivedVerdict) -> Self {
-        match archived {
-            ArchivedVerdict::Unknown => Self::Unknown,
-            ArchivedVerdict::Up => Self::Up,
-            ArchivedVerdict::Down => Self::Down,
-        }
-    }
-}
-
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())

@@ -154,7 +154,7 @@ pub trait Message:
         if bytes > max_bytes {
             return Err(EncodeError::TooLarge { bytes, max_bytes });
         }
-        Ok(Unsealed::from_filled_buffer(frame))
+        Ok(Unsealed(frame))
     }
 
     /// Validates `body` and returns the archived packet in it, without copying or allocating.

@@ -1,11 +1,6 @@
 //! The messages that replicate operators' overrides, including a freeze of the POP and evictions of
 //! members.
 
-#![allow(
-    missing_docs,
-    reason = "rkyv's derive leaves the fields of an enum's resolver without docs; all that is written here has some"
-)]
-
 use std::sync::Arc;
 
 use rkyv::{Archive, Deserialize, Serialize};

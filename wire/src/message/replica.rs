@@ -1,10 +1,5 @@
 //! The messages that replicate verdicts, request second opinions and compare sets of checks.
 
-#![allow(
-    missing_docs,
-    reason = "rkyv's derive leaves the fields of an enum's resolver without docs; all that is written here has some"
-)]
-
 use core::time::Duration;
 
 use rkyv::{Archive, Deserialize, Serialize};

@@ -1,15 +1,10 @@
 //! The messages of the membership protocol: SWIM with Lifeguard, and the join handshake.
 
-#![allow(
-    missing_docs,
-    reason = "rkyv's derive leaves the fields of an enum's resolver without docs; all that is written here has some"
-)]
-
 use core::net::SocketAddr;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::addr::AsAddr;
+use crate::addr::Addr;
 use crate::ids::{Actor, NodeId};
 
 /// A message of the membership protocol.
@@ -152,7 +147,7 @@ pub struct Profile {
     /// The member's configured node name.
     pub name: String,
     /// The address at which the member listens for gossip, on both UDP and TCP.
-    #[rkyv(with = AsAddr)]
+    #[rkyv(with = Addr)]
     pub addr: SocketAddr,
     /// The member's weight in rendezvous hashing. A member with capacity 0 owns no checks.
     pub capacity: u16,

@@ -17,7 +17,7 @@ use watchfire_table::{
     Tried, Try,
 };
 
-use super::{NO_TABLE, write_answer, write_text};
+use super::{NO_TABLE, Output, write_answer, write_text};
 
 /// The layout of `watchfire_error`.
 #[derive(Debug)]
@@ -184,14 +184,10 @@ pub unsafe extern "C" fn watchfire_pool_new(
     error: Option<&mut ErrorText>,
 ) -> Option<Box<Pool>> {
     let create = || -> Fallible<_> {
-        // SAFETY: The caller guarantees that the string and the lists are terminated.
-        let (name, servers, options) = unsafe {
-            (
-                read_string(name)?,
-                read_servers(servers)?,
-                read_pool_options(options)?,
-            )
-        };
+        // SAFETY: The caller guarantees that the string is terminated.
+        let name = unsafe { read_string(name) }?;
+        // SAFETY: The caller guarantees that the lists are terminated.
+        let (servers, options) = unsafe { (read_servers(servers)?, read_pool_options(options)?) };
         Ok(Box::new(client.pool_with_options(name, servers, &options)))
     };
     report(create(), error)
@@ -274,13 +270,10 @@ pub unsafe extern "C" fn watchfire_pool_pick_in_order(
     count: usize,
     picked: *mut PickedServer,
 ) -> c_int {
-    // SAFETY: The caller guarantees `count` indexes, and that `picked` is writable.
-    unsafe {
-        write_picked(
-            pool.pick_in_order(tried, read_order(order, count)).as_ref(),
-            picked,
-        )
-    }
+    // SAFETY: The caller guarantees `count` indexes.
+    let server = pool.pick_in_order(tried, unsafe { read_order(order, count) });
+    // SAFETY: The caller guarantees that `picked` is writable.
+    unsafe { write_picked(server.as_ref(), picked) }
 }
 
 /// Picks a server with its host name and its tag, by round robin if `order` is null. Returns 1, or 0 if none is left.
@@ -322,11 +315,8 @@ unsafe fn write_named(server: Option<&Picked>, named: *mut NamedServer) -> c_int
     unsafe {
         if let Some(server) = server {
             (*named).tag = server.tag;
-            write_text(
-                server.host().unwrap_or_default(),
-                (&raw mut (*named).host).cast(),
-                HOST_BYTES,
-            );
+            let host = server.host().unwrap_or_default();
+            write_text(host, (&raw mut (*named).host).cast(), HOST_BYTES);
         }
         write_picked(server, &raw mut (*named).picked)
     }
@@ -470,20 +460,16 @@ pub unsafe extern "C" fn watchfire_pool_ranks(pool: &Pool, ranks: *mut u8, count
 }
 
 /// Returns the rank of the server at `index` and fills `answer`, or returns `-ENOENT`.
-///
-/// # Safety
-/// `answer` must be writable or null.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn watchfire_pool_status(
+pub extern "C" fn watchfire_pool_status(
     pool: &Pool,
     index: usize,
-    answer: *mut Answer,
+    answer: Output<'_, Answer>,
 ) -> c_int {
     let Some(status) = pool.status(index) else {
         return -(Errno::ENOENT as c_int);
     };
-    // SAFETY: The caller guarantees that `answer` is writable or null.
-    unsafe { write_answer(status.lookup.map_or(NO_TABLE, Answer::from), answer) };
+    write_answer(status.lookup.map_or(NO_TABLE, Answer::from), answer);
     status.rank as c_int
 }
 

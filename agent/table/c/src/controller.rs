@@ -3,11 +3,11 @@
 use std::ffi::{c_int, c_void};
 use std::ptr::with_exposed_provenance_mut;
 
-use watchfire_table::controller::{Controller, Observation};
+use watchfire_table::controller::{Control, Controller, Observation};
 use watchfire_table::link::Link;
 use watchfire_table::{Reader, TryState, monotonic_ns};
 
-use super::{Name, ServerNames, bytes_from_raw};
+use super::{Name, ServerNames};
 
 const PROBE_PASSED: c_int = 1;
 const PROBE_FAILED: c_int = 2;
@@ -40,11 +40,9 @@ pub unsafe extern "C" fn watchfire_controller_add(
     server: &ServerNames,
     probe: Name,
 ) {
-    // SAFETY: The caller guarantees that the names are readable.
-    let server = unsafe { server.as_server() };
-    // SAFETY: The caller guarantees that the text is readable.
-    let probe = unsafe { bytes_from_raw(probe.bytes, probe.length) };
-    controller.add(context.expose_provenance(), pool, &server, probe);
+    // SAFETY: The caller guarantees that the names and the text are readable.
+    let (server, probe) = unsafe { (server.as_server(), probe.as_bytes()) };
+    controller.add(context.expose_provenance(), pool, &server, probe, None);
 }
 
 /// Adds a server that can also be restored and, unless `weight` is 0, avoided.
@@ -60,11 +58,10 @@ pub unsafe extern "C" fn watchfire_controller_add_weighted(
     probe: Name,
     weight: u32,
 ) {
-    // SAFETY: The caller guarantees that the names are readable.
-    let server = unsafe { server.as_server() };
-    // SAFETY: The caller guarantees that the text is readable.
-    let probe = unsafe { bytes_from_raw(probe.bytes, probe.length) };
-    controller.add_weighted(context.expose_provenance(), pool, &server, probe, weight);
+    // SAFETY: The caller guarantees that the names and the text are readable.
+    let (server, probe) = unsafe { (server.as_server(), probe.as_bytes()) };
+    let id = context.expose_provenance();
+    controller.add(id, pool, &server, probe, Some(weight));
 }
 
 /// Polls the link and the table. Returns 1 while the agent's first reply is pending.
@@ -93,11 +90,8 @@ pub extern "C" fn watchfire_controller_poll(
         }
     };
     controller.is_replaced = is_replaced != 0;
-    controller
-        .poll(link, table, now_ns, observe, |id, control| {
-            apply(with_exposed_provenance_mut(id), control as c_int)
-        })
-        .into()
+    let apply = |id, control: Control| apply(with_exposed_provenance_mut(id), control as c_int);
+    controller.poll(link, table, now_ns, observe, apply).into()
 }
 
 /// Calls `visit` with the context of a server of each pool whose avoided servers have returned, and their number.

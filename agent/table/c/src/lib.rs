@@ -17,86 +17,77 @@ pub mod ranking;
 pub mod report;
 pub mod tracker;
 
-use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
+use std::borrow::Cow;
+use std::ffi::{CStr, CString, OsStr, c_char, c_int, c_void};
+use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::slice;
+use std::sync::LazyLock;
 
 use nix::errno::Errno;
 use watchfire_table::answer::Answer;
 use watchfire_table::layout::hash_name;
 use watchfire_table::limits::NAME_BYTES;
 use watchfire_table::{
-    AddressMatch, Cursor, Lookup, Moved, PoolRule, Reader, Server, StalePolicy, Usage, rule,
+    AddressMatch, Cause, Cursor, Lookup, Moved, PoolRule, Reader, Server, ServerMatch, StalePolicy,
+    rule,
 };
 use watchfire_wire::NodeId;
 use watchfire_wire::limits::NODE_NAME_BYTES;
+
+/// A pointer to memory for a result. It may be null, and the memory may be uninitialized.
+type Output<'a, T> = Option<&'a mut MaybeUninit<T>>;
 
 /// Opens the table at `path` and stores its handle in `table`. Returns 0, or a negative errno with
 /// a message in `error`.
 ///
 /// # Safety
-/// `path` must be a NUL-terminated string, `table` must be writable, and `error` must point to
-/// `error_bytes` writable bytes.
+/// `path` must be a NUL-terminated string, and `error` must point to `error_bytes` writable bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_open(
     path: *const c_char,
-    table: *mut *mut Reader,
+    table: &mut MaybeUninit<Option<Box<Reader>>>,
     error: *mut c_char,
     error_bytes: usize,
 ) -> c_int {
     // SAFETY: The caller guarantees that `path` is NUL-terminated.
-    let path = unsafe { CStr::from_ptr(path) };
-    let path = Path::new(OsStr::from_bytes(path.to_bytes()));
-    let (reader, code) = match Reader::open(path) {
-        Ok(reader) => (Box::into_raw(Box::new(reader)), 0),
+    let (reader, code) = match Reader::open(unsafe { read_path(path) }) {
+        Ok(reader) => (Some(Box::new(reader)), 0),
         Err(open_error) => {
             // SAFETY: The caller guarantees that `error` has `error_bytes` writable bytes.
             unsafe { write_text(&open_error.to_string(), error, error_bytes) };
-            (std::ptr::null_mut(), -open_error.errno())
+            (None, -open_error.errno())
         }
     };
-    // SAFETY: The caller guarantees that `table` is writable.
-    unsafe { table.write(reader) };
+    table.write(reader);
     code
 }
 
 /// Closes a table handle and frees its memory.
-///
-/// # Safety
-/// `table` must be null or come from [`watchfire_open`], and must not be used afterwards.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn watchfire_close(table: *mut Reader) {
-    if !table.is_null() {
-        // SAFETY: The pointer came from `Box::into_raw` in `watchfire_open`, and the caller no
-        // longer uses it.
-        drop(unsafe { Box::from_raw(table) });
-    }
+pub extern "C" fn watchfire_close(table: Option<Box<Reader>>) {
+    drop(table);
 }
 
 /// Looks up an origin by name.
 ///
 /// # Safety
-/// `table` must be open or null, `name` must point to `name_bytes` readable bytes, and `answer` must be
-/// writable or null.
+/// `name` must point to `name_bytes` readable bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_lookup(
-    table: *const Reader,
+    table: Option<&Reader>,
     name: *const c_void,
     name_bytes: usize,
     now_ns: u64,
-    answer: *mut Answer,
+    answer: Output<'_, Answer>,
 ) -> c_int {
     // SAFETY: The caller guarantees that `name` points to `name_bytes` readable bytes.
     let name = unsafe { bytes_from_raw(name, name_bytes) };
-    // SAFETY: The caller guarantees that `table` is open or null.
-    let Some(table) = (unsafe { table.as_ref() }) else {
-        // SAFETY: The caller guarantees that `answer` is writable or null.
-        return unsafe { write_answer(NO_TABLE, answer) };
-    };
-    let found = table.get(name, now_ns);
-    // SAFETY: The caller guarantees that `answer` is writable or null.
-    unsafe { write_answer(found.into(), answer) }
+    match table {
+        Some(table) => write_answer(table.get(name, now_ns).into(), answer),
+        None => write_answer(NO_TABLE, answer),
+    }
 }
 
 /// Looks a name up like [`watchfire_lookup`].
@@ -108,12 +99,12 @@ pub unsafe extern "C" fn watchfire_lookup(
 /// The requirements of [`watchfire_lookup`] apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_lookup_hashed(
-    table: *const Reader,
+    table: Option<&Reader>,
     _hash: u64,
     name: *const c_void,
     name_bytes: usize,
     now_ns: u64,
-    answer: *mut Answer,
+    answer: Output<'_, Answer>,
 ) -> c_int {
     // SAFETY: The caller meets the requirements of `watchfire_lookup`.
     unsafe { watchfire_lookup(table, name, name_bytes, now_ns, answer) }
@@ -135,32 +126,28 @@ pub unsafe extern "C" fn watchfire_hash(name: *const c_void, name_bytes: usize) 
 /// The requirements of [`watchfire_lookup`] apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_use(
-    table: *const Reader,
+    table: Option<&Reader>,
     name: *const c_void,
     name_bytes: usize,
     now_ns: u64,
     when_stale: c_int,
-    answer: *mut Answer,
+    answer: Output<'_, Answer>,
 ) -> c_int {
     // SAFETY: The caller guarantees that `name` points to `name_bytes` readable bytes.
     let name = unsafe { bytes_from_raw(name, name_bytes) };
-    // SAFETY: The caller guarantees that `table` is open or null.
-    let table = unsafe { table.as_ref() };
     let found = table.map(|table| table.get(name, now_ns));
-    let usage = rule::usage(found.as_ref(), policy_from_c(when_stale));
-    // SAFETY: The caller guarantees that `answer` is writable or null.
-    unsafe { write_answer(found.map_or(NO_TABLE, Answer::from), answer) };
-    c_int::from(usage as u8)
+    write_answer(found.map_or(NO_TABLE, Answer::from), answer);
+    rule::usage(found.as_ref(), policy_from_c(when_stale)) as c_int
 }
 
 /// Decides whether to use each origin of a pool.
 ///
 /// # Safety
-/// `table` must be open or null, `names` must point to `count` valid names, `pool_rule` must be
-/// readable, and `usages` must point to `count` writable bytes.
+/// `names` must point to `count` valid names, `pool_rule` must be readable, and `usages` must point
+/// to `count` writable bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_pool(
-    table: *const Reader,
+    table: Option<&Reader>,
     names: *const Name,
     count: usize,
     now_ns: u64,
@@ -169,8 +156,7 @@ pub unsafe extern "C" fn watchfire_pool(
 ) -> c_int {
     let lookup_at = |table: &Reader, at: usize| {
         // SAFETY: `at` is less than `count`, and the caller guarantees `count` valid names.
-        let name = unsafe { bytes_from_raw((*names.add(at)).bytes, (*names.add(at)).length) };
-        Some(table.get(name, now_ns))
+        Some(table.get(unsafe { (*names.add(at)).as_bytes() }, now_ns))
     };
     // SAFETY: The caller's guarantees include the requirements of `apply_pool_rule`.
     unsafe { apply_pool_rule(table, count, pool_rule, usages, lookup_at) }
@@ -179,48 +165,41 @@ pub unsafe extern "C" fn watchfire_pool(
 /// Finds the origin that a proxy's server matches.
 ///
 /// # Safety
-/// `table` must be open or null, `server` must point to valid names, `name` must have space for the
-/// longest origin name, and `answer` must be writable or null.
+/// The names of `server` must be readable, and `name` must have space for the longest origin name.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_match(
-    table: *const Reader,
-    server: *const ServerNames,
+    table: Option<&Reader>,
+    server: &ServerNames,
     now_ns: u64,
     name: *mut c_char,
-    answer: *mut Answer,
+    answer: Output<'_, Answer>,
 ) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open or null, and that `server` and its names
-    // are valid for the duration of this call.
-    let (table, server) = unsafe { (table.as_ref(), (*server).as_server()) };
+    // SAFETY: The caller guarantees that the names are readable.
+    let server = unsafe { server.as_server() };
     let found = table.and_then(|table| table.find_server_origin(&server, now_ns));
     let missing = |table: &Reader| Lookup::NotInTable {
         freshness: table.freshness(now_ns),
     };
     let lookup = found.map(|it| it.1).or_else(|| table.map(missing));
     let origin = found.as_ref().map_or(&[][..], |it| it.0.as_bytes());
-    // SAFETY: The caller guarantees that `name` has space for any origin name, and that `answer` is
-    // writable or null.
-    unsafe {
-        name.copy_from_nonoverlapping(origin.as_ptr().cast(), origin.len());
-        write_answer(lookup.map_or(NO_TABLE, Answer::from), answer);
-    }
+    // SAFETY: The caller guarantees that `name` has space for any origin name.
+    unsafe { name.copy_from_nonoverlapping(origin.as_ptr().cast(), origin.len()) };
+    write_answer(lookup.map_or(NO_TABLE, Answer::from), answer);
     origin.len() as c_int
 }
 
 /// Returns whether the origin that a proxy's server matches probes the server's address.
 ///
 /// # Safety
-/// `table` must be open or null, and `server` must point to valid names.
+/// The names of `server` must be readable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_coverage(
-    table: *const Reader,
-    server: *const ServerNames,
+    table: Option<&Reader>,
+    server: &ServerNames,
     now_ns: u64,
 ) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open or null, and that `server` and its names
-    // are valid for the duration of this call.
-    let (table, server) = unsafe { (table.as_ref(), (*server).as_server()) };
-    let found = table.and_then(|table| table.match_server(&server, now_ns));
+    // SAFETY: The caller guarantees that the names are readable.
+    let found = unsafe { server.match_in(table, now_ns) };
     match found.map(|it| it.address) {
         None => 0,
         _ if found.is_some_and(|it| it.is_unverified) => 4,
@@ -236,14 +215,12 @@ pub unsafe extern "C" fn watchfire_coverage(
 /// The requirements of [`watchfire_coverage`] apply.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_lacks_health_path(
-    table: *const Reader,
-    server: *const ServerNames,
+    table: Option<&Reader>,
+    server: &ServerNames,
     now_ns: u64,
 ) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open or null, and that `server` and its names
-    // are valid for the duration of this call.
-    let (table, server) = unsafe { (table.as_ref(), (*server).as_server()) };
-    let found = table.and_then(|table| table.match_server(&server, now_ns));
+    // SAFETY: The caller guarantees that the names are readable.
+    let found = unsafe { server.match_in(table, now_ns) };
     c_int::from(found.is_some_and(|found| found.lacks_health_path))
 }
 
@@ -253,7 +230,7 @@ pub unsafe extern "C" fn watchfire_lacks_health_path(
 /// The requirements of [`watchfire_pool`] apply, with `servers` in place of `names`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_route(
-    table: *const Reader,
+    table: Option<&Reader>,
     servers: *const ServerNames,
     count: usize,
     now_ns: u64,
@@ -272,10 +249,9 @@ pub unsafe extern "C" fn watchfire_route(
 /// Applies the pool rule to `count` origins, which `lookup_at` looks up by index.
 ///
 /// # Safety
-/// `table` must be open or null. Unless `count` is 0, `pool_rule` must be readable and `usages`
-/// must point to `count` writable bytes.
+/// Unless `count` is 0, `pool_rule` must be readable and `usages` must point to `count` writable bytes.
 unsafe fn apply_pool_rule(
-    table: *const Reader,
+    table: Option<&Reader>,
     count: usize,
     pool_rule: *const Rule,
     usages: *mut u8,
@@ -284,60 +260,42 @@ unsafe fn apply_pool_rule(
     if count == 0 {
         return 0;
     }
-    // SAFETY: The caller guarantees that `table` is open or null, `pool_rule` is readable, and
-    // `usages` has `count` writable bytes. A `Usage` is one byte, and zero is one of its values, so
-    // the zeroed bytes are a valid slice.
-    let (table, pool_rule, usages) = unsafe {
+    // SAFETY: The caller guarantees that `pool_rule` is readable, and that `usages` has `count` writable
+    // bytes. A `Usage` is one byte, and zero is one of its values, so the zeroed bytes are a valid slice.
+    let (pool_rule, usages) = unsafe {
         usages.write_bytes(0, count);
-        let usages = slice::from_raw_parts_mut(usages.cast::<Usage>(), count);
-        (table.as_ref(), *pool_rule, usages)
+        (*pool_rule, slice::from_raw_parts_mut(usages.cast(), count))
     };
     let lookup = |at| lookup_at(table?, at);
     c_int::from(rule::pool(&pool_rule.to_pool_rule(), lookup, usages))
 }
 
 /// Returns a value that changes whenever the result of a lookup may have changed.
-///
-/// # Safety
-/// `table` must be open or null.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn watchfire_version(table: *const Reader, now_ns: u64) -> u64 {
-    // SAFETY: The caller guarantees that `table` is open or null.
-    unsafe { table.as_ref() }.map_or(0, |table| table.version(now_ns))
+pub extern "C" fn watchfire_version(table: Option<&Reader>, now_ns: u64) -> u64 {
+    table.map_or(0, |table| table.version(now_ns))
 }
 
 /// Returns the state of the POP.
-///
-/// # Safety
-/// `table` must be open or null, and `since_ms` must be writable or null.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn watchfire_pop_state(table: *const Reader, since_ms: *mut u64) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open or null.
-    let state = unsafe { table.as_ref() }
-        .map(Reader::pop_state)
-        .unwrap_or_default();
-    if !since_ms.is_null() {
-        // SAFETY: The caller guarantees that a non-null `since_ms` is writable.
-        unsafe { since_ms.write(state.since_ms) };
+pub extern "C" fn watchfire_pop_state(table: Option<&Reader>, since_ms: Output<'_, u64>) -> c_int {
+    let state = table.map_or_default(Reader::pop_state);
+    if let Some(since_ms) = since_ms {
+        since_ms.write(state.since_ms);
     }
     c_int::from(state.condition as u8)
 }
 
 /// Returns whether the table is fresh.
-///
-/// # Safety
-/// `table` must be open or null, and `age_ns` must be writable or null.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn watchfire_fresh(
-    table: *const Reader,
+pub extern "C" fn watchfire_fresh(
+    table: Option<&Reader>,
     now_ns: u64,
-    age_ns: *mut u64,
+    age_ns: Output<'_, u64>,
 ) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open or null.
-    let freshness = unsafe { table.as_ref() }.map(|table| table.freshness(now_ns));
-    if !age_ns.is_null() {
-        // SAFETY: The caller guarantees that a non-null `age_ns` is writable.
-        unsafe { age_ns.write(freshness.map_or(NO_TABLE.age_ns, |freshness| freshness.age_ns)) };
+    let freshness = table.map(|table| table.freshness(now_ns));
+    if let Some(age_ns) = age_ns {
+        age_ns.write(freshness.map_or(NO_TABLE.age_ns, |freshness| freshness.age_ns));
     }
     c_int::from(freshness.is_some_and(|freshness| freshness.fresh))
 }
@@ -345,19 +303,17 @@ pub unsafe extern "C" fn watchfire_fresh(
 /// Advances the cursor to the next origin.
 ///
 /// # Safety
-/// `table` must be open or null, and `name` must have space for the longest origin name. The other pointers
-/// must be writable, and `cursor` must also be readable.
+/// `name` must have space for the longest origin name, and `name_bytes` and `answer` must be writable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_next(
-    table: *const Reader,
-    cursor: *mut Cursor,
+    table: Option<&Reader>,
+    cursor: &mut Cursor,
     now_ns: u64,
     name: *mut c_char,
     name_bytes: *mut usize,
     answer: *mut Answer,
 ) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open or null, and `cursor` is readable and writable.
-    let (Some(reader), cursor) = (unsafe { (table.as_ref(), &mut *cursor) }) else {
+    let Some(reader) = table else {
         return 0;
     };
     let freshness = reader.freshness(now_ns);
@@ -381,16 +337,14 @@ pub unsafe extern "C" fn watchfire_next(
 /// Looks up the name of a member by its id.
 ///
 /// # Safety
-/// `table` must be open or null, and `name` must have space for the longest member name.
+/// `name` must have space for the longest member name.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_node_name(
-    table: *const Reader,
+    table: Option<&Reader>,
     node: u64,
     name: *mut c_char,
 ) -> c_int {
     let mut found = [0; NODE_NAME_BYTES];
-    // SAFETY: The caller guarantees that `table` is open or null.
-    let table = unsafe { table.as_ref() };
     let length = table.and_then(|table| table.owner_name_into(NodeId(node), &mut found));
     let length = length.unwrap_or(0);
     // SAFETY: The caller guarantees that `name` has space for the longest member name.
@@ -401,21 +355,18 @@ pub unsafe extern "C" fn watchfire_node_name(
 /// Returns the description of a reason code.
 #[unsafe(no_mangle)]
 pub extern "C" fn watchfire_reason(reason: u8) -> *const c_char {
-    reasons::DESCRIPTIONS[usize::from(reason)].as_ptr()
+    static DESCRIPTIONS: LazyLock<Vec<CString>> = LazyLock::new(|| {
+        let describe = |code| CString::new(Cause::from_code(code).words()).unwrap_or_default();
+        (0..=u8::MAX).map(describe).collect()
+    });
+    DESCRIPTIONS[usize::from(reason)].as_ptr()
 }
 
 /// Switches to the agent's current table file.
-///
-/// # Safety
-/// `table` must be open or null.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn watchfire_refresh(table: *const Reader) -> c_int {
-    // SAFETY: The caller guarantees that `table` is open or null.
-    match unsafe { table.as_ref() }.map(Reader::refresh) {
-        None => 0,
-        Some(Ok(moved)) => c_int::from(moved),
-        Some(Err(error)) => -error.errno(),
-    }
+pub extern "C" fn watchfire_refresh(table: Option<&Reader>) -> c_int {
+    let result = table.map_or(Ok(false), Reader::refresh);
+    result.map_or_else(|error| -error.errno(), c_int::from)
 }
 
 /// Returns the `CLOCK_MONOTONIC` time in nanoseconds.
@@ -432,6 +383,15 @@ pub struct Name {
     pub bytes: *const c_void,
     /// The length of the name, in bytes.
     pub length: usize,
+}
+
+impl Name {
+    /// # Safety
+    /// The name must point to as many readable bytes as its length states.
+    unsafe fn as_bytes(&self) -> &[u8] {
+        // SAFETY: The caller guarantees that these bytes are readable.
+        unsafe { bytes_from_raw(self.bytes, self.length) }
+    }
 }
 
 /// The names by which a proxy identifies one of its servers. This is `watchfire_server` in the C
@@ -457,9 +417,15 @@ impl ServerNames {
     unsafe fn as_server(&self) -> Server<'_> {
         let names = [&self.pool, &self.name, &self.address, &self.origin];
         // SAFETY: The caller guarantees that each name points to `length` readable bytes.
-        let [pool, name, address, origin] =
-            names.map(|it| unsafe { bytes_from_raw(it.bytes, it.length) });
+        let [pool, name, address, origin] = names.map(|it| unsafe { it.as_bytes() });
         Server::new(pool, name, address).with_origin(origin)
+    }
+
+    /// # Safety
+    /// The requirements of [`as_server`](Self::as_server) apply.
+    unsafe fn match_in(&self, table: Option<&Reader>, now_ns: u64) -> Option<ServerMatch> {
+        // SAFETY: The caller meets the requirements.
+        table?.match_server(&unsafe { self.as_server() }, now_ns)
     }
 }
 
@@ -523,6 +489,20 @@ unsafe fn bytes_from_raw<'a>(start: *const c_void, length: usize) -> &'a [u8] {
     unsafe { slice::from_raw_parts(start.cast(), length) }
 }
 
+/// # Safety
+/// `path` must be a NUL-terminated string that outlives the result.
+unsafe fn read_path<'a>(path: *const c_char) -> &'a Path {
+    // SAFETY: The caller guarantees that `path` is NUL-terminated.
+    OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes()).as_ref()
+}
+
+/// # Safety
+/// `text` must be a NUL-terminated string that outlives the result.
+unsafe fn read_lossy<'a>(text: *const c_char) -> Cow<'a, str> {
+    // SAFETY: The caller guarantees that `text` is NUL-terminated.
+    unsafe { CStr::from_ptr(text) }.to_string_lossy()
+}
+
 /// Writes as much of `text` as fits, and a NUL, to `buffer`.
 ///
 /// # Safety
@@ -539,29 +519,10 @@ unsafe fn write_text(text: &str, buffer: *mut c_char, buffer_bytes: usize) {
 }
 
 /// Writes `found` to `answer` unless that is null, and returns the verdict code.
-///
-/// # Safety
-/// `answer` must be null, or aligned and writable.
 #[inline]
-unsafe fn write_answer(found: Answer, answer: *mut Answer) -> c_int {
-    if !answer.is_null() {
-        // SAFETY: The caller guarantees that a non-null `answer` is aligned and writable.
-        unsafe { answer.write(found) };
+fn write_answer(found: Answer, answer: Output<'_, Answer>) -> c_int {
+    if let Some(answer) = answer {
+        answer.write(found);
     }
     c_int::from(found.verdict)
-}
-
-mod reasons {
-    //! The description of every reason code as a C string, built on first use.
-
-    use std::ffi::CString;
-    use std::sync::LazyLock;
-
-    use watchfire_table::Cause;
-
-    pub(super) static DESCRIPTIONS: LazyLock<Vec<CString>> = LazyLock::new(|| {
-        (0..=u8::MAX)
-            .map(|code| CString::new(Cause::from_code(code).words()).unwrap_or_default())
-            .collect()
-    });
 }

@@ -1,16 +1,16 @@
 //! The C functions of the link between an integration and its agent.
 
-use std::ffi::{CStr, c_char, c_int};
+use std::ffi::{c_char, c_int};
 
 use watchfire_table::LazyReader;
 use watchfire_table::link::Link;
 
-use super::{Name, ServerNames, bytes_from_raw};
+use super::{Name, ServerNames, read_lossy};
 
 /// Creates a link to the agent of the table `lazy`, without connecting.
 ///
 /// # Safety
-/// `lazy` must be a valid handle, and the other arguments must be NUL-terminated strings.
+/// `proxy`, `name` and `instance` must be NUL-terminated strings.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_link_new(
     lazy: &LazyReader,
@@ -19,13 +19,8 @@ pub unsafe extern "C" fn watchfire_link_new(
     instance: *const c_char,
 ) -> Box<Link> {
     // SAFETY: The caller guarantees that each string is NUL-terminated.
-    let read = |text| unsafe { CStr::from_ptr(text) }.to_string_lossy();
-    Box::new(Link::new(
-        lazy.path(),
-        &read(proxy),
-        &read(name),
-        &read(instance),
-    ))
+    let [proxy, name, instance] = [proxy, name, instance].map(|text| unsafe { read_lossy(text) });
+    Box::new(Link::new(lazy.path(), &proxy, &name, &instance))
 }
 
 /// Reports a successful load of the proxy's configuration.
@@ -51,8 +46,7 @@ pub unsafe extern "C" fn watchfire_link_describe(
     notice: *const c_char,
 ) {
     // SAFETY: The caller guarantees that each string is NUL-terminated.
-    let read = |text| unsafe { CStr::from_ptr(text) }.to_string_lossy();
-    link.describe(&read(file), is_standby != 0, &read(notice));
+    unsafe { link.describe(&read_lossy(file), is_standby != 0, &read_lossy(notice)) };
 }
 
 /// Announces the host names and addresses of the `servers` of `pool`.
@@ -67,14 +61,12 @@ pub unsafe extern "C" fn watchfire_link_announce(
     count: usize,
 ) {
     // SAFETY: The caller guarantees that the name is readable.
-    let pool = unsafe { bytes_from_raw(pool.bytes, pool.length) };
+    let pool = unsafe { pool.as_bytes() };
     let hosts = (0..count).filter_map(|index| {
         // SAFETY: The caller guarantees that `count` servers and their names are readable.
         let server = unsafe { (*servers.add(index)).as_server() };
-        Some((
-            str::from_utf8(server.name).ok()?,
-            str::from_utf8(server.address).ok()?.parse().ok(),
-        ))
+        let address = str::from_utf8(server.address).ok()?.parse().ok();
+        Some((str::from_utf8(server.name).ok()?, address))
     });
     link.announce(&String::from_utf8_lossy(pool), hosts);
 }
@@ -82,10 +74,8 @@ pub unsafe extern "C" fn watchfire_link_announce(
 /// Makes the reports immutable, for delivery by a child process. Returns 0 or a negative errno.
 #[unsafe(no_mangle)]
 pub extern "C" fn watchfire_link_seal(link: &mut Link) -> c_int {
-    link.seal().map_or_else(
-        |error| -error.raw_os_error().unwrap_or(nix::libc::EIO),
-        |()| 0,
-    )
+    let to_errno = |error: std::io::Error| -error.raw_os_error().unwrap_or(nix::libc::EIO);
+    link.seal().map_or_else(to_errno, |()| 0)
 }
 
 /// Exchanges pending messages. Returns 1 if another call should follow soon.

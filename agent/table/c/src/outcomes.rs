@@ -75,15 +75,9 @@ fn encode_finding(finding: Finding) -> c_int {
 }
 
 fn decode_finding(code: c_int) -> Option<Finding> {
-    let kinds = |severity: &Severity| {
-        [
-            Finding::of_responses(*severity),
-            Finding::of_connections(*severity),
-        ]
-    };
-    Severity::ALL[1..]
-        .iter()
-        .flat_map(kinds)
+    let severities = Severity::ALL[1..].iter().copied();
+    severities
+        .flat_map(|it| [Finding::of_responses(it), Finding::of_connections(it)])
         .find(|finding| encode_finding(*finding) == code)
 }
 

@@ -76,14 +76,8 @@ pub unsafe extern "C" fn watchfire_rank(
             .and_then(|find| unsafe { find(arguments.context, index).as_ref() });
         outcomes.map_or(TryState::Normal, |outcomes| outcomes.try_state(now_ns))
     };
-    ranking.rank(
-        members,
-        freshness,
-        now_ns,
-        &mut Vec::new(),
-        find,
-        find_try_state,
-    )
+    let usages = &mut Vec::new();
+    ranking.rank(members, freshness, now_ns, usages, find, find_try_state)
 }
 
 /// Returns 1 if a pool with the policy `when_stale` must watch its tries, and otherwise 0.
@@ -115,8 +109,7 @@ pub unsafe extern "C" fn watchfire_is_last_resort(
     has_panic_mode: c_int,
 ) -> c_int {
     // SAFETY: The caller guarantees that the server's names are valid for the duration of this call.
-    let server = unsafe { server.as_server() };
-    let found = table.and_then(|table| table.match_server(&server, now_ns));
+    let found = unsafe { server.match_in(table, now_ns) };
     c_int::from(found.is_some_and(|found| is_last_resort(&found, has_panic_mode != 0)))
 }
 
@@ -204,7 +197,7 @@ pub unsafe extern "C" fn watchfire_record_status(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_avoid(
     state: *mut c_void,
-    table: *const Reader,
+    table: Option<&Reader>,
     servers: *const ServerNames,
     count: usize,
     lost: usize,
@@ -212,18 +205,11 @@ pub unsafe extern "C" fn watchfire_avoid(
     rule: *const Rule,
     usages: *mut u8,
 ) -> c_int {
+    let (weights, lost) = (std::ptr::null(), lost as u64);
     // SAFETY: The requirements are the same, and null weights are allowed.
     unsafe {
         watchfire_avoid_weighted(
-            state,
-            table,
-            servers,
-            std::ptr::null(),
-            count,
-            lost as u64,
-            now_ns,
-            rule,
-            usages,
+            state, table, servers, weights, count, lost, now_ns, rule, usages,
         )
     }
 }
@@ -235,7 +221,7 @@ pub unsafe extern "C" fn watchfire_avoid(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_avoid_weighted(
     _state: *mut c_void,
-    table: *const Reader,
+    table: Option<&Reader>,
     servers: *const ServerNames,
     weights: *const u32,
     count: usize,
@@ -247,20 +233,11 @@ pub unsafe extern "C" fn watchfire_avoid_weighted(
     if count == 0 {
         return 0;
     }
-    // SAFETY: The caller guarantees valid pointers, a table that is open or null, and `count` values
-    // of `Usage`.
-    let (table, rule, usages) = unsafe {
-        (
-            table.as_ref(),
-            *rule,
-            slice::from_raw_parts_mut(usages.cast::<Usage>(), count),
-        )
-    };
+    // SAFETY: The caller guarantees a valid rule, and `count` values of `Usage`.
+    let (rule, usages) = unsafe { (*rule, slice::from_raw_parts_mut(usages.cast(), count)) };
     let table = table.filter(|table| table.has_avoided_origins());
-    let find = |index: usize| {
-        // SAFETY: `index` is less than `count`, and the caller guarantees `count` valid servers.
-        table?.match_server(&unsafe { (*servers.add(index)).as_server() }, now_ns)
-    };
+    // SAFETY: `index` is less than `count`, and the caller guarantees `count` valid servers.
+    let find = |index: usize| unsafe { (*servers.add(index)).match_in(table, now_ns) };
     let is_avoided = |index| find(index).is_some_and(|found| found.is_avoided);
     let weight = |index: usize| {
         if weights.is_null() {
@@ -269,11 +246,6 @@ pub unsafe extern "C" fn watchfire_avoid_weighted(
         // SAFETY: `index` is less than `count`, and the caller guarantees `count` weights.
         unsafe { *weights.add(index) }
     };
-    c_int::from(avoidance::apply(
-        &rule.to_pool_rule(),
-        lost_weight,
-        usages,
-        weight,
-        is_avoided,
-    ))
+    let rule = rule.to_pool_rule();
+    avoidance::apply(&rule, lost_weight, usages, weight, is_avoided).into()
 }

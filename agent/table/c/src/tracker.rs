@@ -8,54 +8,43 @@ use super::ServerNames;
 
 /// Creates a tracker that watches no pool.
 #[unsafe(no_mangle)]
-pub extern "C" fn watchfire_tracker_new() -> *mut Tracker {
-    Box::into_raw(Box::default())
+pub extern "C" fn watchfire_tracker_new() -> Box<Tracker> {
+    Box::default()
 }
 
 /// Frees a tracker.
-///
-/// # Safety
-/// `tracker` must be null or a tracker that is not used afterwards.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn watchfire_tracker_free(tracker: *mut Tracker) {
-    if !tracker.is_null() {
-        // SAFETY: The pointer comes from `watchfire_tracker_new`, and is not used again.
-        drop(unsafe { Box::from_raw(tracker) });
-    }
+pub extern "C" fn watchfire_tracker_free(tracker: Option<Box<Tracker>>) {
+    drop(tracker);
 }
 
 /// Sets the servers of `pool`, which is any value that identifies the pool to the caller.
 ///
 /// # Safety
-/// `tracker` must be valid and not in use by another thread, and `servers` must point to `count`
-/// valid servers.
+/// `servers` must point to `count` valid servers.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_tracker_watch(
-    tracker: *mut Tracker,
+    tracker: &mut Tracker,
     pool: *mut c_void,
     servers: *const ServerNames,
     count: usize,
 ) {
     // SAFETY: `at` is less than `count`, and the caller guarantees `count` valid servers.
     let servers = (0..count).map(|at| unsafe { (*servers.add(at)).as_server() });
-    // SAFETY: The caller guarantees exclusive access to a valid tracker.
-    unsafe { &mut *tracker }.watch(pool.expose_provenance(), servers);
+    tracker.watch(pool.expose_provenance(), servers);
 }
 
 /// Reads the writes since the last poll, and calls `report` for each affected pool.
 ///
 /// # Safety
-/// `tracker` must be valid and not in use by another thread or by `report`. `table` must be open or
-/// null.
+/// `report` must accept the watched pools, and must not use `tracker`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn watchfire_tracker_poll(
-    tracker: *mut Tracker,
-    table: *const Reader,
+    tracker: &mut Tracker,
+    table: Option<&Reader>,
     now_ns: u64,
     report: Option<unsafe extern "C" fn(*mut c_void)>,
 ) -> c_int {
-    // SAFETY: The caller guarantees exclusive access to a valid tracker, and an open or null table.
-    let (tracker, table) = unsafe { (&mut *tracker, table.as_ref()) };
     let report = |pool| {
         if let Some(report) = report {
             // SAFETY: The function receives a value that its caller passed to the tracker.

@@ -131,12 +131,7 @@ impl Declarer {
             self.texts.forget_unused();
         }
         let mut connection = self.connection.take();
-        if connection
-            .as_mut()
-            .is_some_and(|it| !self.receive(it, now_ns))
-        {
-            connection = None;
-        }
+        connection.take_if(|it| !self.receive(it, now_ns));
         if connection.is_none() && !self.records.is_empty() && now_ns >= self.next_attempt_ns {
             (connection, self.connect_error) = match self.connect(table, name) {
                 Ok(connection) => (Some(connection), None),

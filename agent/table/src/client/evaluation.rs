@@ -63,7 +63,7 @@ impl Evaluator<'_> {
 
         let usable = members.iter().zip(&*ranked);
         let usable = usable.filter(|(_, ranked)| ranked.rank < Rank::LastResort);
-        let health = usable.map(|(member, ranked)| match ranked.is_avoided() {
+        let health = usable.map(|(member, ranked)| match ranked.is_avoided {
             _ if (result.is_in_panic || result.returned > 0) && self.is_down(member) => {
                 Health::Down
             }
@@ -89,13 +89,8 @@ impl Evaluator<'_> {
             ..self.rules.pool
         };
         let mut ranked = [self.describe(member), ranking::Member::healthy_majority()];
-        self.rank(
-            std::slice::from_ref(member),
-            &mut ranked,
-            rule,
-            None,
-            &mut buffers.usages,
-        );
+        let members = std::slice::from_ref(member);
+        self.rank(members, &mut ranked, rule, None, &mut buffers.usages);
         let surplus = surplus.after(member.server.weight, member.rank(), ranked[0].rank)?;
         self.update_ramp(member, &ranked[0], self.rules.slow_start);
         self.servers.change_rank(index, ranked[0].rank);
@@ -108,11 +103,8 @@ impl Evaluator<'_> {
             entry.is_some_and(|entry| entry.verdict == TableVerdict::Up)
         };
         let weight = member.server.weight * u32::from(!self.rules.requires_up || is_up());
-        ranking::Member::new(
-            PathKey::from_hash(member.key),
-            weight,
-            member.server.is_backup,
-        )
+        let path_key = PathKey::from_hash(member.key);
+        ranking::Member::new(path_key, weight, member.server.is_backup)
     }
 
     /// Sets the ranks of `ranked`, whose first elements describe `members`.

@@ -148,7 +148,10 @@ impl Client {
             .declarer
             .tick(client.table.path(), &client.name, now_ns);
         if client.shared.claim_heartbeat(now_ns) {
-            client.send_heartbeat(&registry, now_ns);
+            let problem = client.find_problem(&registry, now_ns).unwrap_or_default();
+            let unmatched = client.list_unmatched(&registry, now_ns);
+            let (servers, matched) = (registry.servers, registry.matched);
+            (client.table).send_state(&client.name, servers, matched, &problem, &unmatched);
         }
     }
 
@@ -222,23 +225,9 @@ impl ClientState {
         }
     }
 
-    fn send_heartbeat(&self, registry: &Registry, now_ns: u64) {
-        let problem = self.find_problem(registry, now_ns).unwrap_or_default();
-        let unmatched = self.list_unmatched(registry, now_ns);
-        self.table.send_state(
-            &self.name,
-            registry.servers,
-            registry.matched,
-            &problem,
-            &unmatched,
-        );
-    }
-
     fn find_problem(&self, registry: &Registry, now_ns: u64) -> Option<String> {
-        if let Some(problem) = self.table.find_problem(now_ns) {
-            return Some(problem);
-        }
-        if let Some(problem) = registry.declarer.find_missing_right() {
+        let of_table = self.table.find_problem(now_ns);
+        if let Some(problem) = of_table.or_else(|| registry.declarer.find_missing_right()) {
             return Some(problem);
         }
         if let Some(name) = registry.find_name_if_nothing_matches() {

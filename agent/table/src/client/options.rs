@@ -278,11 +278,8 @@ pub(super) struct TryRules {
 impl TryRules {
     pub(super) fn set(&self, options: &PoolOptions) {
         let mut words = [0; 7];
-        for status in options
-            .statuses
-            .iter()
-            .filter(|it| (400..600).contains(*it))
-        {
+        let statuses = options.statuses.iter();
+        for status in statuses.filter(|it| (400..600).contains(*it)) {
             words[usize::from(status - 400) / 32] |= 1 << ((status - 400) % 32);
         }
         for (stored, word) in self.failure_statuses.iter().zip(words) {

@@ -18,9 +18,7 @@ use crate::routing::last_resort::needs_last_resort;
 use crate::routing::missing_path::PathKey;
 use crate::routing::ranking::Evaluation;
 use crate::storage::layout::hash_name;
-use crate::{
-    Finding, Outcomes, Rank, TimedTry, Tries, TryState, coarse_monotonic_ns, monotonic_ns,
-};
+use crate::{Outcomes, Rank, TimedTry, Tries, TryState, coarse_monotonic_ns, monotonic_ns};
 
 /// The number of positions in the rotation that a pick examines before it scans the whole pool.
 const ROTATION_ATTEMPTS: usize = 8;
@@ -187,11 +185,8 @@ impl Pool {
         let (servers, now_ns) = (self.state.servers.load(), coarse_monotonic_ns());
         let mut best: Option<((Rank, bool), usize)> = None;
         for index in order {
-            let Some(member) = servers
-                .members
-                .get(index)
-                .filter(|member| self.is_candidate(member, tried))
-            else {
+            let member = servers.members.get(index);
+            let Some(member) = member.filter(|member| self.is_candidate(member, tried)) else {
                 continue;
             };
             let order = (member.rank(), self.is_skipped(member, now_ns));
@@ -376,11 +371,8 @@ impl Pool {
         self.client.shared.note_pick();
         tried.start(member.key, index, now_ns);
         if member.try_state() == TryState::DueForRetest {
-            self.client
-                .shared
-                .outcomes()
-                .find(member.key)
-                .begin_retest(now_ns);
+            let outcomes = self.client.shared.outcomes();
+            outcomes.find(member.key).begin_retest(now_ns);
             self.state.mark_outdated();
         }
         Picked::new(&member.server, index)
@@ -459,28 +451,20 @@ impl Pool {
     /// Marks the pool as outdated if its last evaluation had another `try_state` for the server `key`.
     fn compare_try_state(&self, key: u64, likely_index: usize, try_state: TryState) {
         let servers = self.state.servers.load();
-        let mut members = servers
-            .members
-            .get(likely_index)
-            .into_iter()
-            .chain(&servers.members);
+        let likely = servers.members.get(likely_index);
+        let mut members = likely.into_iter().chain(&servers.members);
         let member = members.find(|member| member.key == key);
         if member.is_some_and(|member| member.try_state() != try_state) {
             self.state.mark_outdated();
         }
     }
 
+    /// Records failed `tries`, and reports any finding, unless the server has left the pool or matches no origin.
     #[cold]
     fn record_failure(&self, key: u64, outcomes: &Outcomes, tries: Tries, now_ns: u64) {
-        if let Some(finding) = outcomes.record(tries, now_ns) {
-            self.send_report(key, outcomes, finding, now_ns);
-        }
-    }
-
-    /// Reports `finding`, unless the server has left the pool or matches no origin.
-    fn send_report(&self, key: u64, outcomes: &Outcomes, finding: Finding, now_ns: u64) {
-        let servers = self.state.servers.load();
-        if let Some(reporter) = &self.client.reporter
+        if let Some(finding) = outcomes.record(tries, now_ns)
+            && let Some(reporter) = &self.client.reporter
+            && let servers = self.state.servers.load()
             && let Some(member) = servers.members.iter().find(|member| member.key == key)
             && let Some(found) = member.find_origin(self.name(), self.client.table.opened(), now_ns)
         {

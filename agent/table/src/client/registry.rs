@@ -12,7 +12,7 @@ use super::evaluation::{Buffers, Evaluator};
 use super::options::{PoolOptions, Rules};
 use super::pool::PoolState;
 use super::rotation::Servers;
-use super::server::{AddressText, Member};
+use super::server::{Member, format_address};
 use super::surplus::{LARGE_POOL, Surplus};
 use crate::limits::POOLS_PER_TICK;
 use crate::link::pools::entry_tag;
@@ -148,7 +148,7 @@ impl Registry {
         for index in 0..groups.len().max(previous.div_ceil(group_size(previous))) {
             let group = groups.next().unwrap_or_default().iter();
             let addresses =
-                Vec::from_iter(group.clone().map(|it| AddressText::new(it.server.address)));
+                Vec::from_iter(group.clone().map(|it| format_address(it.server.address)));
             let names =
                 (group.zip(&addresses)).flat_map(|(it, text)| it.describe(&pool.name, text));
             (self.tracker).watch_id((index as u64) << 32 | pool.id as u64, names);

@@ -1,11 +1,13 @@
 //! The description of a pool's server, and the state that the pool keeps for it.
 
-use std::io::Write as _;
+use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64};
+
+use arrayvec::ArrayString;
 
 use super::options::{InvalidSetting, parse};
 use super::slow_start::Ramp;
@@ -142,21 +144,12 @@ pub struct ServerStatus {
     pub share_percent: u8,
 }
 
-/// An address as text, without an allocation.
-pub(super) struct AddressText {
-    bytes: [u8; 64],
-    length: usize,
-}
-
-impl AddressText {
-    pub(super) fn new(address: SocketAddr) -> Self {
-        let mut bytes = [0; 64];
-        let mut rest = &mut bytes[..];
-        // The longest IPv6 address with a scope and a port has 58 bytes.
-        let _ = write!(rest, "{address}");
-        let length = 64 - rest.len();
-        Self { bytes, length }
-    }
+/// Returns `address` as text, without an allocation.
+pub(super) fn format_address(address: SocketAddr) -> ArrayString<64> {
+    let mut text = ArrayString::new();
+    // The longest IPv6 address with a scope and a port has 58 bytes.
+    let _ = write!(text, "{address}");
+    text
 }
 
 /// A server with the results of its pool's last evaluation.
@@ -177,8 +170,8 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) fn new(pool: &str, server: PoolServer) -> Self {
-        let text = AddressText::new(server.address);
-        let key = hash_name(hash_name(0, pool.as_bytes()), &text.bytes[..text.length]);
+        let text = format_address(server.address);
+        let key = hash_name(hash_name(0, pool.as_bytes()), text.as_bytes());
         let names = [&server.name, &server.host].into_iter().flatten();
         let key = names.fold(key, |key, name| hash_name(key, name.as_bytes()));
         Self {
@@ -213,22 +206,18 @@ impl Member {
     pub(super) fn describe<'a>(
         &'a self,
         pool: &'a str,
-        address: &'a AddressText,
+        address: &'a str,
     ) -> impl Iterator<Item = Server<'a>> {
         let name = self.server.name.as_deref().unwrap_or_default();
-        let own = Server::new(
-            pool.as_bytes(),
-            name.as_bytes(),
-            &address.bytes[..address.length],
-        );
-        std::iter::once(own).chain(self.aliases.iter().map(move |alias| {
+        let own = [pool, name, address];
+        let aliases = self.aliases.iter().map(move |alias| {
             let pool = if alias.has_pool { pool } else { "" };
-            Server::new(
-                pool.as_bytes(),
-                alias.name.as_bytes(),
-                alias.address.as_bytes(),
-            )
-        }))
+            [pool, &*alias.name, &*alias.address]
+        });
+        std::iter::once(own).chain(aliases).map(|names| {
+            let [pool, name, address] = names.map(str::as_bytes);
+            Server::new(pool, name, address)
+        })
     }
 
     /// Returns the origin whose verdict applies to the server. If several entries of its pool describe
@@ -239,7 +228,7 @@ impl Member {
         table: Option<&Reader>,
         now_ns: u64,
     ) -> Option<ServerMatch> {
-        let address = AddressText::new(self.server.address);
+        let address = format_address(self.server.address);
         let (table, mut first) = (table?, None);
         for server in self.describe(pool, &address) {
             if first.is_some() && server.pool.is_empty() {

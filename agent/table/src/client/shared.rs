@@ -129,12 +129,9 @@ impl SharedMemory {
     pub(super) fn claim_heartbeat(&self, now_ns: u64) -> bool {
         // The margin lets a single worker's timer be early.
         let next_ns = now_ns + TICK_INTERVAL.as_nanos() as u64 * 9 / 10;
+        let claim = |due_ns: u64| (due_ns <= now_ns).then_some(next_ns);
         let word = &self.words[NEXT_HEARTBEAT_NS];
-        let due_ns = word.load(Relaxed);
-        due_ns <= now_ns
-            && word
-                .compare_exchange(due_ns, next_ns, Relaxed, Relaxed)
-                .is_ok()
+        word.try_update(Relaxed, Relaxed, claim).is_ok()
     }
 }
 

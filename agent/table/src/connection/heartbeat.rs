@@ -11,6 +11,7 @@ use std::os::unix::net::UnixDatagram;
 use crate::ReturnReason;
 use crate::limits::{RETURN_MEMORY_NS, RETURNS_PER_HEARTBEAT, UNMATCHED_PER_HEARTBEAT};
 use crate::routing::lazy::LazyReader;
+use crate::storage::file::path_with_suffix;
 
 /// A pool that has recently used servers which it would otherwise remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,23 +129,17 @@ impl LazyReader {
         let problem = problem.lines().next().unwrap_or_default();
         let mut datagram = format!("reader\n{name:.256}\n{servers}\n{matched}\n{problem}");
         let now_ns = crate::monotonic_ns();
-        self.lock_returns()
-            .retain(|pool, (servers, reason, until_ns)| {
-                let is_recent = now_ns < *until_ns;
-                if is_recent {
-                    let _ = write!(datagram, "\n{} {servers} {pool}", reason.as_str());
-                }
-                is_recent
-            });
-        for server in unmatched {
-            let _ = write!(
-                datagram,
-                "\nunmatched {:.400}",
-                server.replace(char::is_control, " ")
-            );
+        let mut returns = self.lock_returns();
+        returns.retain(|_, (_, _, until_ns)| now_ns < *until_ns);
+        for (pool, (servers, reason, _)) in returns.iter() {
+            let _ = write!(datagram, "\n{} {servers} {pool}", reason.as_str());
         }
-        let mut path = self.path().as_os_str().to_owned();
-        path.push(".sync");
+        drop(returns);
+        for server in unmatched {
+            let server = server.replace(char::is_control, " ");
+            let _ = write!(datagram, "\nunmatched {server:.400}");
+        }
+        let path = path_with_suffix(self.path(), ".sync");
         let _ = UnixDatagram::unbound().and_then(|socket| {
             socket.set_nonblocking(true)?;
             socket.send_to(datagram.as_bytes(), path)

@@ -120,35 +120,21 @@ impl Outcomes {
     pub fn record(&self, tries: Tries, now_ns: u64) -> Option<Finding> {
         let earlier = self.successes.fetch_add(tries.successes.into(), Relaxed);
         let now_ms = now_ns / 1_000_000;
-        let kinds = [
-            (tries.errors, Finding::of_responses(Severity::Isolated)),
-            (
-                tries.connect_failures,
-                Finding::of_connections(Severity::Isolated),
-            ),
-        ];
-        let findings =
-            kinds
-                .into_iter()
-                .filter(|(failures, _)| *failures > 0)
-                .map(|(failures, kind)| {
-                    let detector = self.detector_of(kind);
-                    let severity =
-                        detector.assess(failures, tries.successes, earlier, now_ms as u32);
-                    if severity >= Severity::Failing || self.failing_at_ms.load(Relaxed) != 0 {
-                        self.failing_at_ms.store((now_ms as u32).max(1), Relaxed);
-                    }
-                    kind.with_severity(severity)
-                });
-        let finding = findings
-            .filter(|finding| {
-                !is_muted(
-                    self.detector_of(*finding).muted.load(Relaxed),
-                    finding.severity,
-                    now_ms,
-                )
-            })
-            .max_by_key(|finding| finding.severity)?;
+        let assess = |failures: u32, to_finding: fn(Severity) -> Finding| {
+            if failures == 0 {
+                return None;
+            }
+            let detector = self.detector_of(to_finding(Severity::Isolated));
+            let severity = detector.assess(failures, tries.successes, earlier, now_ms as u32);
+            if severity >= Severity::Failing || self.failing_at_ms.load(Relaxed) != 0 {
+                self.failing_at_ms.store((now_ms as u32).max(1), Relaxed);
+            }
+            (!is_muted(detector.muted.load(Relaxed), severity, now_ms))
+                .then(|| to_finding(severity))
+        };
+        let findings = assess(tries.errors, Finding::of_responses).into_iter();
+        let findings = findings.chain(assess(tries.connect_failures, Finding::of_connections));
+        let finding = findings.max_by_key(|finding| finding.severity)?;
         self.detector_of(finding)
             .try_mute(finding.severity, now_ms)
             .then_some(finding)

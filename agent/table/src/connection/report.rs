@@ -5,6 +5,7 @@
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::Path;
 
+use arrayvec::ArrayVec;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, UnixAddr, sendto, socket};
 use watchfire_wire::{Finding, Severity};
@@ -82,25 +83,18 @@ impl Reporter {
         if name == b"-" || name.iter().any(|byte| b"\"\\".contains(byte)) {
             return self.send(name);
         }
-        let mut line = [0; FRAME_BYTES + NAME_BYTES];
-        let mut length = 0;
-        let kind = if finding.is_connect_failure {
-            " connect_time=\"-\""
-        } else {
-            ""
-        };
-        let start = [
-            "<11>1 - - - - ",
-            finding.severity.message_id(),
-            " [watchfire",
-            kind,
-            " origin=\"",
-        ];
-        for part in start.map(str::as_bytes).into_iter().chain([name, b"\"]"]) {
-            line[length..][..part.len()].copy_from_slice(part);
-            length += part.len();
+        let mut line = ArrayVec::<u8, { FRAME_BYTES + NAME_BYTES }>::new();
+        let mut append = |part: &[u8]| line.extend(part.iter().copied());
+        append(b"<11>1 - - - - ");
+        append(finding.severity.message_id().as_bytes());
+        append(b" [watchfire");
+        if finding.is_connect_failure {
+            append(b" connect_time=\"-\"");
         }
-        self.send(&line[..length])
+        append(b" origin=\"");
+        append(name);
+        append(b"\"]");
+        self.send(&line)
     }
 
     fn send(&self, datagram: &[u8]) -> Result<(), ReportError> {

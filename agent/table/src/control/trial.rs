@@ -121,19 +121,17 @@ impl Trial {
 
     /// Reports the counts, which also marks `link` as that of a trial.
     pub fn report(&self, link: &mut Link) {
-        link.report_figures(
-            "trial",
-            &[
-                self.run,
-                self.servers.len() as u64,
-                self.failures,
-                self.watchfire_first,
-                self.proxy_first,
-                self.avoidances,
-                self.avoidances_confirmed,
-                self.avoidance_lead_ms,
-            ],
-        );
+        let figures = [
+            self.run,
+            self.servers.len() as u64,
+            self.failures,
+            self.watchfire_first,
+            self.proxy_first,
+            self.avoidances,
+            self.avoidances_confirmed,
+            self.avoidance_lead_ms,
+        ];
+        link.report_figures("trial", &figures);
     }
 }
 

@@ -121,7 +121,7 @@ pub struct Member {
     pub is_ejected: bool,
     pub(super) standing: Standing,
     pub(super) is_matched: bool,
-    pub(super) is_avoided: bool,
+    pub(crate) is_avoided: bool,
     pub(super) class: OriginClass,
     pub(super) path: PathResult,
 }
@@ -204,11 +204,6 @@ impl Member {
             }
         };
         is_removed && self.is_in_service()
-    }
-
-    /// Returns whether the server's origin is flagged as avoided.
-    pub(crate) const fn is_avoided(&self) -> bool {
-        self.is_avoided
     }
 
     /// Returns whether no current verdict or override applies to the server.

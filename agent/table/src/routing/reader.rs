@@ -10,7 +10,6 @@
 //! and restarts.
 
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -23,14 +22,14 @@ use crate::limits::{
 use crate::routing::rule::{self, PoolRule, StalePolicy, Usage};
 use crate::seqlock;
 use crate::storage::entry::Entry;
-use crate::storage::error::TableError;
+use crate::storage::error::{TableError, failed_to};
 use crate::storage::extension::ExtensionState;
-use crate::storage::file;
-use crate::storage::layout::{self, WORD};
-use crate::storage::mapping::{self, MappedRange};
+use crate::storage::file::{self, FileId};
+use crate::storage::layout;
+use crate::storage::mapping::{self, Access, Mapping};
 use crate::storage::pop_state::PopState;
 use crate::storage::verify::{Stat, Verification};
-use crate::storage::view::{Freshness, Lookup, PackedLookup, View};
+use crate::storage::view::{Freshness, Lookup, NO_HEARTBEAT, PackedLookup, View};
 use crate::sync::{AtomicU64, Ordering};
 
 /// A read-only handle to a table. Share it between threads by reference.
@@ -44,8 +43,8 @@ pub struct Reader {
     mappings: Mutex<Mappings>,
 }
 
-/// A seqlock that publishes the current mapping's address, sizes (see [`pack_sizes`]) and hash
-/// seed. It occupies one cache line.
+/// A seqlock that publishes the current mapping's address, sizes and hash seed, in one cache line.
+/// The sizes are the length in words and, in the upper 32 bits, the number of slots.
 #[derive(Debug)]
 #[repr(align(64))]
 struct MappingSeqlock([AtomicU64; seqlock::words_needed(3)]);
@@ -54,9 +53,9 @@ struct MappingSeqlock([AtomicU64; seqlock::words_needed(3)]);
 #[derive(Debug)]
 struct Mappings {
     path: PathBuf,
-    /// The device and inode numbers of the currently mapped file.
-    file: (u64, u64),
-    ranges: Vec<MappedRange>,
+    /// The currently mapped file.
+    file: FileId,
+    ranges: Vec<Mapping>,
     /// The index in `ranges` of the range that maps the current file.
     active: usize,
 }
@@ -72,12 +71,6 @@ pub struct Cursor {
     pub slot: u64,
 }
 
-/// The freshness that is reported if the writer's heartbeat could not be read.
-const NO_HEARTBEAT: Freshness = Freshness {
-    age_ns: u64::MAX,
-    fresh: false,
-};
-
 /// The error for an iteration during which the writer moved to another file. Restart the iteration
 /// with a new cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +83,7 @@ impl Reader {
     /// Fails if the file does not exist, cannot be read, has unsafe ownership or permissions, or is
     /// not a valid table of a supported layout.
     pub fn open(path: &Path) -> Result<Self, TableError> {
-        Self::open_with(path, true)
+        Self::open_with(path, Access::Read)
     }
 
     /// Opens the table like [`open`](Self::open), but maps each page at its first use. This suits a
@@ -100,20 +93,15 @@ impl Reader {
     /// Fails like `open`.
     #[doc(hidden)]
     pub fn open_unpopulated(path: &Path) -> Result<Self, TableError> {
-        Self::open_with(path, false)
+        Self::open_with(path, Access::ReadUnpopulated)
     }
 
-    fn open_with(path: &Path, populates: bool) -> Result<Self, TableError> {
+    fn open_with(path: &Path, access: Access) -> Result<Self, TableError> {
         let (file, words, id) = open_table(path)?;
-        let range = MappedRange::map_read_only(&file, words * WORD, populates)
-            .map_err(|errno| TableError::from_errno(path, "map", errno))?;
-        let (slots, seed) = read_slot_count_and_seed(range.as_words(words), path)?;
-        let mut ranges = Vec::with_capacity(MAPPED_RANGES_MAX);
+        let range = Mapping::map_file(&file, words, access).map_err(failed_to("map", path))?;
         let handle = MappingSeqlock(Default::default());
-        seqlock::write(
-            &handle.0,
-            &[range.base_address(), pack_sizes(words, slots), seed],
-        );
+        handle.publish(&range, words, path)?;
+        let mut ranges = Vec::with_capacity(MAPPED_RANGES_MAX);
         ranges.push(range);
         Ok(Self {
             handle,
@@ -300,10 +288,9 @@ impl Reader {
     #[must_use]
     #[doc(hidden)]
     pub fn extension_state(&self) -> ExtensionState {
-        let state = self.read_consistent(|view| view.extension().err());
-        state.map_or(ExtensionState::Absent, |it| {
-            it.unwrap_or(ExtensionState::Valid)
-        })
+        let state =
+            self.read_consistent(|view| view.extension().err().unwrap_or(ExtensionState::Valid));
+        state.unwrap_or(ExtensionState::Absent)
     }
 
     /// Returns the [state of the extension](Self::extension_state) after checking all its contents.
@@ -335,10 +322,8 @@ impl Reader {
     #[inline(never)]
     fn get_slow_path(&self, name: &[u8], now_ns: u64) -> (PackedLookup, Freshness) {
         self.read_consistent(|view| {
-            (
-                view.get_packed(view.hash(name), name),
-                self.check_freshness_and_follow(view, now_ns),
-            )
+            let found = view.get_packed(view.hash(name), name);
+            (found, self.check_freshness_and_follow(view, now_ns))
         })
         .unwrap_or((PackedLookup::Busy, NO_HEARTBEAT))
     }
@@ -401,9 +386,7 @@ impl Reader {
             return;
         }
         if let Ok(mut mappings) = self.mappings.try_lock()
-            && !mappings
-                .switch_to_current_file(&self.handle)
-                .is_ok_and(|followed| followed)
+            && mappings.switch_to_current_file(&self.handle) != Ok(true)
         {
             // The old file stays readable and reports its own age, so it is safe to retry later.
             next_check_ns.store(now_ns.saturating_add(pause_ns), Ordering::Relaxed);
@@ -419,20 +402,13 @@ impl Mappings {
         if id == self.file {
             return Ok(false);
         }
-        let index = self
-            .map_into_spare_range(&file, words * WORD)
-            .map_err(|errno| TableError::from_errno(&self.path, "map", errno))?;
-        let (slots, seed) =
-            match read_slot_count_and_seed(self.ranges[index].as_words(words), &self.path) {
-                Ok(head) => head,
-                Err(error) => {
-                    // Release the invalid file. The range can be reused for the next one.
-                    let _ = self.ranges[index].remap_zeros();
-                    return Err(error);
-                }
-            };
-        let base = self.ranges[index].base_address();
-        seqlock::write(&handle.0, &[base, pack_sizes(words, slots), seed]);
+        let mapped = self.map_into_spare_range(&file, words);
+        let index = mapped.map_err(failed_to("map", &self.path))?;
+        if let Err(error) = handle.publish(&self.ranges[index], words, &self.path) {
+            // Release the invalid file. The range can be reused for the next one.
+            let _ = self.ranges[index].remap_zeros();
+            return Err(error);
+        }
         // Unmap the old file only after publishing the new mapping. A lookup that reads zeros from
         // the old range then sees the changed counter and restarts.
         let _ = self.ranges[self.active].remap_zeros();
@@ -443,48 +419,42 @@ impl Mappings {
 
     /// Maps `file` into the smallest inactive range that is large enough, or into a new range.
     /// Returns the index of the range.
-    fn map_into_spare_range(&mut self, file: &File, bytes: usize) -> Result<usize, Errno> {
+    fn map_into_spare_range(&mut self, file: &File, words: usize) -> Result<usize, Errno> {
         let spare = (0..self.ranges.len())
-            .filter(|&i| i != self.active && self.ranges[i].size_bytes() >= bytes)
-            .min_by_key(|&i| self.ranges[i].size_bytes());
+            .filter(|&i| i != self.active && self.ranges[i].len() >= words)
+            .min_by_key(|&i| self.ranges[i].len());
         if let Some(index) = spare {
-            self.ranges[index].remap_file(file, bytes)?;
+            self.ranges[index].remap_file(file, words)?;
             return Ok(index);
         }
         if self.ranges.len() == MAPPED_RANGES_MAX {
             return Err(Errno::ENOMEM);
         }
         self.ranges
-            .push(MappedRange::map_read_only(file, bytes, true)?);
+            .push(Mapping::map_file(file, words, Access::Read)?);
         Ok(self.ranges.len() - 1)
     }
 }
 
 /// Opens and validates the table file at `path`. Returns the file, its length in words, and its
 /// device and inode numbers.
-fn open_table(path: &Path) -> Result<(File, usize, (u64, u64)), TableError> {
+fn open_table(path: &Path) -> Result<(File, usize, FileId), TableError> {
     let file = file::open_table_file(path, false)?;
     file::check_file_owner(&file, path, file::TrustPolicy::Reader)?;
     let words = file::validated_length_words(&file, path)?;
-    let found = file.metadata().map_err(|e| {
-        TableError::from_errno(
-            path,
-            "examine",
-            Errno::from_raw(e.raw_os_error().unwrap_or(0)),
-        )
-    })?;
-    Ok((file, words, (found.dev(), found.ino())))
+    let id = file::file_id(&file, path)?;
+    Ok((file, words, id))
 }
 
-/// Validates the header of a mapped file, and returns its slot count and hash seed.
-fn read_slot_count_and_seed(words: &[AtomicU64], path: &Path) -> Result<(usize, u64), TableError> {
-    let view = View::new(words).map_err(|error| TableError::from_layout_error(path, error))?;
-    Ok((view.slot_count(), view.seed()))
-}
-
-/// Packs a file's length in `words` and its number of `slots` into one word.
-const fn pack_sizes(words: usize, slots: usize) -> u64 {
-    words as u64 | (slots as u64) << 32
+impl MappingSeqlock {
+    /// Validates the table in the first `words` words of `range`, and makes lookups use it.
+    fn publish(&self, range: &Mapping, words: usize, path: &Path) -> Result<(), TableError> {
+        let view =
+            View::new(&range[..words]).map_err(|e| TableError::from_layout_error(path, e))?;
+        let sizes = words as u64 | (view.slot_count() as u64) << 32;
+        seqlock::write(&self.0, &[range.base_address(), sizes, view.seed()]);
+        Ok(())
+    }
 }
 
 const _: () = assert!(

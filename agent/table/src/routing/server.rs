@@ -109,15 +109,9 @@ impl<'a> Server<'a> {
 
     /// Returns each candidate name, and whether the name leaves the probed address open.
     fn candidates(&self) -> impl Iterator<Item = (OriginName, bool)> {
-        let Self {
-            pool,
-            name,
-            address,
-            origin,
-            ..
-        } = *self;
+        let (address, origin) = (self.address, self.origin);
         let (pool, name) = match origin {
-            [] => (pool, name),
+            [] => (self.pool, self.name),
             _ => (&[][..], origin),
         };
         let has_name = !name.is_empty() && (name != address || !origin.is_empty());

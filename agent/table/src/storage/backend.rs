@@ -2,10 +2,9 @@
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::storage::error::TableError;
-use crate::storage::layout::LayoutError;
 use crate::storage::view::{Lookup, View};
 use crate::sync::AtomicU64;
 
@@ -59,10 +58,9 @@ pub trait Storage {
 }
 
 /// Stores a table on the heap, for the simulator and for tests. Clones share the same table.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct HeapStorage {
     current: Arc<Mutex<Option<HeapRegion>>>,
-    path: PathBuf,
     seeds: u64,
 }
 
@@ -73,24 +71,11 @@ impl HeapStorage {
     /// Creates a storage that holds no table yet.
     #[must_use]
     pub fn new() -> Self {
-        Self {
-            current: Arc::default(),
-            path: PathBuf::from("(heap)"),
-            seeds: 0,
-        }
+        Self::default()
     }
 
-    fn current_region(&self) -> Option<HeapRegion> {
-        self.current
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-}
-
-impl Default for HeapStorage {
-    fn default() -> Self {
-        Self::new()
+    fn lock_current(&self) -> MutexGuard<'_, Option<HeapRegion>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -98,7 +83,7 @@ impl Storage for HeapStorage {
     type Region = HeapRegion;
 
     fn open_existing(&mut self) -> Result<Option<HeapRegion>, TableError> {
-        Ok(self.current_region())
+        Ok(self.lock_current().clone())
     }
 
     /// Returns sequential seeds, which keep simulator runs reproducible. Heap tables are not
@@ -113,13 +98,13 @@ impl Storage for HeapStorage {
     }
 
     fn install(&mut self, region: &HeapRegion) -> Result<(), TableError> {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(region));
+        *self.lock_current() = Some(Arc::clone(region));
         Ok(())
     }
 
     /// Drops the current table, because the heap has no other location for it.
     fn set_aside(&mut self) -> Result<PathBuf, TableError> {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.lock_current() = None;
         Ok(PathBuf::from("(dropped)"))
     }
 
@@ -129,7 +114,7 @@ impl Storage for HeapStorage {
     }
 
     fn path(&self) -> &Path {
-        &self.path
+        Path::new("(heap)")
     }
 }
 
@@ -146,13 +131,9 @@ impl HeapReader {
     /// # Errors
     /// Fails if `backend` holds no table, or if the table's header is invalid.
     pub fn open(storage: &HeapStorage) -> Result<Self, TableError> {
-        let region = storage
-            .current_region()
-            .ok_or_else(|| TableError::Missing {
-                path: storage.path.clone(),
-            })?;
-        View::new(&region)
-            .map_err(|e: LayoutError| TableError::from_layout_error(&storage.path, e))?;
+        let (path, region) = (storage.path(), storage.lock_current().clone());
+        let region = region.ok_or_else(|| TableError::Missing { path: path.into() })?;
+        View::new(&region).map_err(|error| TableError::from_layout_error(path, error))?;
         Ok(Self {
             storage: storage.clone(),
             region,
@@ -163,7 +144,7 @@ impl HeapReader {
     /// `now_ns` is the time on the writer's clock.
     pub fn get(&mut self, name: &[u8], now_ns: u64) -> Lookup {
         if self.view().has_moved()
-            && let Some(region) = self.storage.current_region()
+            && let Some(region) = self.storage.lock_current().clone()
         {
             self.region = region;
         }

@@ -26,15 +26,16 @@ use crate::sync::{AtomicU64, Ordering};
 /// The memory of one table file, and the writer's counts of the space that is in use.
 #[derive(Debug)]
 pub(crate) struct Content<R> {
-    region: R,
-    geometry: Geometry,
+    pub(crate) region: R,
+    pub(crate) geometry: Geometry,
     /// The seed for hashing names in this file.
     seed: u64,
     /// The one-based index of each member in the file's owner directory, the list of members that
     /// entries refer to.
-    owners: HashMap<NodeId, u16>,
+    pub(crate) owners: HashMap<NodeId, u16>,
     used: usize,
-    live: usize,
+    /// The number of names in the table, excluding removed names.
+    pub(crate) live: usize,
     arena_used: usize,
     /// Whether the end of the arena is reserved for the extension.
     has_extension: bool,
@@ -88,7 +89,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
                 continue;
             }
             used += 1;
-            live += usize::from(is_live(view.read_value(slot)));
+            live += usize::from(holds_entry(&view, slot));
             let key = slot[S_KEY].load(Ordering::Relaxed);
             let length = (key & 0xffff) as usize;
             if length > INLINE_NAME_BYTES {
@@ -110,11 +111,8 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             extension.clear();
         }
         let slots = geometry.slots;
-        let count = |it: Extension<'_>| {
-            (0..slots)
-                .filter(|&slot| it.is_unverified(slots, slot))
-                .count()
-        };
+        let count =
+            |it: Extension<'_>| (0..slots).filter(|&at| it.is_unverified(slots, at)).count();
         content.unverified = content.extension().map_or(0, count);
         for mark in Mark::ALL {
             // An avoidance ends with the probes of its agent, whereas a verdict stays in the table.
@@ -135,26 +133,15 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     }
 
     fn mark_bits(&self, mark: Mark) -> Option<MarkBits<'_>> {
-        if !self.has_marks() {
-            return None;
-        }
-        Some(MarkBits::before(
-            mark,
-            self.extension()?,
-            &self.region,
-            self.geometry.slots,
-        ))
+        let (extension, slots) = (self.extension()?, self.geometry.slots);
+        (self.has_marks()).then(|| MarkBits::before(mark, extension, &self.region, slots))
     }
 
     /// Stores whether the origin `name` has `mark`. Does nothing if `name` has no slot.
     pub(crate) fn set_mark(&self, name: &[u8], mark: Mark, is_set: bool) {
-        let view = self.view();
-        if let Some(index) = view
-            .find_slot(self.hash_name(name), name)
-            .map(|slot| view.index_of(slot))
-            && self
-                .mark_bits(mark)
-                .is_some_and(|bits| bits.set(index, is_set))
+        if let Some(index) = self.view().find_index(name)
+            && let Some(bits) = self.mark_bits(mark)
+            && bits.set(index, is_set)
         {
             self.record_write(Some(index));
         }
@@ -168,10 +155,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     /// Makes readers use the extension, unless they already do. Call it after each change of the
     /// writer's identity. Returns the state that readers saw before.
     pub(crate) fn publish_extension(&self) -> ExtensionState {
-        for bits in Mark::ALL
-            .into_iter()
-            .filter_map(|mark| self.mark_bits(mark))
-        {
+        for bits in Mark::ALL.iter().filter_map(|&mark| self.mark_bits(mark)) {
             bits.publish(&self.region);
         }
         let Err(state) = self.view().extension() else {
@@ -191,37 +175,32 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     ///
     /// # Errors
     /// Returns the hash of a name that could not be inserted. A different seed may succeed.
-    pub(crate) fn copy_entries_from<S: Deref<Target = [AtomicU64]>>(
-        &mut self,
-        from: &Content<S>,
-    ) -> Result<(), u64> {
+    pub(crate) fn copy_entries_from(&mut self, from: &Self) -> Result<(), u64> {
         let view = from.view();
         let mut name = [0; NAME_BYTES];
         for (index, slot) in view.slots().iter().enumerate() {
             if slot[S_HASH].load(Ordering::Relaxed) == 0 {
                 continue;
             }
-            let Some(packed) = view.read_value(slot).filter(|&p| is_live(Some(p))) else {
+            let Some(packed) = view.read_value(slot).filter(|it| it.is_live()) else {
                 continue;
             };
             let Some(length) = view.copy_name(slot, &mut name) else {
                 continue;
             };
+            let name = &name[..length];
             let owner = self.copy_owner_from(from, packed.owner_index());
             // Each file has its own seed, so the name must be hashed again.
-            let hash = self.hash_name(&name[..length]);
+            let hash = self.hash_name(name);
             let address = from.extension().and_then(|it| it.address(index));
-            self.insert(hash, &name[..length], packed.with_owner(owner), address)
+            self.insert(hash, name, packed.with_owner(owner), address)
                 .map_err(|_| hash)?;
             if (from.extension()).is_some_and(|it| it.is_unverified(from.geometry.slots, index)) {
-                self.set_current(&name[..length], false);
+                self.set_current(name, false);
             }
             for mark in Mark::ALL {
-                if from
-                    .mark_bits(mark)
-                    .is_some_and(|bits| bits.contains(index))
-                {
-                    self.set_mark(&name[..length], mark, true);
+                if from.mark_bits(mark).is_some_and(|it| it.contains(index)) {
+                    self.set_mark(name, mark, true);
                 }
             }
         }
@@ -251,22 +230,20 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     /// Stores the probed address of `name`. Returns `false` if the name has no slot.
     pub(crate) fn set_address(&self, name: &[u8], address: Option<AddressWord>) -> bool {
         let view = self.view();
-        let Some(slot) = view.find_slot(self.hash_name(name), name) else {
+        let Some(index) = view.find_index(name) else {
             return false;
         };
-        let extension = self.extension();
-        let has_changed = extension.is_some_and(|it| it.set_address(view.index_of(slot), address));
-        if has_changed && is_live(view.read_value(slot)) {
-            self.record_write(Some(view.index_of(slot)));
+        let has_changed = (self.extension()).is_some_and(|it| it.set_address(index, address));
+        if has_changed && holds_entry(&view, &view.slots()[index]) {
+            self.record_write(Some(index));
         }
         true
     }
 
     /// Stores whether the entry of `name` is current. Does nothing if `name` has no slot.
     pub(crate) fn set_current(&mut self, name: &[u8], is_current: bool) {
-        let view = self.view();
-        if let Some(slot) = view.find_slot(self.hash_name(name), name) {
-            self.set_slot_current(view.index_of(slot), is_current);
+        if let Some(index) = self.view().find_index(name) {
+            self.set_slot_current(index, is_current);
         }
     }
 
@@ -274,8 +251,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     pub(crate) fn set_none_current(&mut self) {
         for index in 0..self.geometry.slots {
             let view = self.view();
-            let slot = &view.slots()[index];
-            if slot[S_HASH].load(Ordering::Relaxed) != 0 && is_live(view.read_value(slot)) {
+            if holds_entry(&view, &view.slots()[index]) {
                 self.set_slot_current(index, false);
             }
         }
@@ -284,9 +260,8 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     fn set_slot_current(&mut self, index: usize, is_current: bool) {
         let slots = self.geometry.slots;
         if (self.extension()).is_some_and(|it| it.set_unverified(slots, index, !is_current)) {
-            self.unverified =
-                self.unverified
-                    .saturating_add_signed(if is_current { -1 } else { 1 });
+            let change = if is_current { -1 } else { 1 };
+            self.unverified = self.unverified.saturating_add_signed(change);
             self.record_write(Some(index));
         }
     }
@@ -302,10 +277,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     }
 
     pub(crate) fn set_unreachable(&self, families: [bool; 2]) {
-        if self
-            .extension()
-            .is_some_and(|it| it.set_unreachable(families))
-        {
+        if (self.extension()).is_some_and(|it| it.set_unreachable(families)) {
             self.record_write(None);
         }
     }
@@ -318,7 +290,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         for mark in Mark::ALL {
             self.set_mark(name, mark, false);
         }
-        is_live(before)
+        before.is_some_and(Packed::is_live)
     }
 
     /// Returns the one-based directory index of `owner`, and adds the owner if necessary. Returns
@@ -360,34 +332,12 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         layout::hash_name(self.seed, name)
     }
 
-    /// Returns the memory that holds this file.
-    pub(crate) const fn region(&self) -> &R {
-        &self.region
-    }
-
-    /// Returns the capacity and section sizes of this file.
-    pub(crate) const fn geometry(&self) -> Geometry {
-        self.geometry
-    }
-
-    /// Returns the number of names in the table, excluding removed names.
-    pub(crate) const fn live_count(&self) -> usize {
-        self.live
-    }
-
-    /// Returns the number of owners in the owner directory.
-    pub(crate) fn owner_count(&self) -> usize {
-        self.owners.len()
-    }
-
     /// Returns the number of arena words that long names occupy, excluding removed names.
     pub(crate) fn live_arena_words(&self) -> usize {
         let view = self.view();
         view.slots()
             .iter()
-            .filter(|slot| {
-                slot[S_HASH].load(Ordering::Relaxed) != 0 && is_live(view.read_value(slot))
-            })
+            .filter(|slot| holds_entry(&view, slot))
             .map(|slot| (slot[S_KEY].load(Ordering::Relaxed) & 0xffff) as usize)
             .filter(|&length| length > INLINE_NAME_BYTES)
             .map(|length| length.div_ceil(WORD))
@@ -405,11 +355,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
         }
         seqlock::write(&slot[S_SEQLOCK..], &packed.0);
         let index = view.index_of(slot);
-        match (is_live(Some(before)), is_live(Some(packed))) {
-            (false, true) => self.live += 1,
-            (true, false) => self.live -= 1,
-            _ => {}
-        }
+        self.live = self.live + usize::from(packed.is_live()) - usize::from(before.is_live());
         self.record_write(Some(index));
         Some(before)
     }
@@ -445,8 +391,7 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
             if arena_used + words + reserved > self.geometry.arena {
                 return Err(InsertError::Arena);
             }
-            let arena = &self.region[layout::SLOTS + slots.len() * SLOT..];
-            store_bytes(&arena[arena_used..arena_used + words], name);
+            store_bytes(&view.arena()[arena_used..arena_used + words], name);
             let key = (arena_used as u64) << 32 | name.len() as u64;
             free[S_KEY].store(key, Ordering::Relaxed);
             arena_used += words;
@@ -462,18 +407,14 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
 
         self.arena_used = arena_used;
         self.used += 1;
-        self.live += usize::from(is_live(Some(packed)));
+        self.live += usize::from(packed.is_live());
         self.record_write(Some(index));
         Ok(())
     }
 
     /// Copies the ID and name of the owner at `index` in `from` into this file's directory. Returns
     /// its new index, or 0 if the owner is unknown or the directory is full.
-    fn copy_owner_from<S: Deref<Target = [AtomicU64]>>(
-        &mut self,
-        from: &Content<S>,
-        index: u16,
-    ) -> u16 {
+    fn copy_owner_from(&mut self, from: &Self, index: u16) -> u16 {
         let Some(at) = usize::from(index).checked_sub(1).filter(|&at| at < OWNERS) else {
             return 0;
         };
@@ -515,9 +456,9 @@ impl<R: Deref<Target = [AtomicU64]>> Content<R> {
     }
 }
 
-/// Returns whether `packed` is the value of a name that has not been removed.
-fn is_live(packed: Option<Packed>) -> bool {
-    packed.is_some_and(Packed::is_live)
+/// Returns whether `slot` has a name that has not been removed.
+fn holds_entry(view: &View<'_>, slot: &[AtomicU64; SLOT]) -> bool {
+    slot[S_HASH].load(Ordering::Relaxed) != 0 && view.read_value(slot).is_some_and(Packed::is_live)
 }
 
 /// Stores `bytes` in `words`, and fills the remainder with zeros.

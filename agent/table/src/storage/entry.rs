@@ -107,15 +107,8 @@ impl fmt::Display for Flags {
             (Self::FROZEN, "frozen"),
             (Self::DEGRADED, "degraded"),
         ];
-        let mut first = true;
-        for (flag, name) in names {
-            if self.contains(flag) {
-                f.write_str(if first { "" } else { "," })?;
-                f.write_str(name)?;
-                first = false;
-            }
-        }
-        Ok(())
+        let set = names.into_iter().filter(|(flag, _)| self.contains(*flag));
+        f.write_str(&Vec::from_iter(set.map(|(_, name)| name)).join(","))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Errors from creating, opening or writing a table. Each message includes a `help:` line.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 
@@ -169,7 +170,7 @@ pub enum TableError {
 
 impl TableError {
     /// Converts a layout `error` in the file at `path` into a table error.
-    pub(crate) fn from_layout_error(path: &std::path::Path, error: LayoutError) -> Self {
+    pub(crate) fn from_layout_error(path: &Path, error: LayoutError) -> Self {
         let path = path.to_owned();
         match error {
             LayoutError::Foreign => Self::Foreign { path },
@@ -183,7 +184,7 @@ impl TableError {
 
     /// Converts `errno` into a table error, for the error numbers whose meaning does not depend on
     /// the system call. `doing` names the failed operation.
-    pub(crate) fn from_errno(path: &std::path::Path, doing: &'static str, errno: Errno) -> Self {
+    pub(crate) fn from_errno(path: &Path, doing: &'static str, errno: Errno) -> Self {
         let path = path.to_owned();
         match errno {
             Errno::EACCES | Errno::EPERM => Self::NotPermitted { path, doing },
@@ -216,4 +217,17 @@ impl TableError {
             Self::Os { errno, .. } => return *errno,
         }) as i32
     }
+}
+
+/// Returns a function that converts the error of the operation `doing` on `path`.
+pub(crate) fn failed_to<E: Into<io::Error>>(
+    doing: &'static str,
+    path: &Path,
+) -> impl FnOnce(E) -> TableError {
+    move |error| TableError::from_errno(path, doing, errno_of(&error.into()))
+}
+
+/// Returns the OS error number of `error`, or `EIO` if it has none.
+pub(crate) fn errno_of(error: &io::Error) -> Errno {
+    error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }

@@ -230,11 +230,8 @@ impl<'a> MarkBits<'a> {
     pub(crate) fn publish(self, file: &[AtomicU64]) {
         let tag = adoption_tag(file);
         if self.state.load(Ordering::Relaxed) >> 32 != tag {
-            let count: u32 = self
-                .bits
-                .iter()
-                .map(|word| word.load(Ordering::Relaxed).count_ones())
-                .sum();
+            let words = self.bits.iter().map(|word| word.load(Ordering::Relaxed));
+            let count: u32 = words.map(u64::count_ones).sum();
             self.state
                 .store(tag << 32 | u64::from(count), Ordering::Release);
         }

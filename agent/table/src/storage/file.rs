@@ -5,7 +5,7 @@
 //! to an untrusted user, the writer also rejects such lock files, and temporary files have
 //! unpredictable names.
 
-use std::ffi::{CStr, OsString};
+use std::ffi::CStr;
 use std::fs::{self, File, OpenOptions};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
@@ -20,9 +20,9 @@ use nix::sys::statfs::{Statfs, TMPFS_MAGIC, fstatfs, statfs};
 use nix::unistd::geteuid;
 
 use crate::storage::backend::Storage;
-use crate::storage::error::TableError;
+use crate::storage::error::{TableError, errno_of, failed_to};
 use crate::storage::layout::{self, LayoutError, WORD};
-use crate::storage::mapping::Mapping;
+use crate::storage::mapping::{Access, Mapping};
 
 /// Stores a table in a file, and holds an exclusive `flock` on `PATH.lock` for the lifetime of the
 /// writer. The kernel releases the lock when the process exits for any reason.
@@ -32,17 +32,15 @@ pub struct FileStorage {
     mode: u32,
     group: Option<u32>,
     any_filesystem: bool,
-    /// The device and inode numbers of the table file that this writer last installed or found at
-    /// `path`.
+    /// The table file that this writer last installed or found at `path`.
     installed: Option<FileId>,
-    /// The temporary path and the device and inode numbers of a new table file that has not been
-    /// renamed into place yet.
+    /// The temporary path and the ID of a new table file that has not been renamed into place yet.
     allocated: Option<(PathBuf, FileId)>,
     lock: Lock,
 }
 
 /// The device and inode numbers of a file. They cannot be reused while the file is mapped.
-type FileId = (u64, u64);
+pub(crate) type FileId = (u64, u64);
 
 /// The policy that decides which file owners are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,16 +110,12 @@ impl FileStorage {
     /// writer holds the lock, so no other process needs them.
     fn remove_temp_files(&mut self) {
         self.allocated = None;
-        let (Some(folder), Some(name)) = (self.path.parent(), self.path.file_name()) else {
+        let Some(name) = self.path.file_name() else {
             return;
         };
-        let folder = if folder == Path::new("") {
-            Path::new(".")
-        } else {
-            folder
-        };
         let prefix = [name.as_bytes(), TEMP_SUFFIX.as_bytes()].concat();
-        for found in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let listing = fs::read_dir(folder_of(&self.path));
+        for found in listing.into_iter().flatten().flatten() {
             let is_temp_file = found.file_name().as_bytes().starts_with(&prefix);
             let own = |meta: fs::Metadata| meta.is_file() && meta.uid() == geteuid().as_raw();
             if is_temp_file && found.metadata().is_ok_and(own) {
@@ -136,15 +130,12 @@ impl FileStorage {
     fn set_group_and_mode(&self, file: &File, path: &Path) -> Result<(), TableError> {
         let found = read_metadata(file, path)?;
         if let Some(group) = self.group.filter(|&group| group != found.gid()) {
-            fchown(file, None, Some(group))
-                .map_err(|e| TableError::from_errno(path, "set the group of", errno_of(&e)))?;
+            fchown(file, None, Some(group)).map_err(failed_to("set the group of", path))?;
         }
         let mode = self.mode & !GROUP_OTHER_WRITE;
         if found.mode() & 0o7777 != mode {
             file.set_permissions(fs::Permissions::from_mode(mode))
-                .map_err(|e| {
-                    TableError::from_errno(path, "set the permissions of", errno_of(&e))
-                })?;
+                .map_err(failed_to("set the permissions of", path))?;
         }
         Ok(())
     }
@@ -179,9 +170,8 @@ impl FileStorage {
             .mode(0o600)
             .custom_flags((OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC).bits())
             .open(path)
-            .map_err(|e| TableError::from_errno(path, "create", errno_of(&e)))?;
-        let stat =
-            fstatfs(&file).map_err(|errno| TableError::from_errno(&self.path, "examine", errno))?;
+            .map_err(failed_to("create", path))?;
+        let stat = fstatfs(&file).map_err(failed_to("examine", &self.path))?;
         check_filesystem(&self.path, stat, self.any_filesystem)?;
         let length = i64::try_from(bytes).expect("the capacity limit keeps files small");
         fallocate(&file, FallocateFlags::empty(), 0, length).map_err(|errno| match errno {
@@ -194,8 +184,8 @@ impl FileStorage {
         })?;
         self.set_group_and_mode(&file, path)?;
         self.copy_acl(&file);
-        let mapping = Mapping::map_writable(&file, words)
-            .map_err(|errno| TableError::from_errno(path, "map", errno))?;
+        let mapping =
+            Mapping::map_file(&file, words, Access::Write).map_err(failed_to("map", path))?;
         Ok((mapping, file_id(&file, path)?))
     }
 }
@@ -204,8 +194,7 @@ impl Lock {
     /// Locks the lock file of the table at `path`. Fails if another writer holds the lock.
     fn acquire(path: &Path, any_filesystem: bool) -> Result<Self, TableError> {
         let lock_path = path_with_suffix(path, ".lock");
-        let folder = path.parent().filter(|folder| *folder != Path::new(""));
-        match statfs(folder.unwrap_or(Path::new("."))) {
+        match statfs(folder_of(path)) {
             Ok(stat) => check_filesystem(path, stat, any_filesystem)?,
             // Creating the lock file below reports the missing directory.
             Err(Errno::ENOENT | Errno::ENOTDIR) => {}
@@ -229,16 +218,14 @@ impl Lock {
                 }
                 errno => TableError::from_errno(&lock_path, "create or open", errno),
             })?;
-        let lock =
-            Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(
-                |(_, errno)| match errno {
-                    Errno::EWOULDBLOCK => TableError::SecondWriter {
-                        path: path.to_owned(),
-                        pid: None,
-                    },
-                    errno => TableError::from_errno(&lock_path, "lock", errno),
-                },
-            )?;
+        let lock = Flock::lock(file, FlockArg::LockExclusiveNonblock);
+        let lock = lock.map_err(|(_, errno)| match errno {
+            Errno::EWOULDBLOCK => TableError::SecondWriter {
+                path: path.to_owned(),
+                pid: None,
+            },
+            errno => TableError::from_errno(&lock_path, "lock", errno),
+        })?;
         // Check the owner again, because the file may have been created after the first check.
         check_file_owner(&lock, &lock_path, TrustPolicy::Writer)?;
         let id = file_id(&lock, &lock_path)?;
@@ -251,20 +238,18 @@ impl Storage for FileStorage {
 
     fn open_existing(&mut self) -> Result<Option<Mapping>, TableError> {
         let file = match open_table_file(&self.path, true) {
-            Ok(file) => file,
             Err(TableError::Missing { .. }) => return Ok(None),
-            Err(error) => return Err(error),
+            result => result?,
         };
         check_file_owner(&file, &self.path, TrustPolicy::Writer)?;
-        let stat =
-            fstatfs(&file).map_err(|errno| TableError::from_errno(&self.path, "examine", errno))?;
+        let stat = fstatfs(&file).map_err(failed_to("examine", &self.path))?;
         check_filesystem(&self.path, stat, self.any_filesystem)?;
         let words = validated_length_words(&file, &self.path)?;
         self.set_group_and_mode(&file, &self.path)?;
         self.installed = Some(file_id(&file, &self.path)?);
-        Mapping::map_writable(&file, words)
+        Mapping::map_file(&file, words, Access::Write)
             .map(Some)
-            .map_err(|e| TableError::from_errno(&self.path, "map", e))
+            .map_err(failed_to("map", &self.path))
     }
 
     fn seed(&mut self) -> Result<u64, TableError> {
@@ -274,10 +259,8 @@ impl Storage for FileStorage {
     fn allocate(&mut self, words: usize) -> Result<Mapping, TableError> {
         self.ensure_lock_held()?;
         self.remove_temp_files();
-        let path = path_with_suffix(
-            &self.path,
-            &format!("{TEMP_SUFFIX}-{:016x}", random_u64(&self.path)?),
-        );
+        let suffix = format!("{TEMP_SUFFIX}-{:016x}", random_u64(&self.path)?);
+        let path = path_with_suffix(&self.path, &suffix);
         let (mapping, id) = self.create_mapped_file(&path, words).inspect_err(|_| {
             // Ignore a cleanup failure, because the original error matters more.
             let _ = fs::remove_file(&path);
@@ -290,8 +273,7 @@ impl Storage for FileStorage {
         let Some((new, id)) = &self.allocated else {
             return Ok(());
         };
-        fs::rename(new, &self.path)
-            .map_err(|e| TableError::from_errno(&self.path, "replace", errno_of(&e)))?;
+        fs::rename(new, &self.path).map_err(failed_to("replace", &self.path))?;
         self.installed = Some(*id);
         self.allocated = None;
         Ok(())
@@ -299,9 +281,7 @@ impl Storage for FileStorage {
 
     fn set_aside(&mut self) -> Result<PathBuf, TableError> {
         let aside = path_with_suffix(&self.path, ".damaged");
-        fs::rename(&self.path, &aside).map_err(|e| {
-            TableError::from_errno(&aside, "rename the damaged table to", errno_of(&e))
-        })?;
+        fs::rename(&self.path, &aside).map_err(failed_to("rename the damaged table to", &aside))?;
         Ok(aside)
     }
 
@@ -356,12 +336,8 @@ fn check_owner_and_mode(
 ) -> Result<(), TableError> {
     let me = geteuid().as_raw();
     let owner = found.uid();
-    let folder = || {
-        let folder = path.parent().filter(|folder| *folder != Path::new(""));
-        fs::metadata(folder.unwrap_or(Path::new("."))).map(|folder| folder.uid())
-    };
-    let trusted = owner == me
-        || policy == TrustPolicy::Reader && (owner == 0 || folder().is_ok_and(|uid| uid == owner));
+    let owns_folder = || fs::metadata(folder_of(path)).is_ok_and(|folder| folder.uid() == owner);
+    let trusted = owner == me || policy == TrustPolicy::Reader && (owner == 0 || owns_folder());
     if !trusted {
         return Err(TableError::OtherOwner {
             path: path.to_owned(),
@@ -384,21 +360,16 @@ pub(crate) const GROUP_OTHER_WRITE: u32 = 0o022;
 
 /// Returns a random number from the operating system. `path` appears only in the error.
 fn random_u64(path: &Path) -> Result<u64, TableError> {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(|error| {
+    getrandom::u64().map_err(|error| {
         let errno = error.raw_os_error().map_or(Errno::EIO, Errno::from_raw);
         TableError::from_errno(path, "generate a random number for", errno)
-    })?;
-    Ok(u64::from_le_bytes(bytes))
+    })
 }
 
 /// Returns the length of `file` in words. Fails if the file is not a table, is too short for the
 /// header and owner directory, or is a sparse file on a tmpfs.
 pub(crate) fn validated_length_words(file: &File, path: &Path) -> Result<usize, TableError> {
-    let corrupt = |cause: &str| TableError::Corrupt {
-        path: path.to_owned(),
-        cause: cause.to_owned(),
-    };
+    let corrupt = |cause| TableError::from_layout_error(path, LayoutError::Corrupt(cause));
     let found = read_metadata(file, path)?;
     let bytes = usize::try_from(found.len()).unwrap_or(usize::MAX);
     // Check the magic number first, so that only a real table is reported as damaged.
@@ -423,37 +394,28 @@ fn check_path_is_usable(path: &Path) -> Result<(), TableError> {
     {
         check_owner_and_mode(&found, path, TrustPolicy::Writer)?;
     }
-    match open_table_file(path, false) {
-        Ok(file) => match check_magic_and_version(&file, path) {
-            Err(TableError::Corrupt { .. }) => Ok(()),
-            head => head,
-        },
-        Err(TableError::Missing { .. }) => Ok(()),
-        Err(error) => Err(error),
+    match open_table_file(path, false).and_then(|file| check_magic_and_version(&file, path)) {
+        Err(TableError::Missing { .. } | TableError::Corrupt { .. }) => Ok(()),
+        result => result,
     }
 }
 
 /// Checks that `file` starts with the table's magic number and a supported layout version.
 fn check_magic_and_version(file: &File, path: &Path) -> Result<(), TableError> {
+    let fail = |error| Err(TableError::from_layout_error(path, error));
     let mut head = [0; 2 * WORD];
     let is_head = file.read_exact_at(&mut head, 0).is_ok();
     let is_empty = file.metadata().is_ok_and(|found| found.len() == 0);
     if is_empty || is_head && head == [0; 2 * WORD] {
         // The file was truncated or its creation was interrupted, so replacing it loses nothing.
-        return Err(TableError::Corrupt {
-            path: path.to_owned(),
-            cause: "the file is empty".to_owned(),
-        });
+        return fail(LayoutError::Corrupt("the file is empty"));
     }
     if !is_head || head[..WORD] != layout::MAGIC {
-        return Err(TableError::from_layout_error(path, LayoutError::Foreign));
+        return fail(LayoutError::Foreign);
     }
     match u64::from_le_bytes(*head.last_chunk().expect("two words")) {
         layout::VERSION => Ok(()),
-        found => Err(TableError::from_layout_error(
-            path,
-            LayoutError::OtherVersion(found),
-        )),
+        found => fail(LayoutError::OtherVersion(found)),
     }
 }
 
@@ -474,12 +436,11 @@ fn free_bytes(stat: Statfs) -> u64 {
 }
 
 fn read_metadata(file: &File, path: &Path) -> Result<fs::Metadata, TableError> {
-    file.metadata()
-        .map_err(|e| TableError::from_errno(path, "examine", errno_of(&e)))
+    file.metadata().map_err(failed_to("examine", path))
 }
 
 /// Returns the device and inode numbers of the open `file`.
-fn file_id(file: &File, path: &Path) -> Result<FileId, TableError> {
+pub(crate) fn file_id(file: &File, path: &Path) -> Result<FileId, TableError> {
     read_metadata(file, path).map(|found| (found.dev(), found.ino()))
 }
 
@@ -494,14 +455,14 @@ fn file_id_at_path(path: &Path) -> Result<Option<FileId>, TableError> {
     }
 }
 
-/// Returns `path` with `suffix` appended to its file name.
-fn path_with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name: OsString = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
+fn folder_of(path: &Path) -> &Path {
+    let folder = path.parent().filter(|folder| *folder != Path::new(""));
+    folder.unwrap_or(Path::new("."))
 }
 
-/// Returns the OS error number of `error`, or `EIO` if it has none.
-fn errno_of(error: &std::io::Error) -> Errno {
-    error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
+/// Returns `path` with `suffix` appended to its file name.
+pub(crate) fn path_with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    PathBuf::from(name)
 }

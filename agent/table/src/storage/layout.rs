@@ -199,11 +199,7 @@ pub(crate) const fn home_slot(hash: u64, slots: usize) -> usize {
 
 /// Returns the checksum of the immutable part of the header, excluding the checksum word itself.
 fn header_checksum(header: &[u64; 8]) -> u64 {
-    let mut bytes = [0; H_CHECK * WORD];
-    for (to, word) in bytes.as_chunks_mut::<WORD>().0.iter_mut().zip(header) {
-        *to = word.to_le_bytes();
-    }
-    xxh3_64(&bytes)
+    xxh3_64(header.map(u64::to_le_bytes)[..H_CHECK].as_flattened())
 }
 
 #[cfg(test)]

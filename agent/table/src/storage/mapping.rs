@@ -15,7 +15,19 @@ use nix::sys::mman::{MapFlags, ProtFlags, mmap, mmap_anonymous, munmap};
 use crate::storage::layout::WORD;
 use crate::sync::AtomicU64;
 
-/// A read-write mapping, such as the writer's of a table file, which is unmapped on drop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Write,
+    Read,
+    /// Each page is mapped at its first use.
+    ReadUnpopulated,
+}
+
+/// A mapped address range, which is unmapped on drop.
+///
+/// A reader's range is read-only. It maps either a table file or, after the reader has switched to
+/// another file, zero pages. The range stays readable until it is dropped, so a lookup that is
+/// still in progress reads old data or zeros and never faults.
 #[derive(Debug)]
 pub struct Mapping {
     base: NonNull<AtomicU64>,
@@ -31,44 +43,59 @@ unsafe impl Sync for Mapping {}
 impl Mapping {
     /// Maps `words` zeroed words without a file, which forked processes share.
     pub(crate) fn map_inherited(words: usize) -> Result<Self, Errno> {
-        let bytes = words.checked_mul(WORD).and_then(NonZeroUsize::new);
+        let bytes = to_bytes(words)?;
         let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
         // SAFETY: The kernel selects an unused address range, so no existing mapping is replaced.
-        let base = unsafe {
-            mmap_anonymous(
-                None,
-                bytes.ok_or(Errno::EINVAL)?,
-                protection,
-                MapFlags::MAP_SHARED,
-            )
-        }?;
-        Ok(Self {
-            base: base.cast(),
-            words,
-        })
+        let base = unsafe { mmap_anonymous(None, bytes, protection, MapFlags::MAP_SHARED) }?.cast();
+        Ok(Self { base, words })
     }
 
-    /// Maps the first `words` words of `file` for reading and writing. The file must be at least
-    /// that long for the lifetime of the mapping.
-    pub(crate) fn map_writable(file: &File, words: usize) -> Result<Self, Errno> {
-        let bytes = NonZeroUsize::new(words * WORD).ok_or(Errno::EINVAL)?;
+    /// Maps the first `words` words of `file` into a new address range. The file must be at least
+    /// that long for as long as it is mapped.
+    pub(crate) fn map_file(file: &File, words: usize, access: Access) -> Result<Self, Errno> {
+        let mut protection = ProtFlags::PROT_READ;
+        protection.set(ProtFlags::PROT_WRITE, access == Access::Write);
+        let mut flags = MapFlags::MAP_SHARED;
+        flags.set(MapFlags::MAP_POPULATE, access != Access::ReadUnpopulated);
         // SAFETY: The kernel selects an unused address range, so no existing mapping is replaced.
         // The caller guarantees that the file is at least as long as the mapping.
-        let base = unsafe {
-            mmap(
-                None,
-                bytes,
-                ProtFlags::PROT_READ | ProtFlags::PROT_WRITE,
-                MapFlags::MAP_SHARED | MapFlags::MAP_POPULATE,
-                file,
-                0,
-            )
-        }?;
-        Ok(Self {
-            base: base.cast(),
-            words,
-        })
+        let base = unsafe { mmap(None, to_bytes(words)?, protection, flags, file, 0) }?.cast();
+        Ok(Self { base, words })
     }
+
+    /// Maps the first `words` words of `file` read-only over the start of this range. Fails if the
+    /// range is too small. The rest of the range stays readable.
+    pub(crate) fn remap_file(&mut self, file: &File, words: usize) -> Result<(), Errno> {
+        if words > self.words {
+            return Err(Errno::ENOMEM);
+        }
+        let (address, bytes) = (Some(self.base.addr()), to_bytes(words)?);
+        let flags = MapFlags::MAP_SHARED | MapFlags::MAP_POPULATE | MapFlags::MAP_FIXED;
+        // SAFETY: The fixed range lies inside the range that `self` owns, so no other mapping is
+        // replaced. Existing references into it stay readable, and they refer to atomic words,
+        // whose values may change at any time.
+        unsafe { mmap(address, bytes, ProtFlags::PROT_READ, flags, file, 0) }.map(drop)
+    }
+
+    /// Releases the mapped file by mapping read-only zero pages over the whole range.
+    pub(crate) fn remap_zeros(&mut self) -> Result<(), Errno> {
+        let (address, bytes) = (Some(self.base.addr()), to_bytes(self.words)?);
+        let flags = MapFlags::MAP_PRIVATE | MapFlags::MAP_FIXED | MapFlags::MAP_NORESERVE;
+        // SAFETY: The fixed range is exactly the range that `self` owns, so no other mapping is
+        // replaced. Existing references into it stay readable, and they refer to atomic words,
+        // whose values may change at any time.
+        unsafe { mmap_anonymous(address, bytes, ProtFlags::PROT_READ, flags) }.map(drop)
+    }
+
+    /// Returns the start address of the range as an integer, for storage in an atomic word.
+    pub(crate) fn base_address(&self) -> u64 {
+        self.base.as_ptr().expose_provenance() as u64
+    }
+}
+
+fn to_bytes(words: usize) -> Result<NonZeroUsize, Errno> {
+    let bytes = words.checked_mul(WORD).and_then(NonZeroUsize::new);
+    bytes.ok_or(Errno::EINVAL)
 }
 
 impl Deref for Mapping {
@@ -83,121 +110,16 @@ impl Deref for Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: `map_writable` mapped exactly this range, and no reference into it outlives
-        // `self`.
+        // SAFETY: `self` owns exactly this range, and no reference into it outlives `self`.
         let unmapped = unsafe { munmap(self.base.cast(), self.words * WORD) };
         debug_assert_eq!(unmapped, Ok(()), "failed to unmap an owned range");
     }
 }
 
-/// A reader's address range, which maps either a table file or, after the reader has switched to
-/// another file, zero pages. The range stays readable until it is dropped, so a lookup that is
-/// still in progress reads old data or zeros and never faults.
-#[derive(Debug)]
-pub(crate) struct MappedRange {
-    base: NonNull<AtomicU64>,
-    bytes: usize,
-}
-
-// SAFETY: The range is plain memory that consists of atomic words, and it is not tied to the thread
-// that created it.
-unsafe impl Send for MappedRange {}
-// SAFETY: A shared reference gives access to the memory only as atomic words.
-unsafe impl Sync for MappedRange {}
-
-impl MappedRange {
-    /// Maps the first `bytes` bytes of `file` read-only into a new address range. The file must be
-    /// at least that long for as long as it is mapped.
-    pub(crate) fn map_read_only(file: &File, bytes: usize, populates: bool) -> Result<Self, Errno> {
-        let mut flags = MapFlags::MAP_SHARED;
-        flags.set(MapFlags::MAP_POPULATE, populates);
-        let length = NonZeroUsize::new(bytes).ok_or(Errno::EINVAL)?;
-        // SAFETY: The kernel selects an unused address range, so no existing mapping is replaced.
-        // The caller guarantees that the file is at least as long as the mapping.
-        let base = unsafe { mmap(None, length, ProtFlags::PROT_READ, flags, file, 0) }?;
-        Ok(Self {
-            base: base.cast(),
-            bytes,
-        })
-    }
-
-    /// Maps the first `bytes` bytes of `file` over the start of this range. Fails if the range is
-    /// too small. The rest of the range stays readable.
-    pub(crate) fn remap_file(&mut self, file: &File, bytes: usize) -> Result<(), Errno> {
-        let length = NonZeroUsize::new(bytes).ok_or(Errno::EINVAL)?;
-        if bytes > self.bytes {
-            return Err(Errno::ENOMEM);
-        }
-        // SAFETY: The fixed range lies inside the range that `self` owns, so no other mapping is
-        // replaced. Existing references into it stay readable, and they refer to atomic words,
-        // whose values may change at any time.
-        unsafe {
-            mmap(
-                Some(self.address()),
-                length,
-                ProtFlags::PROT_READ,
-                MapFlags::MAP_SHARED | MapFlags::MAP_POPULATE | MapFlags::MAP_FIXED,
-                file,
-                0,
-            )
-        }?;
-        Ok(())
-    }
-
-    /// Releases the mapped file by mapping zero pages over the whole range.
-    pub(crate) fn remap_zeros(&mut self) -> Result<(), Errno> {
-        let length = NonZeroUsize::new(self.bytes).ok_or(Errno::EINVAL)?;
-        // SAFETY: The fixed range is exactly the range that `self` owns, so no other mapping is
-        // replaced. Existing references into it stay readable, and they refer to atomic words,
-        // whose values may change at any time.
-        unsafe {
-            mmap_anonymous(
-                Some(self.address()),
-                length,
-                ProtFlags::PROT_READ,
-                MapFlags::MAP_PRIVATE | MapFlags::MAP_FIXED | MapFlags::MAP_NORESERVE,
-            )
-        }?;
-        Ok(())
-    }
-
-    /// Returns the size of the range, in bytes.
-    pub(crate) const fn size_bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Returns the start address of the range as an integer, for storage in an atomic word.
-    pub(crate) fn base_address(&self) -> u64 {
-        self.base.as_ptr().expose_provenance() as u64
-    }
-
-    /// Returns the first `words` words of the range.
-    pub(crate) fn as_words(&self, words: usize) -> &[AtomicU64] {
-        assert!(words * WORD <= self.bytes, "the slice exceeds the range");
-        // SAFETY: `base` is page-aligned and maps `self.bytes` readable bytes until `self` is
-        // dropped. The assertion keeps the slice within them, and every bit pattern is a valid
-        // `AtomicU64`.
-        unsafe { core::slice::from_raw_parts(self.base.as_ptr(), words) }
-    }
-
-    fn address(&self) -> NonZeroUsize {
-        self.base.addr()
-    }
-}
-
-impl Drop for MappedRange {
-    fn drop(&mut self) {
-        // SAFETY: `self` owns this range, and no reference into it outlives the reader that owns
-        // `self`.
-        let unmapped = unsafe { munmap(self.base.cast(), self.bytes) };
-        debug_assert_eq!(unmapped, Ok(()), "failed to unmap an owned range");
-    }
-}
-
-/// Returns the first `words` words of the range whose [`MappedRange::base_address`] is `base`.
+/// Returns the first `words` words of the range whose [`Mapping::base_address`] is `base`.
 ///
 /// # Safety
-/// `base` must come from a [`MappedRange`] that is at least `words` words long and is not dropped
+/// `base` must come from a [`Mapping`] that is at least `words` words long and is not dropped
 /// while the returned slice is in use.
 #[inline]
 pub(crate) unsafe fn words_at_address<'a>(base: u64, words: usize) -> &'a [AtomicU64] {

@@ -5,8 +5,8 @@ use watchfire_wire::NodeId;
 use crate::limits::{INLINE_NAME_BYTES, NAME_BYTES, OWNERS, PROBLEMS};
 use crate::storage::extension::Extension;
 use crate::storage::layout::{
-    self, H_ADOPTED, H_ARENA_USED, H_EPOCH, H_LIVE, H_NODE, H_PID, H_RATE, H_USED, H_WRITES,
-    OWNER_IDS, OWNER_NAME, OWNER_NAMES, S_HASH, S_NAME, SLOT, WORD,
+    self, H_ARENA_USED, H_EPOCH, H_LIVE, H_NODE, H_PID, H_RATE, H_USED, H_WRITES, OWNER_IDS,
+    OWNER_NAME, OWNER_NAMES, S_HASH, S_NAME, SLOT, WORD,
 };
 use crate::storage::view::{Freshness, View};
 use crate::sync::{AtomicU64, Ordering};
@@ -58,8 +58,6 @@ pub struct Stat {
     pub writes_per_s: u64,
     /// The age of the writer's last heartbeat.
     pub freshness: Freshness,
-    /// The time at which the current writer adopted the table, in nanoseconds on `CLOCK_MONOTONIC`.
-    pub adopted_ns: u64,
     /// The node ID of the agent that writes the table.
     pub node: NodeId,
     /// The epoch (start counter) of the agent that writes the table.
@@ -76,7 +74,7 @@ impl Verification {
         for owner in 0..OWNERS {
             let name_bytes = view.load_word(OWNER_NAMES + owner * OWNER_NAME);
             if name_bytes > ((OWNER_NAME - 1) * WORD) as u64 {
-                found.record_problem(|| format!("the name of owner {owner} is too long"));
+                found.record_problem(format!("the name of owner {owner} is too long"));
             }
         }
         for (at, slot) in view.slots().iter().enumerate() {
@@ -94,46 +92,36 @@ impl Verification {
     /// Verifies the name, hash, value and owner of the occupied `slot` at index `at`.
     fn verify_slot(&mut self, view: &View<'_>, at: usize, slot: &[AtomicU64; SLOT], hash: u64) {
         let mut name = [0; NAME_BYTES];
-        match view.copy_name(slot, &mut name) {
-            None | Some(0) => {
-                return self.record_problem(|| {
-                    format!("the name in slot {at} has an invalid length or offset")
-                });
-            }
-            Some(length) => {
-                let name = &name[..length];
-                if view.hash(name) != hash {
-                    return self.record_problem(|| {
-                        format!("the hash in slot {at} does not match its name")
-                    });
-                }
-                if !view
-                    .find_slot(hash, name)
-                    .is_some_and(|s| core::ptr::eq(s, slot))
-                {
-                    self.record_problem(|| {
-                        format!("a lookup of the name in slot {at} does not reach that slot")
-                    });
-                }
-                if length <= INLINE_NAME_BYTES && !is_zero_padded(&slot[S_NAME..], length) {
-                    self.record_problem(|| {
-                        format!("the name in slot {at} is not padded with zeros")
-                    });
-                }
-            }
+        let Some(length @ 1..) = view.copy_name(slot, &mut name) else {
+            return self.record_problem(format!(
+                "the name in slot {at} has an invalid length or offset"
+            ));
+        };
+        let name = &name[..length];
+        if view.hash(name) != hash {
+            return self.record_problem(format!("the hash in slot {at} does not match its name"));
+        }
+        if view.find_index(name) != Some(at) {
+            self.record_problem(format!(
+                "a lookup of the name in slot {at} does not reach that slot"
+            ));
+        }
+        if length <= INLINE_NAME_BYTES && !is_zero_padded(&slot[S_NAME..], length) {
+            self.record_problem(format!("the name in slot {at} is not padded with zeros"));
         }
         let Some(packed) = view.read_value(slot) else {
             self.busy += 1;
             return;
         };
         if !packed.is_valid() {
-            return self.record_problem(|| format!("slot {at} contains an invalid value"));
+            return self.record_problem(format!("slot {at} contains an invalid value"));
         }
         match usize::from(packed.owner_index()) {
             0 => {}
             owner if owner <= OWNERS && view.load_word(OWNER_IDS + owner - 1) != 0 => {}
-            _ => self
-                .record_problem(|| format!("the owner in slot {at} is not in the owner directory")),
+            _ => self.record_problem(format!(
+                "the owner in slot {at} is not in the owner directory"
+            )),
         }
         if packed.is_live() {
             self.live += 1;
@@ -142,9 +130,9 @@ impl Verification {
         }
     }
 
-    fn record_problem(&mut self, cause: impl FnOnce() -> String) {
+    fn record_problem(&mut self, cause: String) {
         if self.problems.len() < PROBLEMS {
-            self.problems.push(cause());
+            self.problems.push(cause);
         }
     }
 }
@@ -185,7 +173,6 @@ impl Stat {
             writes: view.load_word(H_WRITES),
             writes_per_s: view.load_word(H_RATE),
             freshness: view.freshness(now_ns),
-            adopted_ns: view.load_word(H_ADOPTED),
             node: NodeId(view.load_word(H_NODE)),
             epoch: view.load_word(H_EPOCH),
             pid: view.load_word(H_PID),
@@ -197,11 +184,6 @@ impl Stat {
 fn is_zero_padded(words: &[AtomicU64], length: usize) -> bool {
     words.iter().enumerate().all(|(i, word)| {
         let kept = length.saturating_sub(i * WORD).min(WORD);
-        let beyond = if kept == WORD {
-            0
-        } else {
-            u64::MAX << (8 * kept)
-        };
-        word.load(Ordering::Relaxed) & beyond == 0
+        word.load(Ordering::Relaxed).unbounded_shr(8 * kept as u32) == 0
     })
 }

@@ -100,6 +100,12 @@ pub struct Freshness {
     pub fresh: bool,
 }
 
+/// The freshness of a table whose heartbeat is invalid or cannot be read.
+pub(crate) const NO_HEARTBEAT: Freshness = Freshness {
+    age_ns: u64::MAX,
+    fresh: false,
+};
+
 /// A read-only view of a table's memory.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
@@ -114,7 +120,8 @@ impl<'a> View<'a> {
     /// # Errors
     /// Fails if `words` is not a complete table of this layout.
     pub fn new(words: &'a [AtomicU64]) -> Result<Self, LayoutError> {
-        let (geometry, seed) = Geometry::parse(&load_header(words), words.len())?;
+        let load = |at: usize| words.get(at).map_or(0, |word| word.load(Ordering::Relaxed));
+        let (geometry, seed) = Geometry::parse(&core::array::from_fn(load), words.len())?;
         Ok(Self::from_validated(words, geometry.slots, seed))
     }
 
@@ -157,10 +164,7 @@ impl<'a> View<'a> {
     pub fn freshness(&self, now_ns: u64) -> Freshness {
         let heartbeat = self.load_word(H_HEARTBEAT);
         if heartbeat == 0 || heartbeat > now_ns.saturating_add(CLOCK_SKEW_NS) {
-            return Freshness {
-                age_ns: u64::MAX,
-                fresh: false,
-            };
+            return NO_HEARTBEAT;
         }
         let age_ns = now_ns.saturating_sub(heartbeat);
         Freshness {
@@ -285,15 +289,15 @@ impl<'a> View<'a> {
 
     /// Returns the address that the checks of the origin `name` probe, if the table records it.
     pub(crate) fn probed_address(&self, name: &[u8]) -> Option<AddressWord> {
-        let slot = self.find_slot(self.hash(name), name)?;
-        self.extension().ok()?.address(self.index_of(slot))
+        let slot = self.find_index(name)?;
+        self.extension().ok()?.address(slot)
     }
 
     /// Returns whether the agent has marked the entry of `name`, or all entries, as not current.
     /// During a freeze, every entry counts as current.
     pub(crate) fn is_unverified(&self, name: &[u8]) -> Option<bool> {
         let extension = self.extension().ok()?;
-        let slot = self.index_of(self.find_slot(self.hash(name), name)?);
+        let slot = self.find_index(name)?;
         let is_marked =
             extension.is_catching_up() || extension.is_unverified(self.slots.len(), slot);
         Some(is_marked && self.pop_state().condition != Condition::Frozen)
@@ -302,22 +306,22 @@ impl<'a> View<'a> {
     /// Returns the bits of the avoided origins, unless there are none or the POP is frozen.
     pub(crate) fn avoided_bits(&self) -> Option<MarkBits<'a>> {
         let bits = MarkBits::find(Mark::Avoided, self.words, self.slots.len())?;
-        match self.pop_state().condition {
-            Condition::Frozen => None,
-            _ => Some(bits),
-        }
+        (self.pop_state().condition != Condition::Frozen).then_some(bits)
     }
 
     pub(crate) fn is_avoided(&self, name: &[u8]) -> Option<bool> {
-        Some(
-            self.avoided_bits()?
-                .contains(self.index_of(self.find_slot(self.hash(name), name)?)),
-        )
+        Some(self.avoided_bits()?.contains(self.find_index(name)?))
     }
 
     pub(crate) fn has_mark(&self, name: &[u8], mark: Mark) -> Option<bool> {
         let bits = MarkBits::find(mark, self.words, self.slots.len())?;
-        Some(bits.contains(self.index_of(self.find_slot(self.hash(name), name)?)))
+        Some(bits.contains(self.find_index(name)?))
+    }
+
+    /// Returns the index of the slot of `name`. A removed name still has a slot.
+    #[inline(always)]
+    pub(crate) fn find_index(&self, name: &[u8]) -> Option<usize> {
+        Some(self.index_of(self.find_slot(self.hash(name), name)?))
     }
 
     /// Returns the index of `slot`, which is one of this table's slots.
@@ -342,10 +346,8 @@ impl<'a> View<'a> {
             return Some(PackedLookup::NotInTable);
         };
         let (_, value) = seqlock::try_read(&slot[S_SEQLOCK..])?;
-        Some(PackedLookup::Found(
-            Packed(value),
-            self.owner_id(Packed(value)),
-        ))
+        let packed = Packed(value);
+        Some(PackedLookup::Found(packed, self.owner_id(packed)))
     }
 
     /// Looks up `name` and returns the packed result. Retries up to [`READ_TRIES`] times if a
@@ -431,13 +433,10 @@ impl<'a> View<'a> {
 
     /// Returns the length of the name in `slot` and the words that hold it, either inline or in the
     /// arena.
-    pub(crate) fn stored_name_words<'s>(
-        &self,
+    fn stored_name_words<'s>(
+        &'s self,
         slot: &'s [AtomicU64; SLOT],
-    ) -> Option<(usize, &'s [AtomicU64])>
-    where
-        'a: 's,
-    {
+    ) -> Option<(usize, &'s [AtomicU64])> {
         let key = slot[S_KEY].load(Ordering::Relaxed);
         let length = (key & 0xffff) as usize;
         let words = length.div_ceil(WORD);
@@ -478,15 +477,6 @@ impl<'a> View<'a> {
             _ => 0,
         }
     }
-}
-
-/// Loads the immutable part of the header from `words`.
-fn load_header(words: &[AtomicU64]) -> [u64; 8] {
-    let mut header = [0; 8];
-    for (to, word) in header.iter_mut().zip(words) {
-        *to = word.load(Ordering::Relaxed);
-    }
-    header
 }
 
 /// Returns whether `stored` begins with the bytes of `name`. The caller has compared the lengths.

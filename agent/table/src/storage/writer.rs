@@ -157,12 +157,10 @@ impl<S: Storage> Writer<S> {
         }
         writer.write_identity();
         writer.set_pop_state(PopState::default());
-        writer
-            .header_atomic(H_ADOPTED)
-            .store(now_ns, Ordering::Relaxed);
+        writer.content.region[H_ADOPTED].store(now_ns, Ordering::Relaxed);
         writer.content.publish_extension();
         writer.heartbeat(now_ns);
-        writer.last_rate_sample.1 = writer.header_atomic(H_WRITES).load(Ordering::Relaxed);
+        writer.last_rate_sample.1 = writer.content.region[H_WRITES].load(Ordering::Relaxed);
         writer.set_node_name(options.actor.node, &options.node_name)?;
         // Rename the damaged table last, when its replacement is ready.
         if let Some(cause) = damage {
@@ -170,9 +168,9 @@ impl<S: Storage> Writer<S> {
             let path = writer.storage.path().to_owned();
             writer.notice = Some(Notice::SetAside { path, aside, cause });
         }
-        let found = writer.content.geometry();
+        let found = writer.content.geometry;
         if is_new {
-            writer.storage.install(writer.content.region())?;
+            writer.storage.install(&writer.content.region)?;
         } else if found.capacity < wanted.capacity {
             writer.move_to_new_file(writer.geometry_with_room(wanted.capacity, 0)?)?;
         } else if !writer.content.has_marks() {
@@ -198,17 +196,15 @@ impl<S: Storage> Writer<S> {
         }
         self.content.set_catching_up(now_ns < self.caught_up_ns);
         self.heartbeat_ns = now_ns.max(1);
-        self.header_atomic(H_HEARTBEAT)
-            .store(self.heartbeat_ns, Ordering::Release);
+        self.content.region[H_HEARTBEAT].store(self.heartbeat_ns, Ordering::Release);
         let (rated_ns, rated_writes) = self.last_rate_sample;
         let elapsed_ns = now_ns.saturating_sub(rated_ns);
         if elapsed_ns >= RATE_WINDOW_NS {
-            let writes = self.header_atomic(H_WRITES).load(Ordering::Relaxed);
+            let writes = self.content.region[H_WRITES].load(Ordering::Relaxed);
             let since = u128::from(writes.wrapping_sub(rated_writes));
             let per_second = since * 1_000_000_000 / u128::from(elapsed_ns);
             let per_second = u64::try_from(per_second).unwrap_or(u64::MAX);
-            self.header_atomic(H_RATE)
-                .store(per_second, Ordering::Relaxed);
+            self.content.region[H_RATE].store(per_second, Ordering::Relaxed);
             self.last_rate_sample = (now_ns, writes);
         }
         if now_ns.saturating_sub(self.path_checked_ns) >= PATH_CHECK_NS {
@@ -268,24 +264,23 @@ impl<S: Storage> Writer<S> {
     /// Stores whether the origin `name` is [avoided](crate::ServerMatch::is_avoided). Later writes keep
     /// the value, and an adoption clears it.
     pub fn set_avoided(&mut self, name: &[u8], is_avoided: bool) {
-        self.content
-            .set_mark(name, Mark::Avoided, is_avoided && self.get(name).is_some());
+        self.set_mark(name, Mark::Avoided, is_avoided);
     }
 
     /// Stores whether a guessed check has made the origin `name` [degraded](crate::ServerMatch::lacks_health_path)
     /// or Down. Later writes keep the value, and so does an adoption.
     pub fn set_guessed_check(&mut self, name: &[u8], is_guessed: bool) {
-        self.content.set_mark(
-            name,
-            Mark::GuessedCheck,
-            is_guessed && self.get(name).is_some(),
-        );
+        self.set_mark(name, Mark::GuessedCheck, is_guessed);
     }
 
     /// Stores whether a proxy has declared the check of the origin `name`. The next agent reads this mark.
     pub fn set_declared(&mut self, name: &[u8], is_declared: bool) {
-        let is_set = is_declared && self.get(name).is_some();
-        self.content.set_mark(name, Mark::Declared, is_set);
+        self.set_mark(name, Mark::Declared, is_declared);
+    }
+
+    fn set_mark(&self, name: &[u8], mark: Mark, is_set: bool) {
+        let is_set = is_set && self.get(name).is_some();
+        self.content.set_mark(name, mark, is_set);
     }
 
     /// Returns the value of [`set_declared`](Self::set_declared).
@@ -323,7 +318,7 @@ impl<S: Storage> Writer<S> {
             match self.content.set(name, entry, owner, address) {
                 Ok(()) => return Ok(()),
                 // A new file has a new seed, which maps the name to another slot.
-                Err(InsertError::Crowded) => self.move_to_new_file(self.content.geometry())?,
+                Err(InsertError::Crowded) => self.move_to_new_file(self.content.geometry)?,
                 Err(InsertError::Slots | InsertError::Arena) => self.grow(name.len())?,
             }
         }
@@ -333,8 +328,7 @@ impl<S: Storage> Writer<S> {
 
     /// Publishes the state of the POP; see [`PopState`].
     pub fn set_pop_state(&mut self, state: PopState) {
-        self.header_atomic(H_POP)
-            .store(state.to_word(), Ordering::Release);
+        self.content.region[H_POP].store(state.to_word(), Ordering::Release);
     }
 
     /// Publishes whether this server reaches no origin, for IPv4 and for IPv6; see
@@ -369,7 +363,7 @@ impl<S: Storage> Writer<S> {
     /// Returns the number of names in the table.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.content.live_count()
+        self.content.live
     }
 
     /// Returns `true` if the table contains no names.
@@ -395,10 +389,6 @@ impl<S: Storage> Writer<S> {
         self.content.view()
     }
 
-    fn header_atomic(&self, at: usize) -> &AtomicU64 {
-        &self.content.region()[at]
-    }
-
     /// Stores the writer's identity and the maximum heartbeat age in the header.
     fn write_identity(&self) {
         let stale_after_ns = self.options.stale_after_ms.saturating_mul(1_000_000);
@@ -409,7 +399,7 @@ impl<S: Storage> Writer<S> {
             (H_BOOT, self.options.actor.boot),
             (H_PID, u64::from(std::process::id())),
         ] {
-            self.header_atomic(at).store(value, Ordering::Relaxed);
+            self.content.region[at].store(value, Ordering::Relaxed);
         }
     }
 
@@ -431,7 +421,7 @@ impl<S: Storage> Writer<S> {
                 self.restore_errno = None;
                 return;
             }
-            Ok(false) => self.move_to_new_file(self.content.geometry()),
+            Ok(false) => self.move_to_new_file(self.content.geometry),
             Err(error) => Err(error),
         };
         let errno = restored.as_ref().err().map(TableError::errno);
@@ -459,16 +449,16 @@ impl<S: Storage> Writer<S> {
         if self.owners_full {
             return Ok(0);
         }
-        self.move_to_new_file(self.content.geometry())?;
-        self.owners_full = self.content.owner_count() == OWNERS;
+        self.move_to_new_file(self.content.geometry)?;
+        self.owners_full = self.content.owners.len() == OWNERS;
         Ok(self.content.get_or_insert_owner(owner).unwrap_or(0))
     }
 
     /// Moves to a new file that has room for one more name of `name_bytes` bytes.
     fn grow(&mut self, name_bytes: usize) -> Result<(), TableError> {
-        let capacity = self.content.geometry().capacity;
+        let capacity = self.content.geometry.capacity;
         // If many names were removed, a file of the same capacity is large enough.
-        let crowded = self.content.live_count() * 4 >= capacity * 3;
+        let crowded = self.content.live * 4 >= capacity * 3;
         let capacity = if crowded { capacity * 2 } else { capacity };
         self.move_to_new_file(self.geometry_with_room(capacity, name_bytes)?)
     }
@@ -481,7 +471,7 @@ impl<S: Storage> Writer<S> {
         name_bytes: usize,
     ) -> Result<Geometry, TableError> {
         let arena = 2 * (self.content.live_arena_words() + name_bytes.div_ceil(layout::WORD));
-        geometry_for(capacity.max(self.content.geometry().capacity), arena)
+        geometry_for(capacity.max(self.content.geometry.capacity), arena)
     }
 
     /// Copies the current names and their owners to a new file with the given `geometry`, and
@@ -498,29 +488,24 @@ impl<S: Storage> Writer<S> {
         let generation = self.view().generation() + 1;
         let mut next = self.copy_to_new_file(geometry, generation)?;
         for at in [H_HEARTBEAT, H_POP, H_WRITES, H_RATE, H_ADOPTED] {
-            let value = self.header_atomic(at).load(Ordering::Relaxed);
-            next.region()[at].store(value, Ordering::Relaxed);
+            let value = self.content.region[at].load(Ordering::Relaxed);
+            next.region[at].store(value, Ordering::Relaxed);
         }
-        next.set_unreachable(
-            self.content
-                .extension()
-                .map_or([false; 2], Extension::unreachable),
-        );
+        let extension = self.content.extension();
+        next.set_unreachable(extension.map_or_default(Extension::unreachable));
         next.set_catching_up(self.heartbeat_ns < self.caught_up_ns);
-        let me = next
-            .get_or_insert_owner(self.options.actor.node)
-            .unwrap_or(0);
-        next.set_owner_name(me, &self.options.node_name);
+        let me = next.get_or_insert_owner(self.options.actor.node);
+        next.set_owner_name(me.unwrap_or(0), &self.options.node_name);
 
         let old = std::mem::replace(&mut self.content, next);
         self.write_identity();
         self.content.publish_extension();
-        if let Err(error) = self.storage.install(self.content.region()) {
+        if let Err(error) = self.storage.install(&self.content.region) {
             self.content = old;
             return Err(error);
         }
         self.owners_full = false;
-        old.region()[H_MOVED].store(generation, Ordering::Release);
+        old.region[H_MOVED].store(generation, Ordering::Release);
         Ok(())
     }
 
@@ -548,13 +533,9 @@ impl<S: Storage> Writer<S> {
 /// Returns the geometry for `capacity` names, `arena_words` of long names and the extension, or an
 /// error if the table would be too large.
 fn geometry_for(capacity: usize, arena_words: usize) -> Result<Geometry, TableError> {
+    let with_extension = |it: Geometry| it.arena + MarkBits::words_with_extension(it.slots);
     Geometry::for_names(capacity, arena_words)
-        .and_then(|it| {
-            Geometry::for_names(
-                capacity,
-                it.arena + MarkBits::words_with_extension(it.slots),
-            )
-        })
+        .and_then(|it| Geometry::for_names(capacity, with_extension(it)))
         .ok_or(TableError::TooManyNames { wanted: capacity })
 }
 

@@ -43,10 +43,7 @@ impl Proxy {
         let mut controller = Controller::new(1);
         for (id, name) in NAMES.into_iter().enumerate() {
             let server = Server::new(b"", name, b"192.0.2.1:80");
-            match weight {
-                Some(weight) => controller.add_weighted(id, 0, &server, b"probe", weight),
-                None => controller.add(id, 0, &server, b"probe"),
-            }
+            controller.add(id, 0, &server, b"probe", weight);
         }
         let mut proxy = Self {
             controller,

@@ -10,6 +10,7 @@ pub mod library;
 
 use std::ffi::CString;
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr::null_mut;
@@ -19,7 +20,7 @@ use watchfire_table::answer::Answer;
 
 /// A table handle from the C API, which is closed on drop.
 #[derive(Debug)]
-pub struct CTable(*mut Reader);
+pub struct CTable(Option<Box<Reader>>);
 
 impl CTable {
     /// Opens the table at `path` with `watchfire_open`.
@@ -28,11 +29,11 @@ impl CTable {
     /// Returns the errno that `watchfire_open` reports.
     pub fn open(path: &Path) -> io::Result<Self> {
         let path = CString::new(path.as_os_str().as_bytes())?;
-        let mut table = null_mut();
-        // SAFETY: `path` is NUL-terminated and `table` is writable. The error buffer has length 0,
-        // so its null pointer is not used.
-        match unsafe { library::watchfire_open(path.as_ptr(), &raw mut table, null_mut(), 0) } {
-            0 => Ok(Self(table)),
+        let mut table = MaybeUninit::uninit();
+        // SAFETY: `path` is NUL-terminated. The error buffer has length 0, so its null pointer is not used.
+        match unsafe { library::watchfire_open(path.as_ptr(), &mut table, null_mut(), 0) } {
+            // SAFETY: `watchfire_open` has written the handle.
+            0 => Ok(Self(unsafe { table.assume_init() })),
             code => Err(io::Error::from_raw_os_error(-code)),
         }
     }
@@ -40,25 +41,25 @@ impl CTable {
     /// Looks up the origin `name` with `watchfire_lookup`. `now_ns` is the `CLOCK_MONOTONIC` time.
     #[must_use]
     pub fn lookup(&self, name: &str, now_ns: u64) -> Answer {
-        let (bytes, mut answer) = (name.as_ptr().cast(), Answer::default());
-        // SAFETY: The table is open, `bytes` points to `name.len()` bytes, and `answer` is
-        // writable.
-        unsafe { library::watchfire_lookup(self.0, bytes, name.len(), now_ns, &raw mut answer) };
-        answer
+        let (table, bytes) = (self.0.as_deref(), name.as_ptr().cast());
+        let mut answer = MaybeUninit::uninit();
+        // SAFETY: `bytes` points to `name.len()` bytes, and `watchfire_lookup` always writes the answer.
+        unsafe {
+            library::watchfire_lookup(table, bytes, name.len(), now_ns, Some(&mut answer));
+            answer.assume_init()
+        }
     }
 
     /// Returns the number of entry writes to the table. Calls [`Reader::writes`] directly, because
     /// the C API has no equivalent.
     #[must_use]
     pub fn writes(&self) -> u64 {
-        // SAFETY: The handle of an open table is a valid pointer to its `Reader`.
-        unsafe { &*self.0 }.writes()
+        self.0.as_deref().map_or(0, Reader::writes)
     }
 }
 
 impl Drop for CTable {
     fn drop(&mut self) {
-        // SAFETY: The handle came from `watchfire_open`, and `self` is its only owner.
-        unsafe { library::watchfire_close(self.0) }
+        library::watchfire_close(self.0.take());
     }
 }

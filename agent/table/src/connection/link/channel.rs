@@ -20,6 +20,7 @@ use nix::sys::socket::{
 };
 
 use crate::limits::LINK_MESSAGE_BYTES;
+use crate::storage::file::path_with_suffix;
 
 const IMMUTABLE: SealFlag = SealFlag::F_SEAL_WRITE
     .union(SealFlag::F_SEAL_GROW)
@@ -34,9 +35,7 @@ const SCM_MAX_FD: usize = 253;
 /// Returns the path at which the agent that writes `table` accepts links.
 #[must_use]
 pub fn socket_path(table: &Path) -> PathBuf {
-    let mut path = table.as_os_str().to_owned();
-    path.push(".link");
-    path.into()
+    path_with_suffix(table, ".link")
 }
 
 /// Returns an immutable memory file with `text`, which belongs to the calling user.
@@ -172,13 +171,8 @@ impl Channel {
 
     fn send(&self, bytes: &[u8], control: &[ControlMessage<'_>]) -> nix::Result<usize> {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-        socket::sendmsg::<()>(
-            self.socket.as_raw_fd(),
-            &[IoSlice::new(bytes)],
-            control,
-            flags,
-            None,
-        )
+        let stream = self.socket.as_raw_fd();
+        socket::sendmsg::<()>(stream, &[IoSlice::new(bytes)], control, flags, None)
     }
 
     /// Returns the next message, or `None` if it has not arrived completely.
@@ -230,12 +224,8 @@ impl Channel {
         let mut slices = [IoSliceMut::new(&mut chunk)];
         let mut control = nix::cmsg_space!([RawFd; SCM_MAX_FD]);
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_CMSG_CLOEXEC;
-        let received = socket::recvmsg::<()>(
-            self.socket.as_raw_fd(),
-            &mut slices,
-            Some(&mut control),
-            flags,
-        )?;
+        let stream = self.socket.as_raw_fd();
+        let received = socket::recvmsg::<()>(stream, &mut slices, Some(&mut control), flags)?;
         for message in received.cmsgs()? {
             if let ControlMessageOwned::ScmRights(descriptors) = message {
                 for descriptor in descriptors {

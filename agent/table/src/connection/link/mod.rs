@@ -58,6 +58,11 @@ fn without_controls(text: &str) -> String {
     text.replace(char::is_control, "?")
 }
 
+/// Returns the first `limit` characters of `text`, with control characters replaced.
+fn shorten(text: &str, limit: usize) -> String {
+    format!("{:.limit$}", without_controls(text))
+}
+
 /// Returns the first message of a link, with the arguments of [`Link::new`].
 pub(crate) fn format_hello(proxy: &str, name: &str, instance: &str) -> String {
     let [proxy, name, instance] = [proxy, name, instance].map(without_controls);
@@ -86,11 +91,8 @@ impl Link {
     /// which are Unix times.
     pub fn report_load(&mut self, began_ms: u64, ended_ms: u64, now_ns: u64) {
         let instance = self.instance.clone();
-        if self.set(
-            "load",
-            &instance,
-            &format!("{began_ms} {}", ended_ms.max(began_ms)),
-        ) {
+        let times = format!("{began_ms} {}", ended_ms.max(began_ms));
+        if self.set("load", &instance, &times) {
             // Frequent reloads must not extend the wait for an agent that applies none of them.
             let since_ns = self.pending_load.map_or(now_ns, |(_, since_ns)| since_ns);
             self.pending_load = Some((began_ms, since_ns));
@@ -101,9 +103,8 @@ impl Link {
     /// Reports the device and the inode of the loaded `file`, which the agent may know by another path.
     fn identify_file(&mut self, file: &str) {
         use std::os::unix::fs::MetadataExt as _;
-        if let Some(file) = std::fs::metadata(file)
-            .ok()
-            .filter(std::fs::Metadata::is_file)
+        if let Ok(file) = std::fs::metadata(file)
+            && file.is_file()
         {
             self.set("figures", "file", &format!("{} {}", file.dev(), file.ino()));
         }
@@ -115,11 +116,7 @@ impl Link {
     pub fn describe(&mut self, file: &str, is_standby: bool, notice: &str) {
         self.set("property", "file", &without_controls(file));
         self.set("property", "standby", if is_standby { "true" } else { "" });
-        self.set(
-            "property",
-            "notice",
-            &format!("{:.512}", without_controls(notice)),
-        );
+        self.set("property", "notice", &shorten(notice, 512));
     }
 
     /// Returns whether the agent has accepted the connection, but has not sent its checks yet.
@@ -153,8 +150,7 @@ impl Link {
     /// check and Watchfire's result.
     pub fn report_disputes(&mut self, disputes: impl IntoIterator<Item = [String; 4]>) {
         let records = disputes.into_iter().map(|fields| {
-            let [server, rest @ ..] =
-                fields.map(|field| format!("{:.256}", without_controls(&field)));
+            let [server, rest @ ..] = fields.map(|field| shorten(&field, 256));
             (server, rest.join("\t"))
         });
         self.replace_all("dispute", &records.collect());
@@ -175,20 +171,11 @@ impl Link {
         let items = servers.into_iter().filter_map(|(name, address)| {
             let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
             let is_name = host.bytes().all(is_allowed) && host.parse::<Ipv4Addr>().is_err();
-            is_name.then(|| {
-                format!(
-                    "{host} {}",
-                    address
-                        .map(|address| address.to_string())
-                        .unwrap_or_default()
-                )
-            })
+            let address = address.map_or_default(|address| address.to_string());
+            is_name.then(|| format!("{host} {address}"))
         });
-        self.set(
-            "addresses",
-            &without_controls(pool),
-            &Vec::from_iter(items).join("\t"),
-        );
+        let value = Vec::from_iter(items).join("\t");
+        self.set("addresses", &without_controls(pool), &value);
     }
 
     /// Reports how many probes per hour the proxy's converted checks send, and would send if none were paused.
@@ -197,21 +184,13 @@ impl Link {
     }
 
     pub(crate) fn report_figures(&mut self, name: &str, figures: &[u64]) {
-        self.set(
-            "figures",
-            name,
-            &Vec::from_iter(figures.iter().map(u64::to_string)).join(" "),
-        );
+        let figures = Vec::from_iter(figures.iter().map(u64::to_string));
+        self.set("figures", name, &figures.join(" "));
     }
 
     /// Replaces the reported pools without a usable origin, each of which is given by its servers' names.
     pub(crate) fn report_empty_pools<'a>(&mut self, pools: impl Iterator<Item = &'a String>) {
-        let records = pools.map(|names| {
-            (
-                format!("{:.256}", without_controls(names)),
-                "true".to_owned(),
-            )
-        });
+        let records = pools.map(|names| (shorten(names, 256), "true".to_owned()));
         self.replace_all("empty", &records.collect());
     }
 
@@ -325,11 +304,8 @@ impl Link {
     }
 
     fn retain(&mut self, kind: &'static str, keeps: impl Fn(&str) -> bool) {
-        let keys = self
-            .records
-            .range((kind, Box::default())..)
-            .map(|(key, _)| key);
-        let keys = keys.take_while(|key| key.0 == kind).map(|key| &key.1);
+        let records = self.records.range((kind, Box::default())..);
+        let keys = records.map_while(|(key, _)| (key.0 == kind).then_some(&key.1));
         for key in Vec::from_iter(keys.filter(|key| !keeps(key)).cloned()) {
             self.set(kind, &key, "");
         }
@@ -345,12 +321,8 @@ impl Link {
     fn take_unsent(&mut self) -> String {
         let mut text = String::new();
         for key in std::mem::take(&mut self.unsent) {
-            append_record(
-                &mut text,
-                key.0,
-                &key.1,
-                self.records.get(&key).map_or("", |value| value),
-            );
+            let value = self.records.get(&key).map_or("", |value| value);
+            append_record(&mut text, key.0, &key.1, value);
         }
         text
     }

@@ -119,20 +119,15 @@ impl fmt::Display for ConvertedCheck {
     /// Writes the value of a `check` record.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.fingerprint)?;
-        let times = [
-            self.interval_ms,
-            self.down_interval_ms,
-            self.rise_ms,
-            self.fall_ms,
-        ];
-        let flags = [self.is_followed, self.is_adjusted, self.is_unconfirmed].map(u32::from);
-        times
-            .iter()
-            .chain(&flags)
-            .try_for_each(|number| write!(f, " {number}"))?;
+        write!(f, " {} {}", self.interval_ms, self.down_interval_ms)?;
+        write!(f, " {} {}", self.rise_ms, self.fall_ms)?;
+        for flag in [self.is_followed, self.is_adjusted, self.is_unconfirmed] {
+            write!(f, " {}", u8::from(flag))?;
+        }
         write!(f, " {:x}", self.signature)?;
-        [self.runs_while_down, self.has_fallback, self.is_agreed]
-            .into_iter()
-            .try_for_each(|flag| write!(f, " {}", u8::from(flag)))
+        for flag in [self.runs_while_down, self.has_fallback, self.is_agreed] {
+            write!(f, " {}", u8::from(flag))?;
+        }
+        Ok(())
     }
 }

@@ -49,10 +49,10 @@ pub enum Control {
     Verify = 6,
     /// The proxy decides, because the verdicts are only compared with its probes.
     Trial = 7,
-    /// The server is marked up, and its probe then decides. Only [`Controller::add_weighted`] enables this.
+    /// The server is marked up, and its probe then decides. Only a server with a weight receives this.
     Restore = 8,
     /// The server is up and its probe pauses, but the proxy should select other servers. Only
-    /// [`Controller::add_weighted`] enables this.
+    /// a server with a weight receives this.
     Avoided = 9,
 }
 
@@ -69,12 +69,6 @@ pub struct Observation {
     pub has_second_address: bool,
     /// The result of the server's recent tries.
     pub try_state: TryState,
-}
-
-impl Observation {
-    const fn is_usable(self) -> bool {
-        self.is_up && !self.is_disabled
-    }
 }
 
 #[derive(Debug, Default)]
@@ -133,24 +127,18 @@ impl Controller {
     /// `probe` is empty if the server has no probe. Otherwise, its first line has the interval and the
     /// timeout in milliseconds, the expected status, the window and the threshold, separated by spaces.
     /// The request and the version of the PROXY protocol, or 0, follow.
-    pub fn add(&mut self, id: usize, pool: u64, server: &Server<'_>, probe: &[u8]) {
-        self.insert(pool, ControlledServer::new(id, server, probe, None));
-    }
-
-    /// Adds a server like [`add`](Self::add), for a caller that can apply [`Control::Restore`] and
-    /// [`Control::Avoided`]. A server whose `weight` is 0 is never avoided.
-    pub fn add_weighted(
+    ///
+    /// A caller that specifies a `weight` must be able to apply [`Control::Restore`] and [`Control::Avoided`].
+    /// A server whose weight is 0 is never avoided.
+    pub fn add(
         &mut self,
         id: usize,
         pool: u64,
         server: &Server<'_>,
         probe: &[u8],
-        weight: u32,
+        weight: Option<u32>,
     ) {
-        self.insert(pool, ControlledServer::new(id, server, probe, Some(weight)));
-    }
-
-    fn insert(&mut self, pool: u64, server: ControlledServer) {
+        let server = ControlledServer::new(id, server, probe, weight);
         let index = *self.pools_by_key.entry(pool).or_insert_with(|| {
             self.pools.push(Pool::default());
             self.pools.len() - 1
@@ -198,10 +186,9 @@ impl Controller {
         let now_ms = now_ns / 1_000_000;
         if now_ms >= self.next_report_ms {
             self.next_report_ms = now_ms + REPORT_MS;
-            let limit = if self.is_replaced {
-                0
-            } else {
-                REPORTED_DISPUTES
+            let limit = match self.is_replaced {
+                true => 0,
+                false => REPORTED_DISPUTES,
             };
             link.report_disputes(self.disputes.values().take(limit).cloned());
             link.report_empty_pools(self.empty_pools.values().take(limit));
@@ -238,17 +225,10 @@ impl Controller {
             }
         }
         let now_ms = now_ns / 1_000_000;
-        let mut due = BTreeSet::from_iter(
-            self.deadlines
-                .range(..=(now_ms, usize::MAX))
-                .map(|&(_, index)| index),
-        );
-        if self
-            .tracker
-            .poll(table, now_ns, |index| _ = due.insert(index))
-            == Changes::All
-            || includes_all
-        {
+        let expired = self.deadlines.range(..=(now_ms, usize::MAX));
+        let mut due = BTreeSet::from_iter(expired.map(|&(_, index)| index));
+        let mark_due = |index| _ = due.insert(index);
+        if self.tracker.poll(table, now_ns, mark_due) == Changes::All || includes_all {
             return (0..self.pools.len()).collect();
         }
         if now_ms >= self.next_rescan_ms && !self.pools.is_empty() {
@@ -270,16 +250,9 @@ impl Controller {
     ) {
         let now_ms = now_ns / 1_000_000;
         let servers = &mut self.pools[index].servers;
-        let matches = Vec::from_iter(
-            servers
-                .iter()
-                .map(|server| table.match_server(&server.describe(), now_ns)),
-        );
-        if matches
-            .iter()
-            .flatten()
-            .any(|found| Found::new(found, None).is_being_written())
-        {
+        let find = |server: &ControlledServer| table.match_server(&server.describe(), now_ns);
+        let matches = Vec::from_iter(servers.iter().map(find));
+        if (matches.iter().flatten()).any(|found| Found::new(found, None).is_being_written()) {
             return self.set_deadline(index, Some(now_ms));
         }
         let observations = Vec::from_iter(servers.iter().map(|server| observe(server.id)));
@@ -317,10 +290,7 @@ impl Controller {
                 try_state: observed.try_state,
             });
         }
-        let mut reserve = self
-            .avoiding_pools
-            .remove(&index)
-            .map(|(reserve, _)| reserve);
+        let (mut reserve, _) = self.avoiding_pools.remove(&index).unzip();
         if avoidance::avoid(&members, &mut controls, &mut reserve, now_ns) {
             due_ms = due_ms.into_iter().chain([now_ms + AVOIDANCE_POLL_MS]).min();
         }
@@ -340,10 +310,8 @@ impl Controller {
             }
         }
         self.record_figures(index, probes, &matches);
-        self.set_deadline(
-            index,
-            due_ms.map(|due_ms| due_ms.max(now_ms + RESULT_POLL_MS)),
-        );
+        let due_ms = due_ms.map(|due_ms| due_ms.max(now_ms + RESULT_POLL_MS));
+        self.set_deadline(index, due_ms);
     }
 
     fn record_figures(&mut self, index: usize, probes: [u64; 2], matches: &[Option<ServerMatch>]) {
@@ -351,18 +319,15 @@ impl Controller {
         self.probes =
             std::array::from_fn(|kind| self.probes[kind] - pool.probes[kind] + probes[kind]);
         pool.probes = probes;
-        let mut verdicts = matches
-            .iter()
-            .map(|found| Some(found.as_ref()?.lookup.entry()?.verdict));
-        if verdicts
-            .all(|verdict| matches!(verdict, Some(TableVerdict::Down | TableVerdict::Draining)))
-        {
-            let names = pool
-                .servers
-                .iter()
-                .map(|server| String::from_utf8_lossy(server.describe().name));
-            self.empty_pools
-                .insert(index, Vec::from_iter(names).join(", "));
+        let is_unusable = |found: &Option<ServerMatch>| {
+            let entry = found.as_ref().and_then(|found| found.lookup.entry());
+            entry
+                .is_some_and(|it| matches!(it.verdict, TableVerdict::Down | TableVerdict::Draining))
+        };
+        if matches.iter().all(is_unusable) {
+            let names = pool.servers.iter().map(|server| server.describe().name);
+            let names = Vec::from_iter(names.map(String::from_utf8_lossy));
+            self.empty_pools.insert(index, names.join(", "));
         } else {
             self.empty_pools.remove(&index);
         }
@@ -377,10 +342,8 @@ impl Controller {
 }
 
 fn count_usable(observations: &[Observation]) -> usize {
-    observations
-        .iter()
-        .filter(|observed| observed.is_usable())
-        .count()
+    let is_usable = |observed: &&Observation| observed.is_up && !observed.is_disabled;
+    observations.iter().filter(is_usable).count()
 }
 
 /// Compares both sides of the server `id`. Returns whether it is up in the proxy, if they disagree.
