@@ -4,15 +4,14 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::OnceLock;
 
-use socket2::{Domain, Protocol, Socket, Type};
 use watchfire_probe_core::engine::SocketMode;
 use watchfire_probe_core::{CheckSpec, Egress};
 use watchfire_wire::Unmeasured;
 
-use crate::driver::socket::{is_v6, socket_type_and_protocol};
+use crate::driver::socket::create_socket;
 use crate::options::Options;
 use crate::{host, tls_roots};
 
@@ -40,7 +39,7 @@ impl Families {
     /// link-local.
     #[must_use]
     pub fn detect() -> Self {
-        let Some(interfaces) = host::interface_addresses() else {
+        let Some(addresses) = host::interface_addresses() else {
             // If the interfaces cannot be listed, assume that both families work.
             return Self { v4: true, v6: true };
         };
@@ -48,14 +47,10 @@ impl Families {
             v4: false,
             v6: false,
         };
-        for interface in interfaces {
-            let Some(address) = interface.address else {
-                continue;
-            };
-            if let Some(v4) = address.as_sockaddr_in() {
-                here.v4 |= !v4.ip().is_loopback() && !v4.ip().is_link_local();
-            } else if let Some(v6) = address.as_sockaddr_in6() {
-                here.v6 |= !v6.ip().is_loopback() && !v6.ip().is_unicast_link_local();
+        for address in addresses {
+            match address {
+                IpAddr::V4(v4) => here.v4 |= !v4.is_loopback() && !v4.is_link_local(),
+                IpAddr::V6(v6) => here.v6 |= !v6.is_loopback() && !v6.is_unicast_link_local(),
             }
         }
         here
@@ -99,11 +94,8 @@ impl HostCapabilities {
     #[must_use]
     pub fn missing_prerequisite(&self, spec: &CheckSpec) -> Option<MissingPrerequisite> {
         let needs_roots = spec.tls.as_ref().is_some_and(|tls| {
-            tls.verify
-                && !tls
-                    .options
-                    .as_ref()
-                    .is_some_and(|options| options.has_own_ca())
+            let options = tls.options.as_deref();
+            tls.verify && !options.is_some_and(|options| options.has_own_ca())
         });
         if needs_roots && !self.has_trusted_roots() {
             return Some(MissingPrerequisite {
@@ -113,9 +105,10 @@ impl HostCapabilities {
                     .to_owned(),
             });
         }
-        let v6 = is_v6(&spec.target);
+        let v6 = spec.target.is_ipv6();
+        let families = || self.families.get_or_init(Families::detect);
         // If a host name resolves to both families, only the reachable family is probed.
-        if spec.name.is_some() && self.families().cannot_reach(spec.target.ip()) {
+        if spec.name.is_some() && families().cannot_reach(spec.target.ip()) {
             return Some(MissingPrerequisite {
                 reason: Unmeasured::NetUnreachable,
                 message: format!(
@@ -125,18 +118,9 @@ impl HostCapabilities {
             });
         }
         let key = (spec.egress.clone(), spec.socket_mode(), v6);
-        if let Some(known) = self.socket_results.borrow().get(&key) {
-            return known.clone();
-        }
-        let lack = Self::try_open_socket(spec.egress.as_deref(), spec.socket_mode(), v6);
-        self.socket_results.borrow_mut().insert(key, lack.clone());
-        lack
-    }
-
-    /// Returns the IP address families in which this host can reach other hosts.
-    #[must_use]
-    pub(crate) fn families(&self) -> Families {
-        *self.families.get_or_init(Families::detect)
+        let open = || Self::try_open_socket(spec.egress.as_deref(), spec.socket_mode(), v6);
+        let mut results = self.socket_results.borrow_mut();
+        results.entry(key).or_insert_with(open).clone()
     }
 
     /// Returns whether any trusted CA certificate is available for TLS verification.
@@ -154,10 +138,7 @@ impl HostCapabilities {
         socket_mode: SocketMode,
         v6: bool,
     ) -> Option<MissingPrerequisite> {
-        let family = if v6 { Domain::IPV6 } else { Domain::IPV4 };
-        let (kind, protocol) = socket_type_and_protocol(socket_mode, v6);
-        let kind = Type::from(kind).cloexec();
-        let socket = match Socket::new(family, kind, Some(Protocol::from(protocol))) {
+        let socket = match create_socket(socket_mode, v6, false) {
             Ok(socket) => socket,
             Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
                 return Some(MissingPrerequisite {
@@ -216,7 +197,7 @@ impl HostCapabilities {
             ));
         }
         if let Some(source) = egress.source
-            && let Err(error) = bind_source(&socket, source)
+            && let Err(error) = socket.bind(&SocketAddr::new(source, 0).into())
             && matches!(
                 error.raw_os_error(),
                 Some(
@@ -231,10 +212,6 @@ impl HostCapabilities {
         }
         None
     }
-}
-
-fn bind_source(socket: &Socket, source: IpAddr) -> std::io::Result<()> {
-    socket.bind(&std::net::SocketAddr::new(source, 0).into())
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Reads the system clocks. The sans-IO crates never read a clock, and receive the time from here.
 
 use std::io;
-use std::sync::Once;
 
 use nix::time::{ClockId, clock_gettime};
 use watchfire_wire::Time;
+
+use crate::host::warn_once;
 
 /// Returns the `CLOCK_MONOTONIC` time in whole microseconds. This clock is the time base of the
 /// whole agent.
@@ -27,15 +28,12 @@ pub(crate) fn thread_cpu_us() -> u64 {
 /// fails, this logs the error once and returns `false`.
 #[must_use]
 pub fn is_synchronised() -> bool {
-    static LOGGED: Once = Once::new();
     read_clock_sync().unwrap_or_else(|error| {
-        LOGGED.call_once(|| {
-            tracing::warn!(
-                "failed to read the clock's status with adjtimex: {error}; treating the clock as \
-                 not synchronised. Allow the call (systemd: remove ProtectClock=, and add adjtimex \
-                 and clock_adjtime to SystemCallFilter=)"
-            );
-        });
+        warn_once!(
+            "failed to read the clock's status with adjtimex: {error}; treating the clock as \
+             not synchronised. Allow the call (systemd: remove ProtectClock=, and add adjtimex \
+             and clock_adjtime to SystemCallFilter=)"
+        );
         false
     })
 }

@@ -6,11 +6,11 @@
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, Once, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use watchfire_wire::Time;
 
-use crate::host::sum_statistics;
+use crate::host::{sum_statistics, warn_once};
 use crate::limits::{CONNTRACK_POLL, CONNTRACK_PRESSURE_PERCENT, FAULT_LOG_EVERY};
 
 /// The usage of the connection tracking table in this network namespace.
@@ -103,14 +103,11 @@ fn sum_drop_counters(statistics: &str) -> Option<u64> {
 }
 
 fn log_read_error(error: &io::Error) {
-    static LOGGED: Once = Once::new();
-    LOGGED.call_once(|| {
-        tracing::warn!(
-            "failed to read /proc/sys/net/netfilter/nf_conntrack_count: {error}; if the conntrack \
-             table fills up, healthy origins may be reported Down. Make /proc/sys readable \
-             (systemd: remove ProcSubset=pid)"
-        );
-    });
+    warn_once!(
+        "failed to read /proc/sys/net/netfilter/nf_conntrack_count: {error}; if the conntrack \
+         table fills up, healthy origins may be reported Down. Make /proc/sys readable \
+         (systemd: remove ProcSubset=pid)"
+    );
 }
 
 fn log_table_full(Conntrack { count, max }: Conntrack, now: Time) {

@@ -1,23 +1,35 @@
 //! Queries to this host that a sandbox can block. Each failure is logged once per process,
 //! with its consequence and its remedy.
 
-use std::sync::Once;
+use std::net::IpAddr;
 
-use nix::ifaddrs::{InterfaceAddressIterator, getifaddrs};
+use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::SockaddrStorage;
 
-/// Returns the addresses of this host's interfaces, or `None` if they cannot be listed.
-pub(crate) fn interface_addresses() -> Option<InterfaceAddressIterator> {
-    static LOGGED: Once = Once::new();
+/// Logs a warning only the first time that the process reaches this call.
+macro_rules! warn_once {
+    ($($message:tt)+) => {{
+        static LOGGED: std::sync::Once = std::sync::Once::new();
+        LOGGED.call_once(|| tracing::warn!($($message)+));
+    }};
+}
+pub(crate) use warn_once;
+
+/// Returns the IP addresses of this host's interfaces, or `None` if they cannot be listed.
+pub(crate) fn interface_addresses() -> Option<Vec<IpAddr>> {
     let log = |error: &nix::Error| {
-        LOGGED.call_once(|| {
-            tracing::warn!(
-                "failed to list network interfaces: {error}; if an interface loses its link, \
-                 the origins behind it may be reported Down. Allow netlink sockets (systemd: add \
-                 AF_NETLINK to RestrictAddressFamilies=)"
-            );
-        });
+        warn_once!(
+            "failed to list network interfaces: {error}; if an interface loses its link, \
+             the origins behind it may be reported Down. Allow netlink sockets (systemd: add \
+             AF_NETLINK to RestrictAddressFamilies=)"
+        );
     };
-    getifaddrs().inspect_err(log).ok()
+    let ip = |address: SockaddrStorage| match address.as_sockaddr_in() {
+        Some(v4) => Some(IpAddr::from(v4.ip())),
+        None => address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())),
+    };
+    let interfaces = getifaddrs().inspect_err(log).ok()?;
+    Some(interfaces.filter_map(|it| ip(it.address?)).collect())
 }
 
 /// Returns the range from which the kernel chooses local ports, both ends included.
@@ -25,14 +37,11 @@ pub(crate) fn interface_addresses() -> Option<InterfaceAddressIterator> {
 pub fn ephemeral_port_range() -> (u16, u16) {
     const PATH: &str = "/proc/sys/net/ipv4/ip_local_port_range";
     const KERNEL_DEFAULT: (u16, u16) = (32_768, 60_999);
-    static LOGGED: Once = Once::new();
     let log = |error: &std::io::Error| {
-        LOGGED.call_once(|| {
-            tracing::warn!(
-                "failed to read {PATH}: {error}; assuming the kernel's default range. Make \
-                 /proc/sys readable (systemd: remove ProcSubset=pid)"
-            );
-        });
+        warn_once!(
+            "failed to read {PATH}: {error}; assuming the kernel's default range. Make \
+             /proc/sys readable (systemd: remove ProcSubset=pid)"
+        );
     };
     let text = std::fs::read_to_string(PATH).inspect_err(log);
     let ports = text.ok().and_then(|text| {

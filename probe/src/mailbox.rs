@@ -143,15 +143,10 @@ impl Mailbox {
         })
     }
 
-    /// Wakes the probe thread, so that it processes new commands and flags.
-    pub(crate) fn wake_thread(&self) {
-        self.wake.signal();
-    }
-
     /// Signals the probe thread to shut down, and wakes it.
     pub(crate) fn request_shutdown(&self) {
         self.quit.store(true, Ordering::Release);
-        self.wake_thread();
+        self.wake.signal();
     }
 
     /// Locks the statistics that the thread has published. A poisoned lock is ignored, because a

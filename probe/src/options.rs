@@ -33,9 +33,6 @@ pub struct Options {
     pub mark: Option<u32>,
     /// The differentiated services code point (DSCP) of probe packets, from 0 to 63.
     pub dscp: Option<u8>,
-    /// Whether to set kernel timeouts on each connection (`TCP_SYNCNT` and `TCP_USER_TIMEOUT`), in
-    /// case this process fails to close it. This costs two socket options per connection.
-    pub backstops: bool,
     /// The maximum number of probes per second to one IP address, regardless of the checks'
     /// intervals. `None` disables the limit.
     pub rate_per_address: Option<u32>,
@@ -62,7 +59,6 @@ impl Default for Options {
             port_range: None,
             mark: None,
             dscp: None,
-            backstops: false,
             rate_per_address: Some(1_000),
             rate_per_prefix: Some(10_000),
             prefix_len_v4: 24,

@@ -10,18 +10,18 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use watchfire_probe_core::demand::ThrottledDestinations;
-use watchfire_probe_core::engine::{Pacing, Report, ReportKind, Start};
+use watchfire_probe_core::engine::{Pacing, Report, Start};
 use watchfire_probe_core::stream::tls::TlsContext;
 use watchfire_probe_core::tape::Recorder;
 use watchfire_probe_core::{CheckSpec, Outcome, Phases, Tenant};
-use watchfire_wire::{CheckId, ProbeTag, Unmeasured, Vote};
+use watchfire_wire::{CheckId, ProbeTag, Unmeasured};
 
 use crate::error::StartError;
 use crate::limits::{COMMAND_QUEUE_CAPACITY, PROBE_REQUESTS_WAITING};
 use crate::mailbox::{Mailbox, ThreadCommand};
 use crate::options::{Backend, Options};
 use crate::rate_limiters::RateLimiters;
-use crate::start::{self, StartedThreads};
+use crate::start;
 use crate::statistics::Statistics;
 use crate::tls_roots::TrustedRoots;
 use crate::worker::Waker;
@@ -34,8 +34,8 @@ pub struct Prober {
     statistics: Statistics,
     rate_limiters: RateLimiters,
     backend: Backend,
-    fallback: Option<String>,
-    slots: u32,
+    /// The number of concurrency slots that each thread really has.
+    pub(crate) slots: u32,
     /// The replies to one-off probe requests that were rejected because too many were waiting.
     refused: VecDeque<Report>,
     waker: Waker,
@@ -84,7 +84,8 @@ impl Prober {
     ///
     /// Fails if the options are invalid or the host cannot support them. No thread is left running.
     pub fn start(options: Options, waker: Waker) -> Result<Self, StartError> {
-        Self::start_with_pacing(options, waker, Pacing::Scheduled)
+        let roots = TrustedRoots::read(&options)?;
+        Self::start_with_roots(options, waker, Pacing::Scheduled, &roots)
     }
 
     /// Checks that the backend that `options` requires is available on this host, without starting
@@ -97,15 +98,6 @@ impl Prober {
         start::select_backend(options).map(drop)
     }
 
-    pub(crate) fn start_with_pacing(
-        options: Options,
-        waker: Waker,
-        pacing: Pacing,
-    ) -> Result<Self, StartError> {
-        let roots = TrustedRoots::read(&options)?;
-        Self::start_with_roots(options, waker, pacing, &roots)
-    }
-
     pub(crate) fn start_with_roots(
         options: Options,
         waker: Waker,
@@ -114,15 +106,13 @@ impl Prober {
     ) -> Result<Self, StartError> {
         options.validate()?;
         let rate_limiters = RateLimiters::new(&options);
-        let StartedThreads {
-            threads,
-            backend,
-            fallback,
-            feature_fallbacks,
-            slots,
-        } = start::start_threads(&options, &waker, pacing, roots)?;
-        let mailboxes = threads.iter().map(|(mailbox, _)| Arc::clone(mailbox));
-        let statistics = Statistics::new(mailboxes.collect(), fallback.clone(), feature_fallbacks);
+        let started = start::start_threads(&options, &waker, pacing, roots)?;
+        let threads = started.threads;
+        let statistics = Statistics {
+            mailboxes: threads.iter().map(|(it, _)| Arc::clone(it)).collect(),
+            backend_fallback: started.fallback,
+            feature_fallbacks: started.feature_fallbacks,
+        };
         let threads = threads
             .into_iter()
             .map(|(mailbox, thread)| ThreadHandle {
@@ -138,9 +128,8 @@ impl Prober {
             threads,
             statistics,
             rate_limiters,
-            backend,
-            fallback,
-            slots,
+            backend: started.backend,
+            slots: started.slots,
             refused: VecDeque::new(),
             waker,
             next_poll_index: 0,
@@ -231,8 +220,8 @@ impl Prober {
     }
 
     /// Probes `spec` once, immediately and independently of any schedule. The result is a
-    /// [`ReportKind::Opinion`] that carries `tag`. Takes effect with the next
-    /// [`flush`](Self::flush).
+    /// [`ReportKind::Opinion`](crate::ReportKind::Opinion) that carries `tag`. Takes effect with the
+    /// next [`flush`](Self::flush).
     pub fn probe_once(&mut self, tenant: Tenant, spec: Arc<CheckSpec>, tag: ProbeTag) {
         let id = spec.id();
         let caps = self.rate_limiters.caps_for(spec.target.ip(), tenant);
@@ -250,17 +239,9 @@ impl Prober {
             // Drop the request, because a missing reply is equivalent to a reply without a vote.
             return;
         }
-        self.refused.push_back(Report {
-            check: id,
-            generation: 0,
-            degraded: false,
-            kind: ReportKind::Opinion {
-                tag,
-                answer: Vote::Abstain,
-                outcome: Outcome::NotMeasured(Unmeasured::InFlightFull),
-                phases: Phases::default(),
-            },
-        });
+        let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
+        let report = Report::second_opinion(id, tag, full, Phases::default());
+        self.refused.push_back(report);
         (self.waker)();
     }
 
@@ -332,12 +313,7 @@ impl Prober {
     /// it was unavailable.
     #[must_use]
     pub fn fallback(&self) -> Option<&str> {
-        self.fallback.as_deref()
-    }
-
-    /// Returns the number of concurrency slots that each thread really has.
-    pub(crate) const fn slots_per_thread(&self) -> u32 {
-        self.slots
+        self.statistics.backend_fallback()
     }
 
     /// Returns the thread that runs the check `id`. A check always maps to the same thread.
@@ -371,53 +347,39 @@ impl ThreadHandle {
         })
     }
 
+    fn has_unsent_commands(&self) -> bool {
+        !self.order.is_empty() || !self.probe_requests.is_empty() || self.trust.is_some()
+    }
+
     fn flush(&mut self) -> bool {
         let mut any = false;
-        let all = loop {
-            if self.order.is_empty() && self.probe_requests.is_empty() && self.trust.is_none() {
-                break true;
-            }
-            // All commands for one check are sent together, so there must be room for all of them.
-            if self.mailbox.commands.capacity() - self.mailbox.commands.len() < COMMANDS_PER_CHECK {
-                break false;
-            }
-            if let Some(trust) = self.trust.take() {
-                any = true;
-                self.send_command(ThreadCommand::Trust(trust));
-                continue;
-            }
-            if let Some(command) = self.probe_requests.pop_front() {
-                any = true;
-                self.send_command(command);
-                continue;
-            }
-            let Some(id) = self.order.pop_front() else {
-                break true;
-            };
-            let Some(pending) = self.pending.remove(&id) else {
-                continue;
-            };
+        // All commands for one check are sent together, so there must be room for all of them.
+        while self.has_unsent_commands()
+            && self.mailbox.commands.capacity() - self.mailbox.commands.len() >= COMMANDS_PER_CHECK
+        {
             any = true;
-            if pending.stop {
-                self.send_command(ThreadCommand::Stop(id));
+            let trust = self.trust.take().map(ThreadCommand::Trust);
+            if let Some(command) = trust.or_else(|| self.probe_requests.pop_front()) {
+                self.send_command(command);
+            } else if let Some(id) = self.order.pop_front()
+                && let Some(pending) = self.pending.remove(&id)
+            {
+                let commands: [_; COMMANDS_PER_CHECK] = [
+                    pending.stop.then_some(ThreadCommand::Stop(id)),
+                    pending.start,
+                    pending.retarget,
+                    (pending.reports_next_outcome).then_some(ThreadCommand::ReportNextOutcome(id)),
+                    pending.expedite.then_some(ThreadCommand::Expedite(id)),
+                ];
+                for command in commands.into_iter().flatten() {
+                    self.send_command(command);
+                }
             }
-            if let Some(start) = pending.start {
-                self.send_command(start);
-            }
-            if let Some(retarget) = pending.retarget {
-                self.send_command(retarget);
-            }
-            if pending.reports_next_outcome {
-                self.send_command(ThreadCommand::ReportNextOutcome(id));
-            }
-            if pending.expedite {
-                self.send_command(ThreadCommand::Expedite(id));
-            }
-        };
-        if any {
-            self.mailbox.wake_thread();
         }
-        all
+        if any {
+            self.mailbox.wake.signal();
+        }
+        !self.has_unsent_commands()
     }
 
     fn send_command(&self, command: ThreadCommand) {

@@ -66,21 +66,11 @@ impl RateLimiters {
 
 /// The rate limiter of each destination, and each tenant's share of it. The registry holds weak
 /// references, so an entry lives only as long as a check uses it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Registry {
     paces: HashMap<IpAddr, Weak<RateLimiter>>,
     shares: HashMap<(IpAddr, Tenant), Weak<Share>>,
     sweep_at: usize,
-}
-
-impl Default for Registry {
-    fn default() -> Self {
-        Self {
-            paces: HashMap::new(),
-            shares: HashMap::new(),
-            sweep_at: RATE_LIMITERS_BEFORE_SWEEP,
-        }
-    }
 }
 
 impl Registry {
@@ -93,10 +83,10 @@ impl Registry {
     }
 
     fn get_or_create_cap(&mut self, key: IpAddr, tenant: Tenant, rate: u32, gap: Duration) -> Cap {
-        if self.shares.len() >= self.sweep_at {
+        if self.shares.len() >= self.sweep_at.max(RATE_LIMITERS_BEFORE_SWEEP) {
             self.shares.retain(|_, share| share.strong_count() > 0);
             self.paces.retain(|_, pace| pace.strong_count() > 0);
-            self.sweep_at = (self.shares.len() * 2).max(RATE_LIMITERS_BEFORE_SWEEP);
+            self.sweep_at = self.shares.len() * 2;
         }
         let known = self.shares.entry((key, tenant)).or_default();
         let share = known.upgrade().unwrap_or_else(|| {

@@ -87,11 +87,8 @@ fn start_all_or_none(
     pacing: Pacing,
     roots: &TrustedRoots,
 ) -> Result<StartedThreads, StartError> {
-    let BackendChoice {
-        backend,
-        fallback,
-        features,
-    } = select_backend(options)?;
+    let choice = select_backend(options)?;
+    let (backend, features) = (choice.backend, choice.features);
     for fallback in features.fallbacks() {
         tracing::info!("{fallback}");
     }
@@ -111,25 +108,13 @@ fn start_all_or_none(
     let plans = Arc::new(SocketPlans::new(options, features));
     let mut threads: Vec<(Arc<Mailbox>, JoinHandle<()>)> = Vec::new();
     for index in 0..options.threads {
-        let core = options
-            .pin_cores
-            .as_ref()
-            .map(|cores| cores[index % cores.len()]);
         let apart_us = GRIDS_US[0] * index as u64 / options.threads as u64;
         let config = EngineConfig {
             schedule: config.schedule.shifted(own_shift_us + apart_us),
             seed: random_seed(),
             ..config.clone()
         };
-        let started = start_thread(
-            (index, options.threads),
-            core,
-            backend,
-            config,
-            &plans,
-            waker,
-        );
-        match started {
+        match start_thread(index, backend, config, &plans, waker) {
             Ok(thread) => threads.push(thread),
             Err(error) => {
                 for (mailbox, _) in &threads {
@@ -145,8 +130,8 @@ fn start_all_or_none(
     Ok(StartedThreads {
         threads,
         backend,
-        fallback,
-        feature_fallbacks: plans.features().fallbacks().to_vec(),
+        fallback: choice.fallback,
+        feature_fallbacks: plans.features.fallbacks().to_vec(),
         slots: config.slots,
     })
 }
@@ -264,14 +249,14 @@ fn slots_per_thread(options: &Options, is_direct: bool) -> u32 {
 }
 
 fn start_thread(
-    (index, threads): (usize, usize),
-    core: Option<usize>,
+    index: usize,
     backend: Backend,
     config: EngineConfig,
     plans: &Arc<SocketPlans>,
     waker: &Waker,
 ) -> Result<(Arc<Mailbox>, JoinHandle<()>), StartError> {
-    let mailbox = Arc::new(Mailbox::new(threads).map_err(StartError::Wake)?);
+    let core = (plans.options.pin_cores.as_ref()).map(|cores| cores[index % cores.len()]);
+    let mailbox = Arc::new(Mailbox::new(plans.options.threads).map_err(StartError::Wake)?);
     // Set an initial heartbeat, so that a thread that is slow to start is not reported as stuck.
     mailbox
         .health
@@ -286,12 +271,8 @@ fn start_thread(
             let ended = ExitGuard(Arc::clone(&thread_mailbox), Arc::clone(&waker));
             let id = nix::unistd::gettid().as_raw();
             (thread_mailbox.health.thread_id).store(id, Ordering::Relaxed);
-            let result = pin_to_core(core).and_then(|()| match backend {
-                Backend::Epoll => run_epoll(config, &plans, &thread_mailbox, waker, &ready),
-                Backend::IoUring | Backend::Auto => {
-                    run_uring(config, &plans, &thread_mailbox, waker, &ready)
-                }
-            });
+            let result = pin_to_core(core)
+                .and_then(|()| run_worker(backend, config, &plans, &thread_mailbox, waker, &ready));
             drop(ended);
             if let Err(error) = result {
                 let _ = ready.try_send(Err(error));
@@ -310,39 +291,30 @@ fn start_thread(
     }
 }
 
-type Ready = SyncSender<Result<(), StartError>>;
-
-fn run_uring(
+/// Creates the driver for `backend`, reports that to `ready`, and runs the thread's event loop.
+fn run_worker(
+    backend: Backend,
     config: EngineConfig,
     plans: &SocketPlans,
     mailbox: &Mailbox,
     waker: Waker,
-    ready: &Ready,
+    ready: &SyncSender<Result<(), StartError>>,
 ) -> Result<(), StartError> {
-    let mut ring = uring_setup::create_ring(config.slots)?;
-    let driver = UringDriver::new(&mut ring, config.slots, plans, &mailbox.wake);
-    let worker = Worker::new(driver, config, plans.options(), mailbox, waker);
+    let (slots, wake) = (config.slots, &mailbox.wake);
+    if backend == Backend::Epoll {
+        let driver = EpollDriver::new(slots, plans, wake).map_err(StartError::Epoll)?;
+        let worker = Worker::new(driver, config, &plans.options, mailbox, waker);
+        let _ = ready.send(Ok(()));
+        return worker.run().map_err(StartError::Epoll);
+    }
+    let mut ring = uring_setup::create_ring(slots)?;
+    let driver = UringDriver::new(&mut ring, slots, plans, wake);
+    let worker = Worker::new(driver, config, &plans.options, mailbox, waker);
     let _ = ready.send(Ok(()));
-    worker.run().map_err(|cause| {
-        UringError::Setup {
-            step: "io_uring_enter",
-            cause,
-        }
-        .into()
-    })
-}
-
-fn run_epoll(
-    config: EngineConfig,
-    plans: &SocketPlans,
-    mailbox: &Mailbox,
-    waker: Waker,
-    ready: &Ready,
-) -> Result<(), StartError> {
-    let driver = EpollDriver::new(config.slots, plans, &mailbox.wake).map_err(StartError::Epoll)?;
-    let worker = Worker::new(driver, config, plans.options(), mailbox, waker);
-    let _ = ready.send(Ok(()));
-    worker.run().map_err(StartError::Epoll)
+    let step = "io_uring_enter";
+    worker
+        .run()
+        .map_err(|cause| UringError::Setup { step, cause }.into())
 }
 
 fn pin_to_core(core: Option<usize>) -> Result<(), StartError> {

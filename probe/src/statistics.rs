@@ -19,24 +19,12 @@ use crate::mailbox::{Mailbox, ThreadHealth};
 /// A handle for reading the cumulative statistics and the health of all probe threads.
 #[derive(Clone, Debug)]
 pub struct Statistics {
-    mailboxes: Vec<Arc<Mailbox>>,
-    backend_fallback: Option<String>,
-    feature_fallbacks: Vec<Fallback>,
+    pub(crate) mailboxes: Vec<Arc<Mailbox>>,
+    pub(crate) backend_fallback: Option<String>,
+    pub(crate) feature_fallbacks: Vec<Fallback>,
 }
 
 impl Statistics {
-    pub(crate) const fn new(
-        mailboxes: Vec<Arc<Mailbox>>,
-        backend_fallback: Option<String>,
-        feature_fallbacks: Vec<Fallback>,
-    ) -> Self {
-        Self {
-            mailboxes,
-            backend_fallback,
-            feature_fallbacks,
-        }
-    }
-
     /// Returns the reason why the threads use epoll, if the options allowed io_uring.
     #[must_use]
     pub fn backend_fallback(&self) -> Option<&str> {
@@ -108,10 +96,6 @@ impl Statistics {
     pub fn cpu_us(&self) -> u64 {
         let each = self.mailboxes.iter();
         each.map(|mailbox| mailbox.lock_stats().cpu_us).sum()
-    }
-
-    pub(crate) fn mailboxes(&self) -> &[Arc<Mailbox>] {
-        &self.mailboxes
     }
 
     /// Returns the fault that prevents a probe thread from probing, or `None` if all are healthy.

@@ -121,7 +121,8 @@ impl<'a, D: Driver> Worker<'a, D> {
         }
         self.engine.advance_from(polled_at, clock::now());
         let delay_us = u64::try_from(self.engine.schedule_delay().as_micros()).unwrap_or(u64::MAX);
-        (self.mailbox.health.schedule_delay_us).store(delay_us, Ordering::Relaxed);
+        let health = &self.mailbox.health;
+        health.schedule_delay_us.store(delay_us, Ordering::Relaxed);
         self.engine.take_actions(&mut self.actions);
         self.driver.perform_actions(&self.engine, &self.actions);
         let all_reported = self.send_reports();
@@ -134,16 +135,10 @@ impl<'a, D: Driver> Worker<'a, D> {
         let overslept = now.saturating_duration_since(ready).saturating_sub(timeout);
         let late = ready.saturating_duration_since(polled_at) + overslept;
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
-        self.mailbox
-            .health
-            .late_us
-            .fetch_max(late_us, Ordering::Relaxed);
+        health.late_us.fetch_max(late_us, Ordering::Relaxed);
         self.engine.begin_turn(late_us);
         self.driver.dispatch_events(&mut self.engine, now)?;
-        self.mailbox
-            .health
-            .heartbeat_us
-            .store(now.0, Ordering::Relaxed);
+        health.heartbeat_us.store(now.0, Ordering::Relaxed);
         Ok(now)
     }
 
@@ -152,15 +147,9 @@ impl<'a, D: Driver> Worker<'a, D> {
         if !self.mailbox.commands.is_empty() {
             return Duration::ZERO;
         }
-        let wait = match self.engine.next_timeout() {
-            Some(next) => next.saturating_duration_since(now).min(WAIT_MAX),
-            None => WAIT_MAX,
-        };
-        if all_reported {
-            wait
-        } else {
-            wait.min(REPORT_RETRY)
-        }
+        let limit = if all_reported { WAIT_MAX } else { REPORT_RETRY };
+        let next = self.engine.next_timeout();
+        next.map_or(limit, |next| next.saturating_duration_since(now).min(limit))
     }
 
     fn process_commands(&mut self, now: Time) {

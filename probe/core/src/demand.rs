@@ -10,6 +10,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use std::collections::{BTreeMap, HashMap};
 
+use crate::policy::Network;
 use crate::tenant::Tenant;
 
 /// The maximum number of probes per second to one address and to one network prefix.
@@ -29,18 +30,11 @@ impl Limits {
     /// Returns the network address of the prefix that contains `addr`.
     #[must_use]
     pub fn prefix(&self, addr: IpAddr) -> IpAddr {
-        match addr {
-            IpAddr::V4(v4) => {
-                let host_bits = 32 - u32::from(self.len_v4.min(32));
-                let mask = u32::MAX.checked_shl(host_bits).unwrap_or(0);
-                IpAddr::V4((u32::from(v4) & mask).into())
-            }
-            IpAddr::V6(v6) => {
-                let host_bits = 128 - u32::from(self.len_v6.min(128));
-                let mask = u128::MAX.checked_shl(host_bits).unwrap_or(0);
-                IpAddr::V6((u128::from(v6) & mask).into())
-            }
-        }
+        let bits = match addr {
+            IpAddr::V4(_) => self.len_v4,
+            IpAddr::V6(_) => self.len_v6,
+        };
+        Network::new(addr, bits).first
     }
 }
 

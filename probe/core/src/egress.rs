@@ -130,34 +130,12 @@ impl Egress {
     }
 
     pub(crate) fn write_canonical(&self, out: &mut CanonicalWriter) {
-        match self.source {
-            None => out.write_byte(0),
-            Some(source) => {
-                out.write_byte(1);
-                out.write_str(&source.to_string());
-            }
-        }
-        match &self.interface {
-            None => out.write_byte(0),
-            Some(interface) => {
-                out.write_byte(1);
-                out.write_str(interface);
-            }
-        }
-        match self.mark {
-            None => out.write_byte(0),
-            Some(mark) => {
-                out.write_byte(1);
-                out.write_u64(mark.into());
-            }
-        }
-        match self.dscp {
-            None => out.write_byte(0),
-            Some(dscp) => {
-                out.write_byte(1);
-                out.write_byte(dscp);
-            }
-        }
+        out.write_optional(self.source, |source, out| {
+            out.write_str(&source.to_string())
+        });
+        out.write_optional(self.interface.as_deref(), |name, out| out.write_str(name));
+        out.write_optional(self.mark, |mark, out| out.write_u64(mark.into()));
+        out.write_optional(self.dscp, |dscp, out| out.write_byte(dscp));
     }
 }
 

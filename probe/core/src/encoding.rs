@@ -30,31 +30,45 @@ impl CanonicalWriter {
     }
 
     pub(crate) fn write_optional_duration(&mut self, duration: Option<Duration>) {
-        match duration {
-            None => self.write_byte(0),
-            Some(duration) => {
-                self.write_byte(1);
-                self.write_duration(duration);
-            }
+        self.write_optional(duration, |duration, out| out.write_duration(duration));
+    }
+
+    /// Writes whether `value` is present, and then calls `write` if it is.
+    pub(crate) fn write_optional<T>(&mut self, value: Option<T>, write: impl FnOnce(T, &mut Self)) {
+        self.write_byte(u8::from(value.is_some()));
+        if let Some(value) = value {
+            write(value, self);
         }
     }
 
-    pub(crate) fn write_tls(&mut self, tls: Option<&TlsSpec>) {
-        match tls {
-            None => self.write_byte(0),
-            Some(tls) => {
-                self.write_byte(1);
-                self.write_str(&tls.server_name);
-                match &tls.options {
-                    None => self.write_byte(u8::from(tls.verify)),
-                    Some(options) => {
-                        self.write_byte(2 | u8::from(tls.verify));
-                        for byte in options.digest() {
-                            self.write_byte(byte);
-                        }
-                    }
-                }
-            }
+    /// Writes the number of `items`, and then calls `write` for each.
+    pub(crate) fn write_list<T>(&mut self, items: &[T], write: impl Fn(&T, &mut Self)) {
+        self.write_u64(items.len() as u64);
+        for item in items {
+            write(item, self);
         }
+    }
+
+    /// Writes the `tag` of an enum variant, followed by its `content`.
+    pub(crate) fn write_variant(&mut self, tag: u8, content: impl AsRef<[u8]>) {
+        self.write_byte(tag);
+        self.write_bytes(content.as_ref());
+    }
+
+    pub(crate) fn write_headers(&mut self, headers: &[(String, String)]) {
+        self.write_list(headers, |(name, value), out| {
+            out.write_str(name);
+            out.write_str(value);
+        });
+    }
+
+    pub(crate) fn write_tls(&mut self, tls: Option<&TlsSpec>) {
+        self.write_optional(tls, |tls, out| {
+            out.write_str(&tls.server_name);
+            out.write_byte(u8::from(tls.options.is_some()) << 1 | u8::from(tls.verify));
+            if let Some(options) = &tls.options {
+                out.0.extend(options.digest);
+            }
+        });
     }
 }

@@ -4,6 +4,8 @@
 
 use watchfire_wire::{Reason, Unmeasured};
 
+use crate::outcome::Outcome;
+
 /// The step that a probe had reached when an error occurred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ProbeStep {
@@ -47,46 +49,35 @@ impl ProbeStep {
     }
 }
 
-/// The party that is responsible for an error, with the reason.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ErrorSource {
-    /// The origin or the network path to it caused the error, so the probe fails.
-    Origin(Reason),
-    /// This host caused the error, so the probe is not measured.
-    Local(Unmeasured),
-}
-
 /// Classifies a positive error number (`errno`) that ended a probe at `step`.
 #[must_use]
-pub(crate) const fn classify_errno(step: ProbeStep, errno: i32) -> ErrorSource {
+pub(crate) const fn classify_errno(step: ProbeStep, errno: i32) -> Outcome {
     match errno {
-        libc::EMFILE | libc::ENFILE => ErrorSource::Local(Unmeasured::OutOfFiles),
+        libc::EMFILE | libc::ENFILE => Outcome::NotMeasured(Unmeasured::OutOfFiles),
         // EADDRINUSE: the chosen source address and port are taken.
-        libc::EADDRNOTAVAIL | libc::EADDRINUSE => ErrorSource::Local(Unmeasured::OutOfPorts),
+        libc::EADDRNOTAVAIL | libc::EADDRINUSE => Outcome::NotMeasured(Unmeasured::OutOfPorts),
         // `connect` returns EAGAIN if the routing tables are full.
-        libc::ENOBUFS | libc::EAGAIN => ErrorSource::Local(Unmeasured::OutOfBuffers),
+        libc::ENOBUFS | libc::EAGAIN => Outcome::NotMeasured(Unmeasured::OutOfBuffers),
         // io_uring returns EBUSY if the ring has no room for another operation.
-        libc::EBUSY => ErrorSource::Local(Unmeasured::RingFull),
-        libc::ENOMEM => ErrorSource::Local(Unmeasured::OutOfMemory),
+        libc::EBUSY => Outcome::NotMeasured(Unmeasured::RingFull),
+        libc::ENOMEM => Outcome::NotMeasured(Unmeasured::OutOfMemory),
         // A local firewall rule rejected the outgoing packet.
-        libc::EPERM => ErrorSource::Local(Unmeasured::NotPermitted),
-        libc::ENETDOWN | libc::ENODEV => ErrorSource::Local(Unmeasured::NetDown),
+        libc::EPERM => Outcome::NotMeasured(Unmeasured::NotPermitted),
+        libc::ENETDOWN | libc::ENODEV => Outcome::NotMeasured(Unmeasured::NetDown),
         libc::EAFNOSUPPORT | libc::EPROTONOSUPPORT | libc::ESOCKTNOSUPPORT | libc::ENOSYS => {
-            ErrorSource::Local(Unmeasured::Unsupported)
+            Outcome::NotMeasured(Unmeasured::Unsupported)
         }
         // No packet leaves this host before the connect, so every error is local.
         _ if matches!(step, ProbeStep::Open) => match errno {
-            libc::EACCES => ErrorSource::Local(Unmeasured::NotPermitted),
+            libc::EACCES => Outcome::NotMeasured(Unmeasured::NotPermitted),
             libc::ENETUNREACH | libc::EHOSTUNREACH => {
-                ErrorSource::Local(Unmeasured::NetUnreachable)
+                Outcome::NotMeasured(Unmeasured::NetUnreachable)
             }
-            libc::EOPNOTSUPP | libc::ENOPROTOOPT => ErrorSource::Local(Unmeasured::Unsupported),
-            _ => ErrorSource::Local(Unmeasured::Internal),
+            libc::EOPNOTSUPP | libc::ENOPROTOOPT => Outcome::NotMeasured(Unmeasured::Unsupported),
+            _ => Outcome::NotMeasured(Unmeasured::Internal),
         },
-        libc::ECONNREFUSED => ErrorSource::Origin(Reason::ConnectRefused),
-        libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED => {
-            ErrorSource::Origin(step.reset_reason())
-        }
+        libc::ECONNREFUSED => Outcome::Fail(Reason::ConnectRefused),
+        libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED => Outcome::Fail(step.reset_reason()),
         // The kernel maps ICMP errors from the path to the origin to these numbers. If local
         // routing returns the same numbers, the driver reports `During::Route`, which the arm for
         // `Open` handles.
@@ -98,28 +89,28 @@ pub(crate) const fn classify_errno(step: ProbeStep, errno: i32) -> ErrorSource {
         | libc::ENOPROTOOPT
         | libc::EOPNOTSUPP
         | libc::EPROTO
-        | libc::EMSGSIZE => ErrorSource::Origin(Reason::HostUnreachable),
+        | libc::EMSGSIZE => Outcome::Fail(Reason::HostUnreachable),
         // The kernel gave up retransmitting before the probe's timeout expired.
-        libc::ETIMEDOUT => ErrorSource::Origin(step.timeout_reason()),
-        _ => ErrorSource::Local(Unmeasured::Internal),
+        libc::ETIMEDOUT => Outcome::Fail(step.timeout_reason()),
+        _ => Outcome::NotMeasured(Unmeasured::Internal),
     }
 }
 
 /// Classifies an `errno` that ended a datagram probe at `step`. The socket receives every ICMP
 /// error (`IP_RECVERR`), and has no connection that could be refused or reset.
 #[must_use]
-pub(crate) const fn classify_datagram_errno(step: ProbeStep, errno: i32) -> ErrorSource {
+pub(crate) const fn classify_datagram_errno(step: ProbeStep, errno: i32) -> Outcome {
     match errno {
         // No ephemeral port was available.
         libc::EAGAIN if matches!(step, ProbeStep::Open) => {
-            ErrorSource::Local(Unmeasured::OutOfPorts)
+            Outcome::NotMeasured(Unmeasured::OutOfPorts)
         }
-        libc::EMSGSIZE => ErrorSource::Local(Unmeasured::TooLong),
+        libc::EMSGSIZE => Outcome::NotMeasured(Unmeasured::TooLong),
         libc::ECONNREFUSED if !matches!(step, ProbeStep::Open) => {
-            ErrorSource::Origin(Reason::PortUnreachable)
+            Outcome::Fail(Reason::PortUnreachable)
         }
         libc::ECONNRESET | libc::EPIPE | libc::ECONNABORTED | libc::ETIMEDOUT => {
-            ErrorSource::Local(Unmeasured::Internal)
+            Outcome::NotMeasured(Unmeasured::Internal)
         }
         _ => classify_errno(step, errno),
     }
@@ -160,7 +151,7 @@ mod tests {
     fn only_known_errnos_are_blamed_on_the_origin() {
         for step in STEPS {
             for errno in -4_096..4_096 {
-                let origin = matches!(classify_errno(step, errno), ErrorSource::Origin(_));
+                let origin = matches!(classify_errno(step, errno), Outcome::Fail(_));
                 let wanted = step != ProbeStep::Open && ORIGIN_ERRNOS.contains(&errno);
                 assert_eq!(origin, wanted, "{step:?} errno {errno}");
             }
@@ -181,7 +172,10 @@ mod tests {
                 (libc::ENETDOWN, Unmeasured::NetDown),
                 (libc::EBADF, Unmeasured::Internal),
             ] {
-                assert_eq!(classify_errno(step, errno), ErrorSource::Local(unmeasured));
+                assert_eq!(
+                    classify_errno(step, errno),
+                    Outcome::NotMeasured(unmeasured)
+                );
             }
         }
         for (errno, unmeasured) in [
@@ -192,7 +186,7 @@ mod tests {
         ] {
             assert_eq!(
                 classify_errno(ProbeStep::Open, errno),
-                ErrorSource::Local(unmeasured)
+                Outcome::NotMeasured(unmeasured)
             );
         }
     }
@@ -212,13 +206,13 @@ mod tests {
         };
         for step in STEPS {
             for errno in -4_096..4_096 {
-                let origin = matches!(classify_datagram_errno(step, errno), ErrorSource::Origin(_));
+                let origin = matches!(classify_datagram_errno(step, errno), Outcome::Fail(_));
                 let wanted = step != ProbeStep::Open && icmp(errno);
                 assert_eq!(origin, wanted, "{step:?} errno {errno}");
             }
         }
         let refused = classify_datagram_errno(ProbeStep::FirstByte, libc::ECONNREFUSED);
-        assert_eq!(refused, ErrorSource::Origin(Reason::PortUnreachable));
+        assert_eq!(refused, Outcome::Fail(Reason::PortUnreachable));
     }
 
     #[test]
@@ -226,23 +220,17 @@ mod tests {
         let reset = |step| classify_errno(step, libc::ECONNRESET);
         assert_eq!(
             reset(ProbeStep::Connect),
-            ErrorSource::Origin(Reason::ConnectReset)
+            Outcome::Fail(Reason::ConnectReset)
         );
-        assert_eq!(
-            reset(ProbeStep::Tls),
-            ErrorSource::Origin(Reason::TlsHandshake)
-        );
-        assert_eq!(
-            reset(ProbeStep::Send),
-            ErrorSource::Origin(Reason::SendReset)
-        );
+        assert_eq!(reset(ProbeStep::Tls), Outcome::Fail(Reason::TlsHandshake));
+        assert_eq!(reset(ProbeStep::Send), Outcome::Fail(Reason::SendReset));
         assert_eq!(
             reset(ProbeStep::FirstByte),
-            ErrorSource::Origin(Reason::ReceiveReset)
+            Outcome::Fail(Reason::ReceiveReset)
         );
         assert_eq!(
             reset(ProbeStep::RestOfResponse),
-            ErrorSource::Origin(Reason::ReceiveReset)
+            Outcome::Fail(Reason::ReceiveReset)
         );
         assert_eq!(
             ProbeStep::RestOfResponse.timeout_reason(),

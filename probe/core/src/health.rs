@@ -75,13 +75,8 @@ impl Health {
             ..Self::new(rule)
         };
         let needed = match rule {
-            HealthRule::RiseFall { rise, fall, .. } => {
-                if up {
-                    fall
-                } else {
-                    rise
-                }
-            }
+            HealthRule::RiseFall { fall, .. } if up => fall,
+            HealthRule::RiseFall { rise, .. } => rise,
             HealthRule::Window {
                 window, threshold, ..
             } => {
@@ -199,15 +194,11 @@ impl Health {
     /// changes.
     pub(crate) fn record_down(&mut self) -> Option<Transition> {
         self.passing = false;
-        self.run = match self.rule {
-            HealthRule::RiseFall { fall, .. } => self.run.saturating_add(1).max(fall),
-            HealthRule::Window { window, .. } => window,
+        (self.run, self.seen) = match self.rule {
+            HealthRule::RiseFall { fall, .. } => (self.run.saturating_add(1).max(fall), 0),
+            HealthRule::Window { window, .. } => (window, window),
         };
         self.bits = 0;
-        self.seen = match self.rule {
-            HealthRule::RiseFall { .. } => 0,
-            HealthRule::Window { window, .. } => window,
-        };
         let from = core::mem::replace(&mut self.verdict, Verdict::Down);
         let to = Verdict::Down;
         (from != to).then_some(Transition { from, to })

@@ -100,3 +100,15 @@ pub(crate) enum Next {
     /// The probe could not determine the origin's health.
     Unmeasured(Unmeasured),
 }
+
+impl Next {
+    /// Returns the outcome of the probe, or `None` if the exchange continues.
+    pub(crate) const fn outcome(self) -> Option<Outcome> {
+        match self {
+            Self::More | Self::Send => None,
+            Self::Pass { .. } => Some(Outcome::Pass),
+            Self::Stale(reason) | Self::Fail(reason) => Some(Outcome::Fail(reason)),
+            Self::Unmeasured(unmeasured) => Some(Outcome::NotMeasured(unmeasured)),
+        }
+    }
+}

@@ -13,7 +13,7 @@ use core::str::FromStr;
 /// An IP network in CIDR form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
-    first: IpAddr,
+    pub(crate) first: IpAddr,
     bits: u8,
 }
 
@@ -54,21 +54,13 @@ impl Network {
         match addr {
             IpAddr::V4(v4) => {
                 let bits = if bits > 32 { 32 } else { bits };
-                let mask = if bits == 0 {
-                    0
-                } else {
-                    u32::MAX << (32 - bits)
-                };
+                let mask = !u32::MAX.unbounded_shr(bits as u32);
                 let first = IpAddr::V4(Ipv4Addr::from_bits(v4.to_bits() & mask));
                 Self { first, bits }
             }
             IpAddr::V6(v6) => {
                 let bits = if bits > 128 { 128 } else { bits };
-                let mask = if bits == 0 {
-                    0
-                } else {
-                    u128::MAX << (128 - bits)
-                };
+                let mask = !u128::MAX.unbounded_shr(bits as u32);
                 let first = IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() & mask));
                 Self { first, bits }
             }

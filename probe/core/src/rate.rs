@@ -270,27 +270,19 @@ impl Caps {
     /// charges nothing, if either limit rejects the probe.
     #[must_use]
     pub(crate) fn take(&mut self, now: Time) -> bool {
-        let address = match &mut self.address {
-            None => None,
-            Some(cap) => match cap.try_acquire(now) {
-                None => return false,
-                taken => taken,
-            },
-        };
-        let prefix = match &mut self.prefix {
-            None => None,
-            Some(cap) => match cap.try_acquire(now) {
-                None => {
-                    if let Some(address) = &self.address {
-                        address.share.pace.refund_allowance();
-                    }
-                    return false;
-                }
-                taken => taken,
-            },
-        };
+        let address = self.address.as_mut().map(|cap| cap.try_acquire(now));
+        if address == Some(None) {
+            return false;
+        }
+        let prefix = self.prefix.as_mut().map(|cap| cap.try_acquire(now));
+        if prefix == Some(None) {
+            if let Some(address) = &self.address {
+                address.share.pace.refund_allowance();
+            }
+            return false;
+        }
         for (cap, priority) in [(&mut self.address, address), (&mut self.prefix, prefix)] {
-            if let (Some(cap), Some(priority)) = (cap, priority) {
+            if let (Some(cap), Some(priority)) = (cap, priority.flatten()) {
                 cap.charge_probe(now, priority);
             }
         }

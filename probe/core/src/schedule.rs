@@ -212,19 +212,13 @@ impl NextDue {
 /// the check's `fast_interval` is not used.
 #[must_use]
 pub(crate) fn current_interval(spec: &CheckSpec, health: &Health, hurry: bool) -> (Duration, bool) {
-    let other = if health.in_doubt() && !hurry {
-        None
-    } else if health.in_doubt() {
-        spec.fast_interval
-    } else if health.verdict() == watchfire_wire::Verdict::Down {
-        spec.down_interval
+    let is_down = health.verdict() == watchfire_wire::Verdict::Down;
+    let other = if health.in_doubt() {
+        spec.fast_interval.filter(|_| hurry)
     } else {
-        None
+        spec.down_interval.filter(|_| is_down)
     };
-    match other {
-        Some(step) => (step, false),
-        None => (spec.interval, true),
-    }
+    other.map_or((spec.interval, true), |step| (step, false))
 }
 
 /// Converts `duration` to microseconds, clamped to at least 1 and to a range that cannot overflow.

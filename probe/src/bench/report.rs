@@ -138,8 +138,38 @@ impl BenchReport {
     /// # Errors
     ///
     /// Returns any error from the writer.
-    pub fn write_hgrm(&self, to: impl Write) -> io::Result<()> {
-        write_hgrm(&self.latency_us, to)
+    pub fn write_hgrm(&self, mut to: impl Write) -> io::Result<()> {
+        let histogram = &self.latency_us;
+        writeln!(
+            to,
+            "       Value     Percentile TotalCount 1/(1-Percentile)\n"
+        )?;
+        for step in histogram.iter_quantiles(5) {
+            let quantile = step.quantile_iterated_to();
+            write!(
+                to,
+                "{:12.3} {quantile:1.12} {:10}",
+                step.value_iterated_to() as f64,
+                histogram.count_between(0, step.value_iterated_to()),
+            )?;
+            if quantile < 1.0 {
+                writeln!(to, " {:14.2}", 1.0 / (1.0 - quantile))?;
+            } else {
+                writeln!(to)?;
+            }
+        }
+        writeln!(
+            to,
+            "#[Mean    = {:12.3}, StdDeviation   = {:12.3}]",
+            histogram.mean(),
+            histogram.stdev()
+        )?;
+        writeln!(
+            to,
+            "#[Max     = {:12.3}, Total count    = {:12}]",
+            histogram.max() as f64,
+            histogram.len()
+        )
     }
 }
 
@@ -185,39 +215,6 @@ fn divide(dividend: f64, divisor: f64) -> f64 {
     } else {
         0.0
     }
-}
-
-pub(super) fn write_hgrm(histogram: &Histogram<u64>, mut to: impl Write) -> io::Result<()> {
-    writeln!(
-        to,
-        "       Value     Percentile TotalCount 1/(1-Percentile)\n"
-    )?;
-    for step in histogram.iter_quantiles(5) {
-        let quantile = step.quantile_iterated_to();
-        write!(
-            to,
-            "{:12.3} {quantile:1.12} {:10}",
-            step.value_iterated_to() as f64,
-            histogram.count_between(0, step.value_iterated_to()),
-        )?;
-        if quantile < 1.0 {
-            writeln!(to, " {:14.2}", 1.0 / (1.0 - quantile))?;
-        } else {
-            writeln!(to)?;
-        }
-    }
-    writeln!(
-        to,
-        "#[Mean    = {:12.3}, StdDeviation   = {:12.3}]",
-        histogram.mean(),
-        histogram.stdev()
-    )?;
-    writeln!(
-        to,
-        "#[Max     = {:12.3}, Total count    = {:12}]",
-        histogram.max() as f64,
-        histogram.len()
-    )
 }
 
 /// Returns the resident memory of this process in bytes, or 0 if it cannot be read.

@@ -14,6 +14,7 @@ use super::sample::{Sample, Span};
 use crate::error::StartError;
 use crate::options::Options;
 use crate::prober::Prober;
+use crate::tls_roots::TrustedRoots;
 
 /// The number of concurrency slots to allocate per keep-alive check in a closed loop. More than one
 /// is needed because checks are not spread evenly across threads.
@@ -53,7 +54,8 @@ impl Benchmark {
             options.in_flight_max = (options.in_flight_max * SLOTS_PER_KEEP_ALIVE_CHECK).min(SLOTS);
         }
         let threads = options.threads;
-        let mut prober = Prober::start_with_pacing(options, Arc::new(|| {}), pacing)?;
+        let roots = TrustedRoots::read(&options)?;
+        let mut prober = Prober::start_with_roots(options, Arc::new(|| {}), pacing, &roots)?;
         let timeouts_us = checks.iter().map(|it| it.timeout.as_micros() as u64);
         let setup = BenchSetup {
             kind: plan.specs[0].kind_key(),
@@ -61,7 +63,7 @@ impl Benchmark {
             threads,
             targets: plan.specs.len().min(count),
             checks: count,
-            slots: prober.slots_per_thread(),
+            slots: prober.slots,
             requested_per_s,
             interval_us: interval.map(|it| it.as_micros() as u64),
             timeout_us: timeouts_us.max().unwrap_or(0),
@@ -150,7 +152,7 @@ impl Benchmark {
 }
 
 fn take_samples(prober: &Prober) -> impl Iterator<Item = Sample> {
-    let mailboxes = prober.statistics().mailboxes().iter();
+    let mailboxes = prober.statistics().mailboxes.iter();
     mailboxes.map(|it| Sample::take(it))
 }
 

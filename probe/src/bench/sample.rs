@@ -36,7 +36,7 @@ impl Sample {
     /// Makes the thread of `mailbox` publish its statistics, and blocks until it has done so.
     pub(super) fn take(mailbox: &Mailbox) -> Self {
         let ticket = mailbox.publish.fetch_add(1, Ordering::AcqRel) + 1;
-        mailbox.wake_thread();
+        mailbox.wake.signal();
         while mailbox.lock_stats().ticket < ticket && !mailbox.health.ended.load(Ordering::Relaxed)
         {
             std::thread::sleep(Duration::from_micros(200));

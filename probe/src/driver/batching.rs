@@ -16,6 +16,7 @@ const DENSE_EVENTS: u32 = 2;
 const OUTSTANDING_MIN: usize = 4;
 
 /// Tracks the recent activity of one driver, to decide whether to batch its I/O events.
+#[derive(Default)]
 pub(super) struct Batching {
     /// The number of operations that were started in this loop iteration and wait for an origin.
     started: usize,
@@ -32,12 +33,8 @@ pub(super) struct Batching {
 impl Batching {
     pub(super) fn new(slots: u32) -> Self {
         Self {
-            started: 0,
-            earlier: 0,
             is_idle: vec![false; slots as usize],
-            idle: 0,
-            reaped_at: Time(0),
-            is_dense: false,
+            ..Self::default()
         }
     }
 

@@ -27,7 +27,7 @@ use super::pool::SocketPool;
 use super::ports::PortLease;
 use super::socket::{
     self, Sockaddr, SocketOption, SocketPlan, SocketPlans, allows_socket_reuse, is_icmp_advice,
-    is_v6, local_addr,
+    local_addr,
 };
 use super::{Driver, RECEIVE_BYTES, errno_of, route};
 use crate::clock;
@@ -54,7 +54,7 @@ pub(crate) struct EpollDriver<'a> {
     plan_cache: PlanCache,
     wake: &'a WakeFd,
     /// Events that were known without polling. The next call of `dispatch_events` reports them.
-    pending: Vec<(Slot, PendingEvent)>,
+    pending: Vec<(Slot, Completion<'static>)>,
     /// The slots whose operations the next call of `dispatch_events` tries to advance.
     ready: Vec<Slot>,
     /// The round-robin counter that selects the source address.
@@ -132,13 +132,6 @@ enum Operation {
     Receiving,
 }
 
-/// An event that the driver detected without polling and has not reported to the engine yet.
-#[derive(Clone, Copy)]
-enum PendingEvent {
-    Failed(During, i32),
-    Closed,
-}
-
 impl<'a> EpollDriver<'a> {
     /// Creates a driver for up to `slots` concurrent connections.
     pub(crate) fn new(slots: u32, plans: &'a SocketPlans, wake: &'a WakeFd) -> io::Result<Self> {
@@ -166,19 +159,9 @@ impl<'a> EpollDriver<'a> {
         })
     }
 
-    fn open_connection(&mut self, engine: &Engine, slot: Slot) {
-        if let Err((during, error)) = self.try_open_connection(engine, slot) {
-            self.queue_failure(slot, during, errno_of(&error));
-        }
-    }
-
-    fn try_open_connection(
-        &mut self,
-        engine: &Engine,
-        slot: Slot,
-    ) -> Result<(), (During, io::Error)> {
+    fn open_connection(&mut self, engine: &Engine, slot: Slot) -> Result<(), (During, io::Error)> {
         let target = engine.target(slot);
-        let v6 = is_v6(&target.addr);
+        let v6 = target.addr.is_ipv6();
         let socket_mode = target.socket_mode;
         let plans = self.plans;
         let custom_plan = (engine.egress(slot)).map(|egress| {
@@ -243,33 +226,36 @@ impl<'a> EpollDriver<'a> {
 
     /// Ends the operation on `slot`, and queues its failure for the next call of `dispatch_events`.
     fn queue_failure(&mut self, slot: Slot, during: During, errno: i32) {
-        let (during, errno) = self.classify_failure(slot, during, errno);
-        let state = &mut self.slots[slot as usize];
-        state.operation = Operation::Idle;
-        state.can_reuse = false;
-        self.pending
-            .push((slot, PendingEvent::Failed(during, errno)));
-        if state.socket_mode.is_half_open() {
-            self.pending.push((slot, PendingEvent::Closed));
+        let failure = self.fail_operation(slot, (during, errno));
+        self.pending.push((slot, failure));
+        if self.slots[slot as usize].socket_mode.is_half_open() {
+            self.pending.push((slot, Completion::Closed));
         }
     }
 
-    /// Returns the failed step (`During`) and the error number to report for a failure on `slot`.
-    /// The step is [`During::Route`] if local routing caused the failure.
-    fn classify_failure(&self, slot: Slot, during: During, errno: i32) -> (During, i32) {
-        let state = &self.slots[slot as usize];
-        let Some(addr) = state.addr else {
-            return (during, errno);
-        };
-        let v6 = is_v6(&addr);
-        let plan = state.socket_plan(self.plans, v6);
-        let source = plan.sources.get(state.source);
-        route::classify_failure(during, errno, &Sockaddr::new(addr), v6, plan, source)
+    /// Ends the operation on `slot`, and returns the failure to report. Its step is
+    /// [`During::Route`] if local routing caused the failure.
+    fn fail_operation(&mut self, slot: Slot, failure: (During, i32)) -> Completion<'static> {
+        let (mut during, mut errno) = failure;
+        let state = &mut self.slots[slot as usize];
+        state.operation = Operation::Idle;
+        state.can_reuse = false;
+        if let Some(addr) = state.addr {
+            let (v6, addr) = (addr.is_ipv6(), Sockaddr::new(addr));
+            let plan = state.socket_plan(self.plans, v6);
+            let source = plan.sources.get(state.source);
+            (during, errno) = route::classify_failure(during, errno, &addr, v6, plan, source);
+        }
+        Completion::Failed { during, errno }
     }
 
     fn perform_action(&mut self, engine: &Engine, action: SocketAction) {
         match action {
-            SocketAction::Open(slot) => self.open_connection(engine, slot),
+            SocketAction::Open(slot) => {
+                if let Err((during, error)) = self.open_connection(engine, slot) {
+                    self.queue_failure(slot, during, errno_of(&error));
+                }
+            }
             SocketAction::Exchange(slot) => {
                 self.slots[slot as usize].operation = Operation::Sending(0);
                 match self.send_request(engine, slot, 0) {
@@ -303,7 +289,7 @@ impl<'a> EpollDriver<'a> {
                     let _ = SocketOption::reset_on_close().set(&registered.socket);
                 }
                 self.slots[slot as usize] = SlotState::default();
-                self.pending.push((slot, PendingEvent::Closed));
+                self.pending.push((slot, Completion::Closed));
             }
         }
     }
@@ -319,7 +305,7 @@ impl<'a> EpollDriver<'a> {
         let Some(registered) = state.registered.take_if(disconnects) else {
             return false;
         };
-        let v6 = state.addr.as_ref().is_some_and(is_v6);
+        let v6 = state.addr.is_some_and(|addr| addr.is_ipv6());
         let class = (state.socket_plan(self.plans, v6).id, state.source);
         self.pool.insert(class, registered);
         true
@@ -346,7 +332,8 @@ impl<'a> EpollDriver<'a> {
             Operation::Connecting => return self.finish_connect(engine, slot, now),
             Operation::Sending(sent) => {
                 if let Err(errno) = self.send_request(engine, slot, sent) {
-                    return self.report_failure(engine, now, slot, (During::Send, errno));
+                    let failure = self.fail_operation(slot, (During::Send, errno));
+                    return engine.on_event(now, slot, failure);
                 }
             }
             Operation::Receiving => {}
@@ -370,7 +357,8 @@ impl<'a> EpollDriver<'a> {
                 return;
             }
             Err(error) => {
-                return self.report_failure(engine, now, slot, (During::Receive, errno_of(&error)));
+                let failure = self.fail_operation(slot, (During::Receive, errno_of(&error)));
+                return engine.on_event(now, slot, failure);
             }
         };
         state.operation = Operation::Idle;
@@ -414,26 +402,12 @@ impl<'a> EpollDriver<'a> {
         let is_half_open = state.socket_mode.is_half_open();
         match failure {
             None => engine.on_event(now, slot, Completion::Connected),
-            Some(failure) => self.report_failure(engine, now, slot, failure),
+            Some(failure) => engine.on_event(now, slot, self.fail_operation(slot, failure)),
         }
         if is_half_open {
             self.recycle_socket(slot);
             self.release_slot(engine, slot, now);
         }
-    }
-
-    fn report_failure(
-        &mut self,
-        engine: &mut Engine,
-        now: Time,
-        slot: Slot,
-        (during, errno): (During, i32),
-    ) {
-        let (during, errno) = self.classify_failure(slot, during, errno);
-        let state = &mut self.slots[slot as usize];
-        state.operation = Operation::Idle;
-        state.can_reuse = false;
-        engine.on_event(now, slot, Completion::Failed { during, errno });
     }
 
     fn release_slot(&mut self, engine: &mut Engine, slot: Slot, now: Time) {
@@ -512,10 +486,8 @@ impl Driver for EpollDriver<'_> {
         let mut pending = core::mem::take(&mut self.pending);
         for (slot, event) in pending.drain(..) {
             match event {
-                PendingEvent::Failed(during, errno) => {
-                    engine.on_event(now, slot, Completion::Failed { during, errno });
-                }
-                PendingEvent::Closed => self.release_slot(engine, slot, now),
+                Completion::Closed => self.release_slot(engine, slot, now),
+                failure => engine.on_event(now, slot, failure),
             }
         }
         self.pending = pending;

@@ -8,7 +8,6 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use nix::sys::socket::SockaddrStorage;
 use socket2::{Domain, Protocol, Socket, Type};
 use watchfire_probe_core::Egress;
 use watchfire_probe_core::engine::{Endpoint, SocketMode};
@@ -195,7 +194,7 @@ impl SocketPlan {
 /// address family.
 #[derive(Debug)]
 pub(crate) struct SocketPlans {
-    options: Options,
+    pub(crate) options: Options,
     plans: [[SocketPlan; 2]; SocketMode::ALL.len()],
     /// The range of local ports that probes may use.
     ports: Ports,
@@ -203,7 +202,7 @@ pub(crate) struct SocketPlans {
     host_ports: Ports,
     /// The IP addresses that this host had when the prober started.
     local_ips: Vec<IpAddr>,
-    features: Features,
+    pub(crate) features: Features,
     allocator: Arc<PortAllocator>,
 }
 
@@ -215,7 +214,7 @@ impl SocketPlans {
             plans: Default::default(),
             ports: options.port_range.unwrap_or(host_ports),
             host_ports,
-            local_ips: local_ip_addresses(),
+            local_ips: host::interface_addresses().unwrap_or_default(),
             features,
             allocator: PortAllocator::new(),
         };
@@ -227,14 +226,6 @@ impl SocketPlans {
 
     pub(crate) const fn default_plan(&self, socket_mode: SocketMode, v6: bool) -> &SocketPlan {
         &self.plans[socket_mode as usize][v6 as usize]
-    }
-
-    pub(crate) const fn options(&self) -> &Options {
-        &self.options
-    }
-
-    pub(crate) const fn features(&self) -> &Features {
-        &self.features
     }
 
     /// Returns whether a probe's socket can have `port` as its local port.
@@ -251,7 +242,7 @@ impl SocketPlans {
         source: usize,
         nonblocking: bool,
     ) -> io::Result<(Socket, Option<PortLease>)> {
-        let v6 = is_v6(&target.addr);
+        let v6 = target.addr.is_ipv6();
         let socket = create_socket(target.socket_mode, v6, nonblocking)?;
         for option in &plan.options {
             option.set(&socket)?;
@@ -383,28 +374,11 @@ const fn half_range_without((low, high): Ports, port: u16) -> Ports {
     }
 }
 
-/// Returns the IP addresses of this host's interfaces, or an empty list if they cannot be listed.
-fn local_ip_addresses() -> Vec<IpAddr> {
-    let interfaces = host::interface_addresses().into_iter().flatten();
-    let addresses = interfaces.filter_map(|interface| interface.address);
-    let ip = |address: SockaddrStorage| match address.as_sockaddr_in() {
-        Some(v4) => Some(IpAddr::from(v4.ip())),
-        None => address.as_sockaddr_in6().map(|v6| IpAddr::from(v6.ip())),
-    };
-    addresses.filter_map(ip).collect()
-}
-
 /// The number of the `IP_LOCAL_PORT_RANGE` socket option, which the C library does not define yet.
 const IP_LOCAL_PORT_RANGE: c_int = 51;
 
 /// The lowest port that a process can bind without `CAP_NET_BIND_SERVICE` by default.
 const UNPRIVILEGED_PORT: u16 = 1_024;
-
-/// The value of `TCP_SYNCNT`, which limits SYN retransmissions, if [`Options::backstops`] is set.
-const BACKSTOP_SYNS: u32 = 3;
-
-/// The value of `TCP_USER_TIMEOUT`, in milliseconds, if [`Options::backstops`] is set.
-const BACKSTOP_MS: u32 = 30_000;
 
 fn build_socket_options(
     options: &Options,
@@ -450,18 +424,6 @@ fn build_socket_options(
             libc::IPPROTO_IP,
             libc::IP_BIND_ADDRESS_NO_PORT,
             1,
-        ));
-    }
-    if options.backstops && !socket_mode.is_datagram() {
-        list.push(SocketOption::from_u32(
-            libc::IPPROTO_TCP,
-            libc::TCP_SYNCNT,
-            BACKSTOP_SYNS,
-        ));
-        list.push(SocketOption::from_u32(
-            libc::IPPROTO_TCP,
-            libc::TCP_USER_TIMEOUT,
-            BACKSTOP_MS,
         ));
     }
     list
@@ -548,6 +510,12 @@ impl Sockaddr {
     }
 }
 
+impl Default for Sockaddr {
+    fn default() -> Self {
+        Self::unspecified(false)
+    }
+}
+
 impl core::fmt::Debug for Sockaddr {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str("Sockaddr")
@@ -564,11 +532,6 @@ pub(crate) const fn is_icmp_advice(errno: i32) -> bool {
 /// Returns the local address of a connected socket.
 pub(crate) fn local_addr(socket: &Socket) -> Option<SocketAddr> {
     socket.local_addr().ok()?.as_socket()
-}
-
-/// Returns whether `addr` is an IPv6 address.
-pub(crate) const fn is_v6(addr: &SocketAddr) -> bool {
-    matches!(addr.ip(), IpAddr::V6(_))
 }
 
 /// Returns whether a socket that was connected to `addr` can be reused after a disconnect. A

@@ -19,6 +19,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use io_uring::squeue::{Entry, Flags};
 use io_uring::{CompletionQueue, IoUring};
 use watchfire_probe_core::engine::{Completion, During, Engine, Slot, SocketAction, SocketMode};
+use watchfire_probe_core::limits::EVENTS_PER_CLOCK;
 use watchfire_wire::Time;
 
 use super::batching::Batching;
@@ -29,9 +30,7 @@ use super::recv_header::RecvMsgHeader;
 use super::socket::{SocketPlans, is_icmp_advice};
 use super::uring_entries::{self, EntryBuilder};
 use super::uring_queue::Submissions;
-use super::uring_slots::{
-    Descriptor, GENERATION_MASK, PendingEvent, RingOp, SlotMemory, decode_user_data,
-};
+use super::uring_slots::{Descriptor, GENERATION_MASK, RingOp, SlotMemory, decode_user_data};
 use super::{Driver, RECEIVE_BYTES, route};
 use crate::clock;
 use crate::limits::BATCH_WAIT;
@@ -43,9 +42,6 @@ pub(super) const RESERVED_FOR_CLOSE: usize = 64;
 
 /// The maximum number of entries that closing a slot needs: a cancel, a socket option and a close.
 const CLOSE_ENTRIES: usize = 3;
-
-/// The number of completions that the driver reports to the engine before it reads the clock again.
-const EVENTS_PER_CLOCK: usize = watchfire_probe_core::limits::EVENTS_PER_CLOCK;
 
 /// A [`Driver`] that uses an io_uring instance created by the same thread.
 pub(crate) struct UringDriver<'a> {
@@ -61,7 +57,7 @@ pub(crate) struct UringDriver<'a> {
     pub(super) free_indices: Vec<u32>,
     /// Events that were known without a completion. The next call of `dispatch_events` reports
     /// them.
-    pending: Vec<(Slot, PendingEvent)>,
+    pub(super) pending: Vec<(Slot, Completion<'static>)>,
     /// Cancel and close actions to retry in the next loop iteration, for example because the
     /// submission queue was full.
     backlog: Vec<SocketAction>,
@@ -83,7 +79,7 @@ impl<'a> UringDriver<'a> {
     ) -> Self {
         let (submitter, queue, completions) = ring.split();
         let mut driver = Self {
-            queue: Submissions::new(submitter, queue, plans.features()),
+            queue: Submissions::new(submitter, queue, &plans.features),
             completions,
             memory: SlotMemory::new(slots, RECEIVE_BYTES),
             plans,
@@ -142,9 +138,20 @@ impl<'a> UringDriver<'a> {
         engine.on_event(now, slot, Completion::Failed { during, errno });
     }
 
+    fn perform_action(&mut self, engine: &Engine, action: SocketAction) {
+        match action {
+            SocketAction::Open(slot) => self.open_connection(engine, slot),
+            SocketAction::Exchange(slot) => self.start_exchange(engine, slot),
+            SocketAction::Receive(slot) => self.start_receive(slot),
+            SocketAction::Watch(slot) => self.watch_idle_connection(slot),
+            SocketAction::Cancel(slot) => self.cancel_operation(slot),
+            SocketAction::Close { slot, reset } => self.close_connection(slot, reset),
+        }
+    }
+
     fn start_exchange(&mut self, engine: &Engine, slot: Slot) {
         if !self.queue.reserve(2, RESERVED_FOR_CLOSE) {
-            self.queue_failure(slot, During::Send, libc::EBUSY, false);
+            self.queue_failure(slot, During::Send, libc::EBUSY);
             return;
         }
         let bytes = engine.outgoing(slot);
@@ -172,7 +179,7 @@ impl<'a> UringDriver<'a> {
 
     fn start_receive(&mut self, slot: Slot) {
         if !self.queue.reserve(1, RESERVED_FOR_CLOSE) {
-            self.queue_failure(slot, During::Receive, libc::EBUSY, false);
+            self.queue_failure(slot, During::Receive, libc::EBUSY);
             return;
         }
         self.push_receive(slot);
@@ -209,7 +216,7 @@ impl<'a> UringDriver<'a> {
     fn close_connection(&mut self, slot: Slot, reset: bool) {
         let state = &self.memory.slots[slot as usize];
         if !state.open {
-            self.pending.push((slot, PendingEvent::Closed));
+            self.pending.push((slot, Completion::Closed));
             return;
         }
         let has_concurrent_send = state.has_concurrent_send;
@@ -244,34 +251,17 @@ impl<'a> UringDriver<'a> {
 
     /// Queues a failure for an operation on `slot` that could not be submitted, because the
     /// submission queue is full or the socket setup failed.
-    pub(super) fn queue_failure(
-        &mut self,
-        slot: Slot,
-        during: During,
-        errno: i32,
-        half_open: bool,
-    ) {
-        self.pending
-            .push((slot, PendingEvent::Failed(during, errno)));
-        if during == During::Open {
-            let state = &mut self.memory.slots[slot as usize];
-            state.open = false;
-            state.busy = false;
-            self.in_flight += 1;
-            if half_open {
-                self.pending.push((slot, PendingEvent::Closed));
-            }
-        }
+    pub(super) fn queue_failure(&mut self, slot: Slot, during: During, errno: i32) {
+        let failure = Completion::Failed { during, errno };
+        self.pending.push((slot, failure));
     }
 
     /// Reports the queued events that needed no completion from the kernel to `engine`.
     fn report_pending_events(&mut self, engine: &mut Engine, now: Time) {
         for (slot, event) in core::mem::take(&mut self.pending) {
             match event {
-                PendingEvent::Failed(during, errno) => {
-                    engine.on_event(now, slot, Completion::Failed { during, errno });
-                }
-                PendingEvent::Closed => self.release_slot(engine, slot, now),
+                Completion::Closed => self.release_slot(engine, slot, now),
+                failure => engine.on_event(now, slot, failure),
             }
         }
     }
@@ -470,7 +460,7 @@ impl Driver for UringDriver<'_> {
         let Some(want) = batch_size.filter(|_| pause.is_none()) else {
             return self.queue.submit_and_wait(1, timeout, None);
         };
-        if self.plans.features().is_available(Feature::BatchWait) {
+        if self.plans.features.is_available(Feature::BatchWait) {
             return self.queue.submit_and_wait(want, timeout, Some(BATCH_WAIT));
         }
         self.queue.submit_and_wait(want, BATCH_WAIT, None)?;
@@ -518,19 +508,6 @@ impl Driver for UringDriver<'_> {
             self.queue_wake_read();
         }
         Ok(woken)
-    }
-}
-
-impl UringDriver<'_> {
-    fn perform_action(&mut self, engine: &Engine, action: SocketAction) {
-        match action {
-            SocketAction::Open(slot) => self.open_connection(engine, slot),
-            SocketAction::Exchange(slot) => self.start_exchange(engine, slot),
-            SocketAction::Receive(slot) => self.start_receive(slot),
-            SocketAction::Watch(slot) => self.watch_idle_connection(slot),
-            SocketAction::Cancel(slot) => self.cancel_operation(slot),
-            SocketAction::Close { slot, reset } => self.close_connection(slot, reset),
-        }
     }
 }
 

@@ -7,11 +7,11 @@
 use std::io;
 
 use io_uring::squeue::Flags;
-use watchfire_probe_core::engine::{During, Endpoint, Engine, Slot, SocketMode};
+use watchfire_probe_core::engine::{Completion, During, Endpoint, Engine, Slot, SocketMode};
 
 use super::errno_of;
 use super::features::Feature;
-use super::socket::{SocketPlan, allows_socket_reuse, is_v6};
+use super::socket::{SocketPlan, allows_socket_reuse};
 use super::uring::{RESERVED_FOR_CLOSE, UringDriver};
 use super::uring_slots::{Descriptor, RingOp};
 
@@ -22,14 +22,20 @@ const OPEN_ENTRIES: usize = 6;
 impl UringDriver<'_> {
     pub(super) fn open_connection(&mut self, engine: &Engine, slot: Slot) {
         if let Err(error) = self.try_open_connection(engine, slot) {
-            let is_half_open = engine.target(slot).socket_mode.is_half_open();
-            self.queue_failure(slot, During::Open, errno_of(&error), is_half_open);
+            self.queue_failure(slot, During::Open, errno_of(&error));
+            let state = &mut self.memory.slots[slot as usize];
+            state.open = false;
+            state.busy = false;
+            self.in_flight += 1;
+            if engine.target(slot).socket_mode.is_half_open() {
+                self.pending.push((slot, Completion::Closed));
+            }
         }
     }
 
     fn try_open_connection(&mut self, engine: &Engine, slot: Slot) -> io::Result<()> {
         let target = engine.target(slot);
-        let v6 = is_v6(&target.addr);
+        let v6 = target.addr.is_ipv6();
         let egress = engine.egress(slot);
         let plans = self.plans;
         let ports = plans.ports_avoiding_self_connect(&target.addr, egress);
@@ -74,7 +80,7 @@ impl UringDriver<'_> {
     /// Returns whether `io_uring` can perform all of the socket setup in `plan`, so that the socket
     /// needs no regular file descriptor.
     fn can_use_direct_descriptor(&self, plan: &SocketPlan, socket_mode: SocketMode) -> bool {
-        let features = self.plans.features();
+        let features = &self.plans.features;
         features.is_available(Feature::DirectDescriptors)
             && features.is_available(Feature::RingSocketOptions)
             && (plan.sources.is_empty() || features.is_available(Feature::RingBind))
@@ -102,7 +108,7 @@ impl UringDriver<'_> {
         let index = self.free_indices.pop().unwrap_or(u32::MAX);
         self.memory.slots[slot as usize].descriptor = Some(Descriptor::Direct(index));
         let builder = self.entry_builder(slot);
-        let v6 = is_v6(&target.addr);
+        let v6 = target.addr.is_ipv6();
         let quiet_link = Flags::IO_LINK | Flags::SKIP_SUCCESS;
         self.push_entry(builder.create_socket(target.socket_mode, v6, quiet_link));
         for option in &plan.options {

@@ -4,11 +4,11 @@ use core::net::SocketAddr;
 use std::sync::Arc;
 
 use socket2::Socket;
-use watchfire_probe_core::engine::{During, Endpoint, Engine, Slot, SocketMode};
+use watchfire_probe_core::engine::{Endpoint, Engine, Slot, SocketMode};
 
 use super::ports::PortLease;
 use super::recv_header::RecvMsgHeader;
-use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, is_v6, local_addr};
+use super::socket::{Sockaddr, SocketOption, SocketPlan, SocketPlans, local_addr};
 
 /// The memory that the kernel reads and writes while operations are in progress. The driver's
 /// `Drop` implementation ensures that this memory outlives the operations.
@@ -24,7 +24,7 @@ impl SlotMemory {
     /// Allocates `slots` empty slots, each with a receive buffer of `buffer_bytes`.
     pub(super) fn new(slots: u32, buffer_bytes: usize) -> Self {
         Self {
-            slots: (0..slots).map(|_| SlotState::new()).collect(),
+            slots: (0..slots).map(|_| SlotState::default()).collect(),
             buffers: vec![0; slots as usize * buffer_bytes],
             reset: Box::new(SocketOption::reset_on_close()),
             af_unspec: Box::new(Sockaddr::af_unspec()),
@@ -43,6 +43,7 @@ pub(super) enum Descriptor {
 }
 
 /// The state of one connection slot in the io_uring driver.
+#[derive(Default)]
 pub(super) struct SlotState {
     pub(super) addr: Sockaddr,
     pub(super) generation: u32,
@@ -83,29 +84,6 @@ pub(super) struct SlotState {
 }
 
 impl SlotState {
-    /// Creates the state of an unused slot.
-    pub(super) fn new() -> Self {
-        Self {
-            addr: Sockaddr::new(([0, 0, 0, 0], 0).into()),
-            generation: 0,
-            socket_mode: SocketMode::Full,
-            open: false,
-            failed: false,
-            can_reuse: false,
-            busy: false,
-            descriptor: None,
-            lease: None,
-            v6: false,
-            custom_plan: None,
-            source: usize::MAX,
-            watching: false,
-            send_errno: 0,
-            recv_header: None,
-            has_concurrent_send: false,
-            peer: None,
-        }
-    }
-
     /// Resets the state for a new connection to `target`. `custom_plan` is the check's own socket
     /// plan, or `None` for the default plan.
     pub(super) fn begin_connection(
@@ -121,7 +99,7 @@ impl SlotState {
         self.open = true;
         self.failed = false;
         self.busy = true;
-        self.v6 = is_v6(&target.addr);
+        self.v6 = target.addr.is_ipv6();
         self.source = source;
         self.can_reuse = can_reuse;
         self.watching = false;
@@ -145,13 +123,6 @@ impl SlotState {
             None => plans.default_plan(self.socket_mode, self.v6),
         }
     }
-}
-
-/// An event that the driver detected without a completion from the kernel.
-#[derive(Clone, Copy)]
-pub(super) enum PendingEvent {
-    Failed(During, i32),
-    Closed,
 }
 
 /// The operation that a completion belongs to.

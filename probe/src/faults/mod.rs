@@ -12,7 +12,7 @@ mod next_hop;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use watchfire_probe_core::engine::FaultDetector;
 use watchfire_probe_core::{CheckSpec, Outcome};
@@ -24,6 +24,7 @@ use self::links::Links;
 pub use self::neighbours::NeighbourTable;
 use self::neighbours::{OverflowWatch, find_bridge_port, lacks_entry};
 use self::next_hop::{NextHop, find_next_hops};
+use crate::host::warn_once;
 use crate::limits::{
     FAULT_LOG_EVERY, FAULTS_MAX, LINK_POLL_BURST, LINK_POLL_INTERVAL, NEIGHBOUR_FAULT_HOLD,
 };
@@ -142,18 +143,15 @@ impl FaultDetector for FaultMonitor {
 impl State {
     /// Updates `links`, unless the rate limit is reached.
     fn poll_links(&mut self, now: Time) {
-        static LOGGED: Once = Once::new();
         if !self.link_polls.try_spend(now, POLL_COST) {
             return;
         }
         self.links_polled_at = Some(now);
         let log = |error: &std::io::Error| {
-            LOGGED.call_once(|| {
-                tracing::warn!(
-                    "failed to read the link state of the network interfaces: {error}; if one loses \
-                     its link, the origins behind it may be reported Down. Run `watchfire doctor`"
-                );
-            });
+            warn_once!(
+                "failed to read the link state of the network interfaces: {error}; if one loses \
+                 its link, the origins behind it may be reported Down. Run `watchfire doctor`"
+            );
         };
         self.links = Links::read().inspect_err(log).unwrap_or_default();
     }

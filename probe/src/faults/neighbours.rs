@@ -3,14 +3,13 @@
 //! If a table is full, the kernel drops every packet whose next hop has no entry. TCP reports no
 //! error for that, so the probe times out exactly as if the origin were gone.
 
-use std::sync::Once;
 use std::{fs, io};
 
 use watchfire_wire::Time;
 
 use super::netlink::{Request, encode_address, find_attribute, malformed, read, read_u32};
 use super::next_hop::NextHop;
-use crate::host::sum_statistics;
+use crate::host::{sum_statistics, warn_once};
 
 /// The sizes of `struct ndmsg` and `struct ndtmsg`.
 const NDMSG_BYTES: usize = 12;
@@ -96,19 +95,16 @@ impl OverflowWatch {
 /// Reads the overflow counter. Unlike netlink, the file does not wait for the kernel's lock on the
 /// network configuration, but it exists only in the initial network namespace.
 fn read_overflows(v6: bool) -> Option<u64> {
-    static LOGGED: Once = Once::new();
     let name = if v6 { "ndisc_cache" } else { "arp_cache" };
     if let Ok(statistics) = fs::read_to_string(format!("/proc/net/stat/{name}")) {
         return sum_statistics(&statistics, &["table_fulls"]);
     }
     let log = |error: &io::Error| {
-        LOGGED.call_once(|| {
-            tracing::warn!(
-                "failed to read the neighbour table: {error}; if it fills up, healthy origins may \
-                 be reported Down. Allow netlink sockets (systemd: add AF_NETLINK to \
-                 RestrictAddressFamilies=)"
-            );
-        });
+        warn_once!(
+            "failed to read the neighbour table: {error}; if it fills up, healthy origins may \
+             be reported Down. Allow netlink sockets (systemd: add AF_NETLINK to \
+             RestrictAddressFamilies=)"
+        );
     };
     let table = NeighbourTable::read(v6).inspect_err(log).ok()??;
     Some(table.overflows)

@@ -127,7 +127,6 @@ fn every_socket_mode_works(backend: Backend, origin: &Origin) {
         let mut bench = Bench::new(Options {
             in_flight_max: 1,
             source_addrs: source.into_iter().collect(),
-            backstops: true,
             ..options(backend)
         });
         let expected = source.unwrap_or(origin.addr.ip());

@@ -10,10 +10,7 @@ use crate::limits::{LABEL_BYTES, NAME_BYTES};
 /// A DNS host name or SRV name, in lower case. A trailing dot is preserved, because it exempts the
 /// name from the resolver's search list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct HostName(Parts);
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Parts {
+pub struct HostName {
     text: Arc<str>,
     is_service: bool,
     is_trusted: bool,
@@ -74,11 +71,11 @@ impl HostName {
                  \"app.example:8080\"",
             );
         }
-        Ok(Self(Parts {
+        Ok(Self {
             text: text.to_ascii_lowercase().into(),
             is_service: false,
             is_trusted: false,
-        }))
+        })
     }
 
     /// Parses the name of a service's SRV records, such as `_http._tcp.shop.example` or Consul's
@@ -100,10 +97,10 @@ impl HostName {
                  \"srv:web.service.consul\"",
             ));
         }
-        Ok(Self(Parts {
+        Ok(Self {
             is_service: true,
-            ..Self::parse(text)?.0
-        }))
+            ..Self::parse(text)?
+        })
     }
 
     /// Returns the domain of a service: its name without a leading `_service._proto.`. Returns
@@ -111,11 +108,11 @@ impl HostName {
     #[must_use]
     pub fn service_of(&self) -> Option<&str> {
         let domain = || {
-            let (_, rest) = self.0.text.strip_prefix('_')?.split_once('.')?;
+            let (_, rest) = self.text.strip_prefix('_')?.split_once('.')?;
             let (_, domain) = rest.strip_prefix('_')?.split_once('.')?;
             Some(domain).filter(|domain| !domain.is_empty())
         };
-        self.0.is_service.then(|| domain().unwrap_or(&self.0.text))
+        self.is_service.then(|| domain().unwrap_or(&self.text))
     }
 
     /// Returns a copy of the name that is marked as trusted (configured by the operator) or
@@ -123,22 +120,22 @@ impl HostName {
     /// hosts file and the DNS search list. It does not affect a check's id.
     #[must_use]
     pub fn with_trust(&self, is_trusted: bool) -> Self {
-        Self(Parts {
+        Self {
             is_trusted,
-            ..self.0.clone()
-        })
+            ..self.clone()
+        }
     }
 
     /// Returns whether the operator configured the name; see [`with_trust`](Self::with_trust).
     #[must_use]
     pub const fn is_trusted(&self) -> bool {
-        self.0.is_trusted
+        self.is_trusted
     }
 
     /// Returns the name in lower case, including any trailing dot.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0.text
+        &self.text
     }
 
     /// Returns the string that represents this name in check ids and in the state directory.
@@ -147,7 +144,7 @@ impl HostName {
     /// and a host name with one gets the prefix `host:`.
     #[must_use]
     pub fn to_key(&self) -> Cow<'_, str> {
-        match (self.0.is_service, self.0.text.starts_with('_')) {
+        match (self.is_service, self.text.starts_with('_')) {
             (true, false) => format!("srv:{self}").into(),
             (false, true) => format!("host:{self}").into(),
             _ => self.as_str().into(),
@@ -169,7 +166,7 @@ impl HostName {
 
 impl fmt::Display for HostName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.text)
+        f.write_str(&self.text)
     }
 }
 

@@ -154,10 +154,7 @@ impl CheckDraft {
         }
         // Treat an IPv4-mapped IPv6 address as IPv4.
         let ip = self.target.ip().to_canonical();
-        let broadcast = match ip {
-            IpAddr::V4(v4) => v4.is_broadcast(),
-            IpAddr::V6(_) => false,
-        };
+        let broadcast = matches!(ip, IpAddr::V4(v4) if v4.is_broadcast());
         if ip.is_unspecified() || ip.is_multicast() || broadcast {
             return Err(SpecError::NotUnicast(ip));
         }

@@ -11,8 +11,9 @@ use watchfire_wire::Unmeasured;
 use super::boundary::During;
 use super::nonces::Nonces;
 use crate::check::CheckSpec;
-use crate::errno::{ErrorSource, ProbeStep, classify_datagram_errno, classify_errno};
+use crate::errno::{ProbeStep, classify_datagram_errno, classify_errno};
 use crate::kind::ProbeParams;
+use crate::outcome::Outcome;
 use crate::socket_mode::SocketMode;
 
 impl SocketMode {
@@ -32,10 +33,10 @@ impl SocketMode {
         during: During,
         step: ProbeStep,
         errno: i32,
-    ) -> ErrorSource {
+    ) -> Outcome {
         match (self, during) {
             (Self::Echo, During::Open) if errno == libc::EACCES => {
-                ErrorSource::Local(Unmeasured::NoPing)
+                Outcome::NotMeasured(Unmeasured::NoPing)
             }
             // Connecting a datagram socket sends no packet.
             (Self::Udp | Self::Echo, During::Connect) => {

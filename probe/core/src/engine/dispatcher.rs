@@ -18,7 +18,6 @@ use super::nonces::Nonces;
 use super::probe::{DeadlineResult, Probe, ProbeAction, ProbeResult};
 use super::report::Report;
 use super::report_queue::ReportQueue;
-use super::sessions::Sessions;
 use super::slots::Slots;
 use super::timeliness::Timeliness;
 use super::timetable::{Due, Timetable};
@@ -29,6 +28,7 @@ use crate::limits::{ASKS, BACKLOG_MAX, STARTS_PER_TURN, TLS_LINGER, TLS_START_WE
 use crate::outcome::{Outcome, Phases};
 use crate::rate::Caps;
 use crate::stats::Stats;
+use crate::stream::tls::TlsClient;
 use crate::wheel::Wheel;
 
 /// Starts an engine's probes and handles their I/O events. It owns the checks, their schedule, the
@@ -38,7 +38,7 @@ pub(super) struct Dispatcher {
     pub(super) entries: Entries,
     pub(super) timetable: Timetable,
     pub(super) slots: Slots,
-    pub(super) sessions: Sessions,
+    pub(super) tls_client: Option<TlsClient>,
     pub(super) reports: ReportQueue,
     pub(super) stats: Stats,
     /// The time until which this host may drop packets because its conntrack table is full. A probe
@@ -60,7 +60,7 @@ impl Dispatcher {
             entries: Entries::default(),
             timetable: Timetable::new(config.pacing, config.schedule, now),
             slots: Slots::new(config.slots, config.pacing, now),
-            sessions: Sessions::new(config.tls),
+            tls_client: config.tls.map(TlsClient::new),
             reports: ReportQueue::default(),
             stats: Stats::new(),
             local_loss_until: None,
@@ -133,7 +133,7 @@ impl Dispatcher {
         if entry.flags.contains(CheckFlags::SECOND_OPINION) {
             self.pending_opinions -= 1;
         }
-        self.timetable.cancel_timer(index);
+        self.timetable.timers.disarm(index);
         let is_in_flight = flight != NONE && self.slots[flight].is_in_progress();
         if is_in_flight {
             self.slots.cancel_operation(flight);
@@ -162,7 +162,7 @@ impl Dispatcher {
         if let Some(parked) = self.slots.unpark_connection(entry) {
             self.slots.cancel_operation(parked);
         }
-        self.sessions.discard_tls_state(entry);
+        entry.tls = None;
         // Transfer the check's slots and its queue entry to the new destination.
         let shares = &mut self.slots.shares;
         let before = entry.destination;
@@ -188,11 +188,11 @@ impl Dispatcher {
         let entry = &mut self.entries[index];
         let held = CheckFlags::WAITING | CheckFlags::QUEUED | CheckFlags::FREE;
         if entry.flags.contains(CheckFlags::STOPPED)
-            && !entry.flags.contains_any(held)
+            && !entry.flags.contains(held)
             && entry.slots == 0
         {
             self.slots.shares.unregister_check(entry.destination);
-            self.sessions.discard_tls_state(entry);
+            entry.tls = None;
             self.entries.release_entry(index);
         }
     }
@@ -217,7 +217,9 @@ impl Dispatcher {
     /// Ends the probes whose deadlines had passed at `now`.
     pub(super) fn expire_probes(&mut self, now: Time) {
         let mut fired = core::mem::take(&mut self.fired);
-        self.slots.expire_deadlines(now, |slot| fired.push(slot));
+        self.slots
+            .deadlines
+            .fire_expired(now, |slot| fired.push(slot));
         for slot in fired.drain(..) {
             self.on_deadline(slot, now);
         }
@@ -258,7 +260,7 @@ impl Dispatcher {
         let exchange = restarted.or_else(|| (!is_half_open).then(|| kind.new_exchange(params)));
         flight.begin_probe(now, exchange);
         if parked.is_none() {
-            self.slots.push_action(SocketAction::Open(slot));
+            self.slots.actions.push(SocketAction::Open(slot));
         } else {
             let action = self.borrow_probe(slot, now).on_connection_reused();
             self.perform_action(slot, action, now);
@@ -290,7 +292,7 @@ impl Dispatcher {
                     .enqueue_signal(entry, Timeliness::Overdue, None);
             }
         }
-        self.slots.set_deadline(slot, until);
+        self.slots.deadlines.arm(slot, until);
     }
 
     /// Advances the state machine of `slot` with a completion from the driver.
@@ -340,7 +342,7 @@ impl Dispatcher {
             }
             (Stage::Parked, event) => self.on_idle_connection_event(slot, event),
             (Stage::Lingering, _) => {
-                self.slots.clear_deadline(slot);
+                self.slots.deadlines.disarm(slot);
                 self.slots.close_connection(slot, true);
             }
             (Stage::Ending, _) => {
@@ -370,9 +372,9 @@ impl Dispatcher {
             flight.retransmitted = true;
             let until = flight.started + self.entries[flight.check].spec.timeout;
             let is_sent = flight.stage == Stage::Exchanging;
-            self.slots.set_deadline(slot, until);
+            self.slots.deadlines.arm(slot, until);
             if is_sent {
-                self.slots.push_action(SocketAction::Exchange(slot));
+                self.slots.actions.push(SocketAction::Exchange(slot));
             }
             return;
         }
@@ -393,7 +395,7 @@ impl Dispatcher {
         Probe {
             entry: &mut self.entries[flight.check],
             flight,
-            sessions: &mut self.sessions,
+            tls_client: &mut self.tls_client,
             reports: &mut self.reports,
             now,
         }
@@ -402,8 +404,8 @@ impl Dispatcher {
     /// Performs `action` for the probe on `slot`.
     fn perform_action(&mut self, slot: Slot, action: ProbeAction, now: Time) {
         match action {
-            ProbeAction::Exchange => self.slots.push_action(SocketAction::Exchange(slot)),
-            ProbeAction::Receive => self.slots.push_action(SocketAction::Receive(slot)),
+            ProbeAction::Exchange => self.slots.actions.push(SocketAction::Exchange(slot)),
+            ProbeAction::Receive => self.slots.actions.push(SocketAction::Receive(slot)),
             ProbeAction::End { outcome, reset } => {
                 self.close_and_conclude(slot, outcome, reset, now)
             }
@@ -412,9 +414,9 @@ impl Dispatcher {
                 let flight = &mut self.slots[slot];
                 flight.stage = Stage::Lingering;
                 let wait = self.entries[flight.check].spec.timeout.min(TLS_LINGER);
-                self.slots.push_action(SocketAction::Exchange(slot));
+                self.slots.actions.push(SocketAction::Exchange(slot));
                 self.conclude_probe(slot, Outcome::Pass, now);
-                self.slots.set_deadline(slot, now + wait);
+                self.slots.deadlines.arm(slot, now + wait);
             }
             ProbeAction::Reopen => {
                 self.stats.reopened += 1;
@@ -432,7 +434,7 @@ impl Dispatcher {
             self.close_and_conclude(slot, Outcome::Pass, reset, now);
         } else if entry
             .flags
-            .contains_any(CheckFlags::STOPPED | CheckFlags::SECOND_OPINION)
+            .contains(CheckFlags::STOPPED | CheckFlags::SECOND_OPINION)
         {
             self.close_and_conclude(slot, Outcome::Pass, true, now);
         } else {
@@ -469,7 +471,7 @@ impl Dispatcher {
             let full = Outcome::NotMeasured(Unmeasured::InFlightFull);
             return self.close_and_conclude(slot, full, true, now);
         }
-        self.slots.clear_deadline(slot);
+        self.slots.deadlines.disarm(slot);
         self.slots.close_connection(slot, true);
         if is_awaited {
             self.open_new_connection(index, started, credit);
@@ -506,7 +508,7 @@ impl Dispatcher {
         flight.credit = credit;
         let until = started + entry.spec.timeout;
         self.arm_timer(slot, until, started);
-        self.slots.push_action(SocketAction::Open(slot));
+        self.slots.actions.push(SocketAction::Open(slot));
     }
 
     /// Closes the connection on `slot` and ends its probe with `outcome`.
@@ -517,7 +519,7 @@ impl Dispatcher {
 
     /// Applies the outcome of the probe on `slot` to its check, and schedules the next probe.
     fn conclude_probe(&mut self, slot: Slot, outcome: Outcome, now: Time) {
-        self.slots.clear_deadline(slot);
+        self.slots.deadlines.disarm(slot);
         let flight = &self.slots[slot];
         let index = flight.check;
         let entry = &mut self.entries[index];
@@ -639,7 +641,7 @@ impl Dispatcher {
         let flags = self.entries[index].flags;
         self.lacks_slots()
             && self.timetable.iter_backlog().next().is_some()
-            && !flags.contains_any(CheckFlags::SLOW | CheckFlags::SECOND_OPINION)
+            && !flags.contains(CheckFlags::SLOW | CheckFlags::SECOND_OPINION)
     }
 
     /// Loads the state of the next batch of due checks into the CPU cache, so that their cache
@@ -673,7 +675,7 @@ impl Dispatcher {
         let mut started = 0;
         while started < STARTS_PER_TURN
             && !self.lacks_slots()
-            && let Some(fired) = self.timetable.pop_backlog()
+            && let Some(fired) = self.timetable.backlog.pop_front()
         {
             let (index, entry) = (fired.index, &mut self.entries[fired.index]);
             match self.timetable.evaluate_due_check(fired, entry, now) {
@@ -683,17 +685,8 @@ impl Dispatcher {
                     self.conclude_unstarted(index, Unmeasured::Late, now);
                 }
                 Due::Until(until) => {
-                    let (slow, left) = (
-                        entry.flags.contains(CheckFlags::SLOW),
-                        self.slots.free_count(),
-                    );
                     let is_parked = entry.parked != NONE;
-                    if is_parked
-                        || self
-                            .slots
-                            .shares
-                            .can_start_now(entry.destination, slow, left)
-                    {
+                    if is_parked || self.slots.can_start_now(entry) {
                         let needs_handshake = entry.spec.tls.is_some() && !is_parked;
                         started += if needs_handshake { TLS_START_WEIGHT } else { 1 };
                         self.launch_probe(index, now);
@@ -709,19 +702,11 @@ impl Dispatcher {
     /// probes. See [`Engine::expedite`](super::Engine::expedite).
     pub(super) fn expedite_probe(&mut self, index: u32, now: Time) {
         let entry = &mut self.entries[index];
-        if !self.timetable.is_awaiting_due_time(index) {
+        if !self.timetable.timers.is_armed(index) {
             return entry.flags.set(CheckFlags::REPORT_NEXT);
         }
-        let (slow, left) = (
-            entry.flags.contains(CheckFlags::SLOW),
-            self.slots.free_count(),
-        );
         let has_slot = entry.parked != NONE
-            || self.slots.shares.waiting_count() == 0
-                && self
-                    .slots
-                    .shares
-                    .can_start_now(entry.destination, slow, left);
+            || self.slots.shares.waiting_count() == 0 && self.slots.can_start_now(entry);
         if has_slot
             && !self.timetable.is_schedule_stretched(now)
             && entry.caps.has_spare_allowance(now)
@@ -735,8 +720,8 @@ impl Dispatcher {
     /// Starts probes from the round-robin queue of checks until no concurrency slot is free. Only
     /// benchmarks use this queue. A check that rejoins the queue waits for the next loop iteration.
     fn start_round_robin(&mut self, now: Time) {
-        for _ in 0..self.timetable.round_robin_len() {
-            let Some(index) = self.timetable.peek_round_robin() else {
+        for _ in 0..self.timetable.round.len() {
+            let Some(&index) = self.timetable.round.front() else {
                 break;
             };
             let entry = &mut self.entries[index];
@@ -744,7 +729,7 @@ impl Dispatcher {
             if !stopped && entry.parked == NONE && self.slots.free_count() == 0 {
                 break;
             }
-            self.timetable.pop_round_robin();
+            self.timetable.round.pop_front();
             entry.flags.clear(CheckFlags::WAITING);
             if stopped {
                 self.release_if_idle(index);

@@ -147,11 +147,8 @@ impl CheckFlags {
     /// An expedited probe was refused, and has been counted in place of the next scheduled one.
     pub(super) const COUNTED_AHEAD: u16 = 16_384;
 
-    pub(super) const fn contains(self, flag: u16) -> bool {
-        self.0 & flag != 0
-    }
-
-    pub(super) const fn contains_any(self, flags: u16) -> bool {
+    /// Returns `true` if at least one of `flags` is set.
+    pub(super) const fn contains(self, flags: u16) -> bool {
         self.0 & flags != 0
     }
 

@@ -39,7 +39,7 @@ pub(super) struct SlotShares {
 }
 
 /// The slot usage and the waiting checks of one tenant.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct TenantAccount {
     tenant: Tenant,
     destinations: u32,
@@ -69,35 +69,24 @@ struct Destination {
 impl SlotShares {
     /// Registers a check of `tenant` at `addr`, and returns the index of its destination.
     pub(super) fn register_check(&mut self, tenant: Tenant, addr: IpAddr) -> u32 {
-        let account = match self.by_tenant.get(&tenant) {
-            Some(&account) => account,
-            None => {
-                let account = insert_into_slab(
-                    &mut self.tenants,
-                    &mut self.free_tenants,
-                    TenantAccount::new(tenant),
-                );
-                self.by_tenant.insert(tenant, account);
-                account
-            }
-        };
+        let account = *self.by_tenant.entry(tenant).or_insert_with(|| {
+            let new = TenantAccount {
+                tenant,
+                ..TenantAccount::default()
+            };
+            insert_into_slab(&mut self.tenants, &mut self.free_tenants, new)
+        });
         let key = (account, addr);
-        let destination = match self.by_destination.get(&key) {
-            Some(&destination) => destination,
-            None => {
-                let new = Destination {
-                    account,
-                    addr,
-                    checks: 0,
-                    waiting: Default::default(),
-                };
-                let destination =
-                    insert_into_slab(&mut self.destinations, &mut self.free_destinations, new);
-                self.by_destination.insert(key, destination);
-                self.tenants[account as usize].destinations += 1;
-                destination
-            }
-        };
+        let destination = *self.by_destination.entry(key).or_insert_with(|| {
+            self.tenants[account as usize].destinations += 1;
+            let new = Destination {
+                account,
+                addr,
+                checks: 0,
+                waiting: Default::default(),
+            };
+            insert_into_slab(&mut self.destinations, &mut self.free_destinations, new)
+        });
         self.destinations[destination as usize].checks += 1;
         destination
     }
@@ -117,7 +106,7 @@ impl SlotShares {
         owner.destinations -= 1;
         if owner.destinations == 0 {
             self.by_tenant.remove(&owner.tenant);
-            self.tenants[account as usize] = TenantAccount::new(Tenant::NOBODY);
+            self.tenants[account as usize] = TenantAccount::default();
             self.free_tenants.push(account);
         }
     }
@@ -280,18 +269,6 @@ impl SlotShares {
 }
 
 impl TenantAccount {
-    fn new(tenant: Tenant) -> Self {
-        Self {
-            tenant,
-            destinations: 0,
-            held: 0,
-            parked: 0,
-            turns: Default::default(),
-            outcomes: 0,
-            local_errors: 0,
-        }
-    }
-
     const fn is_waiting(&self) -> bool {
         !(self.turns[0].is_empty() && self.turns[1].is_empty())
     }

@@ -23,7 +23,6 @@ mod queue;
 mod report;
 mod report_queue;
 mod response_tap;
-mod sessions;
 mod slots;
 mod timeliness;
 mod timetable;
@@ -53,7 +52,7 @@ use crate::rate::Caps;
 pub use crate::socket_mode::SocketMode;
 use crate::stats::Stats;
 use crate::stream::proxy::{self, ProxyHeader};
-use crate::stream::tls::TlsContext;
+use crate::stream::tls::{TlsClient, TlsContext};
 use crate::tape::Recorder;
 use crate::trace::EndedProbe;
 
@@ -123,10 +122,8 @@ impl Engine {
         entry.flags.set_to(CheckFlags::OWN_PHASE, has_own_phase);
         let index = self.dispatcher.insert_check(entry)?;
         self.index.insert(id, index);
-        let Dispatcher {
-            timetable, entries, ..
-        } = &mut self.dispatcher;
-        timetable.schedule_first_probe(index, &mut entries[index], first, now);
+        let timetable = &mut self.dispatcher.timetable;
+        timetable.schedule_first_probe(index, &mut self.dispatcher.entries[index], first, now);
         Ok(())
     }
 
@@ -149,10 +146,8 @@ impl Engine {
     /// Stops probing check `id`, and discards the outcome of any probe in flight.
     pub fn stop(&mut self, id: CheckId) {
         if let Some(index) = self.index.remove(&id) {
-            let Dispatcher {
-                timetable, entries, ..
-            } = &mut self.dispatcher;
-            timetable.remove_check_rate(&entries[index].spec);
+            let spec = &self.dispatcher.entries[index].spec;
+            self.dispatcher.timetable.remove_check_rate(spec);
             self.cancelled_probes += u64::from(self.dispatcher.stop_check(index));
         }
     }
@@ -177,7 +172,7 @@ impl Engine {
     /// Sets whether checks with an unknown or contradicted verdict use their fast interval. The
     /// default is `true`.
     pub const fn set_fast_interval_enabled(&mut self, hurry: bool) {
-        self.dispatcher.timetable.set_fast_interval_enabled(hurry);
+        self.dispatcher.timetable.use_fast_interval = hurry;
     }
 
     /// Requests a report of the next measured outcome of check `id`, even if nothing changes.
@@ -203,13 +198,10 @@ impl Engine {
 
     /// Uses the context `tls` for all later handshakes. Established connections stay open.
     pub fn set_tls_context(&mut self, tls: Arc<TlsContext>) {
-        let Dispatcher {
-            sessions, entries, ..
-        } = &mut self.dispatcher;
-        sessions.set_context(tls);
-        for (_, entry) in entries.iter_mut() {
+        self.dispatcher.tls_client = Some(TlsClient::new(tls));
+        for (_, entry) in self.dispatcher.entries.iter_mut() {
             // The cached session was verified against the previous context's trust anchors.
-            sessions.discard_tls_state(entry);
+            entry.tls = None;
         }
     }
 
@@ -274,16 +266,12 @@ impl Engine {
 
     /// Updates the gauges and returns the engine's statistics.
     pub fn stats(&mut self) -> &mut Stats {
-        let Dispatcher {
-            slots,
-            timetable,
-            stats,
-            ..
-        } = &mut self.dispatcher;
+        let (slots, timetable) = (&self.dispatcher.slots, &self.dispatcher.timetable);
+        let stats = &mut self.dispatcher.stats;
         stats.checks = self.index.len() as u64;
-        stats.slots = u64::from(slots.in_use_count());
-        stats.parked = u64::from(slots.parked_count());
-        stats.waiting = (slots.shares.waiting_count() + timetable.round_robin_len()) as u64;
+        stats.slots = u64::from(slots.in_use);
+        stats.parked = u64::from(slots.parked);
+        stats.waiting = (slots.shares.waiting_count() + timetable.round.len()) as u64;
         stats
     }
 
@@ -291,7 +279,7 @@ impl Engine {
     /// grows by `d` in a period `t`, every interval is stretched by the factor `t / (t - d)`.
     #[must_use]
     pub const fn schedule_delay(&self) -> Duration {
-        self.dispatcher.timetable.schedule_delay()
+        self.dispatcher.timetable.delay
     }
 
     /// Returns and resets the number of local errors and the total number of outcomes, as input for
@@ -340,7 +328,7 @@ impl Engine {
     /// arrives. The time is not in the future if some due probes have not been started yet.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Time> {
-        let deadline = self.dispatcher.slots.next_deadline();
+        let deadline = self.dispatcher.slots.deadlines.next_deadline();
         let start = self.dispatcher.next_start_time();
         start.into_iter().chain(deadline).min()
     }
@@ -400,6 +388,6 @@ impl Engine {
     /// Returns the number of slots that hold a connection, including those that are closing.
     #[must_use]
     pub const fn slots_in_use(&self) -> u32 {
-        self.dispatcher.slots.in_use_count()
+        self.dispatcher.slots.in_use
     }
 }

@@ -12,19 +12,18 @@ use super::entry::{CheckFlags, RunningCheck};
 use super::flight::{Flight, Stage};
 use super::report_queue::ReportQueue;
 use super::response_tap::ResponseTap;
-use super::sessions::Sessions;
-use crate::errno::{ErrorSource, ProbeStep};
+use crate::errno::ProbeStep;
 use crate::kind::{Next, Transport};
 use crate::limits::{CHRONIC_GRACE_FACTOR, DATAGRAMS, GRACE_FACTOR};
 use crate::outcome::{Outcome, Phases};
-use crate::stream::tls::{Session, StreamState, TlsLibrary};
+use crate::stream::tls::{Session, StreamState, TlsClient, TlsLibrary, TlsMemory};
 use crate::tape;
 
 /// The borrowed state that is needed to handle one event of a probe.
 pub(super) struct Probe<'a> {
     pub(super) flight: &'a mut Flight,
     pub(super) entry: &'a mut RunningCheck,
-    pub(super) sessions: &'a mut Sessions,
+    pub(super) tls_client: &'a mut Option<TlsClient>,
     pub(super) reports: &'a mut ReportQueue,
     pub(super) now: Time,
 }
@@ -58,9 +57,10 @@ pub(super) enum ProbeAction {
 }
 
 impl ProbeAction {
-    const fn fail(reason: Reason) -> Self {
+    /// Returns the action that ends the probe with `outcome` and resets its connection.
+    const fn abort(outcome: Outcome) -> Self {
         Self::End {
-            outcome: Outcome::Fail(reason),
+            outcome,
             reset: true,
         }
     }
@@ -96,20 +96,39 @@ impl Probe<'_> {
             self.flight.header_pending = !self.flight.header.is_empty();
             return self.start_exchange();
         }
-        let is_recorded = self.reports.recorder.is_some();
-        match self
-            .sessions
-            .start_handshake(self.entry, is_recorded, self.now)
-        {
+        match self.start_handshake() {
             Ok(mut session) => {
                 session.prepend_plaintext(&self.flight.header);
                 self.flight.tls = Some(session);
                 ProbeAction::Exchange
             }
-            Err(outcome) => ProbeAction::End {
-                outcome,
-                reset: true,
-            },
+            Err(outcome) => ProbeAction::abort(outcome),
+        }
+    }
+
+    /// Starts a TLS handshake. If the probe is recorded, the session also captures a certificate
+    /// chain that fails verification.
+    fn start_handshake(&mut self) -> Result<Box<Session>, Outcome> {
+        let entry = &mut *self.entry;
+        let (Some(client), Some(tls)) = (&mut *self.tls_client, &entry.spec.tls) else {
+            return Err(Outcome::NotMeasured(Unmeasured::Unsupported));
+        };
+        let memory = entry.tls.get_or_insert_with(|| {
+            let stores_sessions =
+                !entry.flags.contains(CheckFlags::SECOND_OPINION) && tls.resumes_sessions();
+            Box::new(TlsMemory::new(stores_sessions, entry.id))
+        });
+        memory.captures_chain |= self.reports.recorder.is_some();
+        client.connect(tls, entry.spec.kind.required_alpn(), memory, self.now)
+    }
+
+    /// Returns whether the connection may stay open. It must be closed when the check's periodic full
+    /// TLS handshake is due.
+    #[inline]
+    fn may_keep_alive(&self) -> bool {
+        match (&self.entry.tls, &*self.tls_client) {
+            (Some(memory), Some(client)) => !memory.needs_full_handshake(self.now, client.wall_s()),
+            _ => true,
         }
     }
 
@@ -136,11 +155,11 @@ impl Probe<'_> {
         let step = failed_step(during, false, false);
         let fault = self.flight.socket_mode.classify_error(during, step, errno);
         match &self.entry.spec.egress {
-            _ if fault == ErrorSource::Local(Unmeasured::NoPing) => outcome_for_blame(fault),
+            _ if fault == Outcome::NotMeasured(Unmeasured::NoPing) => fault,
             Some(_) if is_egress_unavailable(during, errno) => {
                 Outcome::NotMeasured(Unmeasured::NoWay)
             }
-            _ => outcome_for_blame(fault),
+            _ => fault,
         }
     }
 
@@ -208,16 +227,13 @@ impl Probe<'_> {
                 if memory.is_some_and(|memory| memory.fall_back_to_hybrid(self.now)) {
                     return ProbeAction::RetryHandshake;
                 }
-                return ProbeAction::End {
-                    outcome,
-                    reset: true,
-                };
+                return ProbeAction::abort(outcome);
             }
             Ok(_) => {}
         }
         if established {
             if offered_alpn(&self.entry.spec).is_some_and(|it| !session.has_negotiated(it)) {
-                return ProbeAction::fail(Reason::TlsAlpn);
+                return ProbeAction::abort(Outcome::Fail(Reason::TlsAlpn));
             }
             self.flight.tls_us = elapsed_us;
             if next == Next::More {
@@ -246,7 +262,7 @@ impl Probe<'_> {
             && !self
                 .entry
                 .flags
-                .contains_any(CheckFlags::SECOND_OPINION | CheckFlags::STOPPED)
+                .contains(CheckFlags::SECOND_OPINION | CheckFlags::STOPPED)
         {
             self.entry.flags.set(CheckFlags::CERTIFICATE);
             self.reports.enqueue_check(self.flight.check, self.entry);
@@ -276,7 +292,7 @@ impl Probe<'_> {
                     Transport::HalfOpen | Transport::Udp | Transport::Echo => (false, false),
                 };
                 let wanted = wanted || self.flight.may_reuse_http2(self.entry, self.now);
-                if keep && wanted && self.sessions.may_keep_alive(self.entry, self.now) {
+                if keep && wanted && self.may_keep_alive() {
                     ProbeAction::Keep { reset: !fin }
                 } else {
                     ProbeAction::End {
@@ -286,11 +302,8 @@ impl Probe<'_> {
                 }
             }
             Next::Stale(_) if self.flight.reused => ProbeAction::Reopen,
-            Next::Stale(reason) | Next::Fail(reason) => ProbeAction::fail(reason),
-            Next::Unmeasured(unmeasured) => ProbeAction::End {
-                outcome: Outcome::NotMeasured(unmeasured),
-                reset: true,
-            },
+            Next::Stale(reason) | Next::Fail(reason) => ProbeAction::abort(Outcome::Fail(reason)),
+            Next::Unmeasured(unmeasured) => ProbeAction::abort(Outcome::NotMeasured(unmeasured)),
         }
     }
 
@@ -311,10 +324,7 @@ impl Probe<'_> {
         if let Some(session) = &mut self.flight.tls
             && let Err(outcome) = session.write_request(exchange.outgoing_bytes(prepared))
         {
-            return ProbeAction::End {
-                outcome,
-                reset: true,
-            };
+            return ProbeAction::abort(outcome);
         }
         ProbeAction::Exchange
     }
@@ -332,12 +342,8 @@ impl Probe<'_> {
             Outcome::Fail(Reason::TlsHandshake)
         } else {
             let exchange = self.flight.exchange.as_mut();
-            match exchange.map(|exchange| exchange.on_eof(kind)) {
-                Some(Next::Pass { .. }) => Outcome::Pass,
-                Some(Next::Fail(reason) | Next::Stale(reason)) => Outcome::Fail(reason),
-                Some(Next::Unmeasured(unmeasured)) => Outcome::NotMeasured(unmeasured),
-                Some(Next::More | Next::Send) | None => Outcome::Fail(Reason::ClosedEarly),
-            }
+            let result = exchange.and_then(|it| it.on_eof(kind).outcome());
+            result.unwrap_or(Outcome::Fail(Reason::ClosedEarly))
         };
         ProbeAction::End {
             outcome,
@@ -353,18 +359,15 @@ impl Probe<'_> {
         let fault = self.flight.socket_mode.classify_error(during, step, errno);
         let reset = matches!(
             fault,
-            ErrorSource::Origin(Reason::SendReset | Reason::ReceiveReset)
+            Outcome::Fail(Reason::SendReset | Reason::ReceiveReset)
         );
         if self.flight.reused && !begun && reset {
             ProbeAction::Reopen
-        } else if is_tls && matches!(fault, ErrorSource::Origin(_)) && self.can_retry_handshake() {
+        } else if is_tls && matches!(fault, Outcome::Fail(_)) && self.can_retry_handshake() {
             self.retry_handshake()
         } else {
             let partial = self.partial_result().filter(|_| reset);
-            ProbeAction::End {
-                outcome: partial.unwrap_or(outcome_for_blame(fault)),
-                reset: true,
-            }
+            ProbeAction::abort(partial.unwrap_or(fault))
         }
     }
 
@@ -414,28 +417,16 @@ impl Probe<'_> {
             return Outcome::NotMeasured(Unmeasured::Late);
         }
         let kind = &self.entry.spec.kind;
-        match self
-            .flight
-            .exchange
-            .as_mut()
-            .map(|it| it.on_no_response(kind))
-        {
-            Some(Next::Pass { .. }) => Outcome::Pass,
-            Some(Next::Fail(reason)) => Outcome::Fail(reason),
-            Some(Next::Unmeasured(unmeasured)) => Outcome::NotMeasured(unmeasured),
-            _ => Outcome::Fail(Reason::NoAnswer),
-        }
+        let exchange = self.flight.exchange.as_mut();
+        let result = exchange.and_then(|it| it.on_no_response(kind).outcome());
+        result.unwrap_or(Outcome::Fail(Reason::NoAnswer))
     }
 
     /// Returns the outcome that the exchange derives from a partial response after a timeout or
     /// reset, if any.
     fn partial_result(&self) -> Option<Outcome> {
         let exchange = self.flight.exchange.as_ref()?;
-        match exchange.partial_result(&self.entry.spec.kind)? {
-            Next::Pass { .. } => Some(Outcome::Pass),
-            Next::Fail(reason) => Some(Outcome::Fail(reason)),
-            _ => None,
-        }
+        exchange.partial_result(&self.entry.spec.kind)?.outcome()
     }
 
     /// Returns `true` if the TLS handshake is in progress and has a fallback left.
@@ -464,14 +455,10 @@ impl Probe<'_> {
 
     /// Returns the step that the probe has reached.
     fn current_step(&self) -> ProbeStep {
+        let session = self.flight.tls.as_ref();
         if self.flight.stage == Stage::Opening {
             ProbeStep::Connect
-        } else if self
-            .flight
-            .tls
-            .as_ref()
-            .is_some_and(|tls| tls.is_handshaking())
-        {
+        } else if session.is_some_and(|tls| tls.is_handshaking()) {
             ProbeStep::Tls
         } else if self.flight.first_byte_us != NONE {
             ProbeStep::RestOfResponse
@@ -509,11 +496,8 @@ impl ProbeResult {
             memory.record_outcome(outcome, flight.first_byte_us != NONE, flight.started);
         }
         let mut phases = flight.phases_at(now);
-        if u128::from(phases.total_us) * 2 >= entry.spec.timeout.as_micros() {
-            entry.flags.set(CheckFlags::SLOW);
-        } else {
-            entry.flags.clear(CheckFlags::SLOW);
-        }
+        let is_slow = u128::from(phases.total_us) * 2 >= entry.spec.timeout.as_micros();
+        entry.flags.set_to(CheckFlags::SLOW, is_slow);
         let mut down_at_once = false;
         if let Some(exchange) = &flight.exchange {
             let kind = &entry.spec.kind;
@@ -583,13 +567,6 @@ const fn is_egress_unavailable(during: During, errno: i32) -> bool {
             errno,
             libc::EADDRNOTAVAIL | libc::ENODEV | libc::EPERM | libc::EACCES | libc::EINVAL
         )
-}
-
-const fn outcome_for_blame(fault: ErrorSource) -> Outcome {
-    match fault {
-        ErrorSource::Origin(reason) => Outcome::Fail(reason),
-        ErrorSource::Local(unmeasured) => Outcome::NotMeasured(unmeasured),
-    }
 }
 
 /// Maps the failed operation `during` to a probe step. `tls` is set during the handshake, and

@@ -67,7 +67,9 @@ pub enum ReportKind {
 }
 
 impl Report {
-    pub(super) const fn second_opinion(
+    /// Creates the report of a one-off probe of `check`, whose vote follows from `outcome`.
+    #[must_use]
+    pub const fn second_opinion(
         check: CheckId,
         tag: ProbeTag,
         outcome: Outcome,

@@ -6,7 +6,7 @@ use core::ops::{Index, IndexMut};
 use watchfire_wire::Time;
 
 use super::boundary::{NONE, Pacing, Slot, SocketAction};
-use super::entry::RunningCheck;
+use super::entry::{CheckFlags, RunningCheck};
 use super::fair_share::SlotShares;
 use super::flight::{Flight, Stage};
 use super::turn::Turn;
@@ -19,11 +19,15 @@ pub(super) struct Slots {
     flights: Vec<Flight>,
     free: Vec<Slot>,
     max: u32,
-    in_use: u32,
-    parked: u32,
+    /// The number of slots that hold a connection, including those that are closing.
+    pub(super) in_use: u32,
+    /// The number of idle keep-alive connections.
+    pub(super) parked: u32,
     parked_max: u32,
-    deadlines: Wheel,
-    actions: Vec<SocketAction>,
+    /// The deadline of the probe on each slot.
+    pub(super) deadlines: Wheel,
+    /// The actions that the driver has yet to perform.
+    pub(super) actions: Vec<SocketAction>,
     turn: Turn,
     /// The slot usage of each tenant, and the due checks that wait for a slot.
     pub(super) shares: SlotShares,
@@ -68,20 +72,17 @@ impl Slots {
         }
     }
 
-    /// Returns the number of slots that hold a connection, including those that are closing.
-    pub(super) const fn in_use_count(&self) -> u32 {
-        self.in_use
-    }
-
     /// Returns the number of free slots.
     #[inline]
     pub(super) const fn free_count(&self) -> u32 {
         self.max - self.in_use
     }
 
-    /// Returns the number of idle keep-alive connections.
-    pub(super) const fn parked_count(&self) -> u32 {
-        self.parked
+    /// Returns `true` if the fair share of the check `entry` allows it to take a slot immediately.
+    #[inline]
+    pub(super) fn can_start_now(&self, entry: &RunningCheck) -> bool {
+        let (slow, free) = (entry.flags.contains(CheckFlags::SLOW), self.free_count());
+        self.shares.can_start_now(entry.destination, slow, free)
     }
 
     /// Allocates a slot for the check at `index`. The caller must ensure that one is free.
@@ -173,12 +174,6 @@ impl Slots {
         Some(parked)
     }
 
-    /// Queues `action` for the driver.
-    #[inline]
-    pub(super) fn push_action(&mut self, action: SocketAction) {
-        self.actions.push(action);
-    }
-
     /// Queues the close of `slot`. `reset` requests a TCP reset and is ignored for datagram
     /// sockets.
     #[inline]
@@ -203,28 +198,6 @@ impl Slots {
                 self.cancel_operation(slot);
             }
         }
-    }
-
-    /// Sets the deadline of the probe on `slot` to `until`.
-    #[inline]
-    pub(super) fn set_deadline(&mut self, slot: Slot, until: Time) {
-        self.deadlines.arm(slot, until);
-    }
-
-    /// Removes the deadline of the probe on `slot`.
-    #[inline]
-    pub(super) fn clear_deadline(&mut self, slot: Slot) {
-        self.deadlines.disarm(slot);
-    }
-
-    /// Calls `fire` with each slot whose deadline has passed at `now`.
-    pub(super) fn expire_deadlines(&mut self, now: Time, fire: impl FnMut(Slot)) {
-        self.deadlines.fire_expired(now, fire);
-    }
-
-    /// Returns a lower bound on the next probe deadline, or `None` if there is no deadline.
-    pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.deadlines.next_deadline()
     }
 
     /// Begins an iteration of the driver's loop that was delayed by `late_us`, and extends the

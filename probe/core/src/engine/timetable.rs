@@ -29,24 +29,24 @@ pub(super) struct Timetable {
     schedule: Schedule,
     /// The time by which overload has put the schedule clock, on which due times are measured,
     /// behind the monotonic clock.
-    delay: Duration,
+    pub(super) delay: Duration,
     /// The time at which overload last increased `delay`, on the schedule clock (monotonic time
     /// minus `delay`).
     delayed_at: Option<Time>,
     /// The timers that fire when checks are due. They run on the schedule clock (monotonic time
     /// minus `delay`).
-    timers: Wheel,
+    pub(super) timers: Wheel,
     /// The due checks whose probes have not started yet, oldest first. Each fired timer adds one
     /// entry, so the length is bounded by the number of checks. The entry of a stopped check stays
     /// queued and is skipped later.
-    backlog: VecDeque<Fired>,
+    pub(super) backlog: VecDeque<Fired>,
     /// The round-robin queue of all checks, used with [`Pacing::Closed`].
-    round: VecDeque<u32>,
+    pub(super) round: VecDeque<u32>,
     /// The total number of probes per 1,000 seconds, at the checks' base intervals.
     per_1000_s: u64,
     /// Whether a check uses its `fast_interval` while its verdict is Unknown or its last outcome
     /// contradicts the verdict.
-    use_fast_interval: bool,
+    pub(super) use_fast_interval: bool,
 }
 
 /// A check whose timer has fired and whose probe has not started yet.
@@ -84,18 +84,9 @@ impl Timetable {
         }
     }
 
-    pub(super) const fn set_fast_interval_enabled(&mut self, use_fast_interval: bool) {
-        self.use_fast_interval = use_fast_interval;
-    }
-
     /// Returns `true` if checks have due times, and `false` if they are probed round-robin.
     pub(super) const fn is_scheduled(&self) -> bool {
         matches!(self.pacing, Pacing::Scheduled)
-    }
-
-    /// Returns the total time by which overload has delayed the schedule.
-    pub(super) const fn schedule_delay(&self) -> Duration {
-        self.delay
     }
 
     /// Converts the monotonic time `now` to the schedule clock, by subtracting the delay that
@@ -155,21 +146,6 @@ impl Timetable {
         self.round.push_back(index);
     }
 
-    /// Returns the number of checks in the round-robin queue.
-    pub(super) fn round_robin_len(&self) -> usize {
-        self.round.len()
-    }
-
-    /// Returns the first check in the round-robin queue.
-    pub(super) fn peek_round_robin(&self) -> Option<u32> {
-        self.round.front().copied()
-    }
-
-    /// Removes the first check from the round-robin queue.
-    pub(super) fn pop_round_robin(&mut self) {
-        self.round.pop_front();
-    }
-
     /// Moves the checks that have become due to the backlog. If the oldest backlog entry has waited
     /// longer than `BACKLOG_MAX`, first delays the whole schedule by the excess.
     pub(super) fn advance_clock(&mut self, now: Time) {
@@ -193,12 +169,6 @@ impl Timetable {
         self.backlog.iter().map(|fired| fired.index)
     }
 
-    /// Removes and returns the oldest entry of the backlog.
-    #[inline]
-    pub(super) fn pop_backlog(&mut self) -> Option<Fired> {
-        self.backlog.pop_front()
-    }
-
     /// Returns the time at which the thread must next process due checks. `can_start` is `false`
     /// while due checks are waiting for free concurrency slots.
     pub(super) fn next_wakeup(&self, can_start: bool) -> Option<Time> {
@@ -209,11 +179,6 @@ impl Timetable {
             Some(oldest) => oldest.at + 2 * BACKLOG_MAX,
         };
         Some(next + self.delay)
-    }
-
-    /// Returns whether a check is waiting for its due time.
-    pub(super) fn is_awaiting_due_time(&self, index: u32) -> bool {
-        self.timers.is_armed(index)
     }
 
     /// Returns whether overload has delayed the schedule within the last `BACKLOG_MAX`.
@@ -230,11 +195,6 @@ impl Timetable {
         entry.flags.clear(CheckFlags::ON_PHASE);
     }
 
-    /// Cancels the timer of a check.
-    pub(super) fn cancel_timer(&mut self, index: u32) {
-        self.timers.disarm(index);
-    }
-
     /// Decides whether to start, skip or ignore the probe of a check whose timer has fired. If the
     /// probe is skipped as too late, schedules the next one.
     #[inline]
@@ -246,7 +206,7 @@ impl Timetable {
     ) -> Due {
         // The index may belong to another check by now.
         let not_due = CheckFlags::STOPPED | CheckFlags::SECOND_OPINION | CheckFlags::WAITING;
-        if entry.flags.contains_any(not_due)
+        if entry.flags.contains(not_due)
             || entry.flight != NONE
             || self.timers.is_armed(fired.index)
         {
@@ -270,7 +230,7 @@ impl Timetable {
     pub(super) fn reschedule(&mut self, index: u32, entry: &mut RunningCheck, now: Time) -> u64 {
         if entry
             .flags
-            .contains_any(CheckFlags::STOPPED | CheckFlags::SECOND_OPINION)
+            .contains(CheckFlags::STOPPED | CheckFlags::SECOND_OPINION)
         {
             return 0;
         }

@@ -101,12 +101,12 @@ impl Http2Client {
         match self.frames.feed_bytes(bytes, &mut driver) {
             // An error after the complete response affects only the connection.
             end if self.stream.is_closed() => {
-                self.stream.is_kept &= end.is_none();
+                self.stream.is_kept &= end == Ok(false);
                 StreamProgress::Done
             }
-            None => StreamProgress::More,
-            Some(Ok(())) => StreamProgress::Done,
-            Some(Err(reason)) => StreamProgress::Failed(reason),
+            Ok(false) => StreamProgress::More,
+            Ok(true) => StreamProgress::Done,
+            Err(reason) => StreamProgress::Failed(reason),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Validates and parses the header fields of HTTP/2.
 
 /// The connection-specific header names that HTTP/2 forbids (RFC 9113, section 8.2.2).
-pub(super) const CONNECTION_HEADERS: [&str; 5] = [
+pub(crate) const CONNECTION_HEADERS: [&str; 5] = [
     "connection",
     "keep-alive",
     "proxy-connection",
@@ -23,7 +23,7 @@ pub(super) fn is_valid_field(name: &[u8], value: &[u8]) -> bool {
             .any(|known| known.as_bytes() == name)
 }
 
-pub(super) fn parse_status(value: &[u8]) -> Option<u16> {
+pub(crate) fn parse_status(value: &[u8]) -> Option<u16> {
     let digits: &[u8; 3] = value.try_into().ok()?;
     let is_status = digits.iter().all(u8::is_ascii_digit) && digits[0] != b'0';
     is_status.then(|| {
@@ -33,7 +33,7 @@ pub(super) fn parse_status(value: &[u8]) -> Option<u16> {
     })
 }
 
-pub(super) fn parse_content_length(value: &[u8]) -> Option<u64> {
+pub(crate) fn parse_content_length(value: &[u8]) -> Option<u64> {
     let all_digits = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
     let text = core::str::from_utf8(value).ok().filter(|_| all_digits)?;
     text.parse().ok()

@@ -2,6 +2,7 @@
 
 use watchfire_wire::Reason;
 
+use super::stream::{ResponseHandler, StreamDriver};
 use crate::limits::HTTP2_FRAME_BYTES;
 
 /// The size of a frame header, in bytes.
@@ -72,17 +73,6 @@ pub(super) fn write_frame(kind: u8, flags: u8, stream: u32, payload: &[u8], out:
     out.extend_from_slice(payload);
 }
 
-/// The callbacks of a frame reader. A result of `Some` stops the reader and is returned to its
-/// caller.
-pub(super) trait FrameHandler<T> {
-    /// Handles a frame header before the payload is buffered, so that the frame can be rejected
-    /// early.
-    fn on_frame_header(&mut self, head: &FrameHeader) -> Option<T>;
-
-    /// Handles a complete frame.
-    fn on_frame(&mut self, head: &FrameHeader, payload: &[u8]) -> Option<T>;
-}
-
 /// Reassembles frames from a byte stream.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
@@ -91,72 +81,68 @@ pub(super) struct Frames {
 }
 
 impl Frames {
-    /// Passes the frames in `bytes` to `handler` until it returns a result.
-    pub(super) fn feed_bytes<T>(
+    /// Passes the frames in `bytes` to `driver`. Stops and returns `true` if no more of the response
+    /// is needed. Each frame header is validated before its payload is buffered.
+    pub(super) fn feed_bytes(
         &mut self,
-        bytes: &[u8],
-        handler: &mut impl FrameHandler<T>,
-    ) -> Option<T> {
-        let mut rest = bytes;
-        while !rest.is_empty() {
-            let result = if self.partial.is_empty() {
-                self.read_frame(&mut rest, handler)
+        mut bytes: &[u8],
+        driver: &mut StreamDriver<'_, impl ResponseHandler>,
+    ) -> Result<bool, Reason> {
+        let mut is_done = false;
+        while !is_done && !bytes.is_empty() {
+            is_done = if self.partial.is_empty() {
+                self.read_frame(&mut bytes, driver)?
             } else {
-                self.continue_frame(&mut rest, handler)
+                self.continue_frame(&mut bytes, driver)?
             };
-            if result.is_some() {
-                return result;
-            }
         }
-        None
+        Ok(is_done)
     }
 
     /// Reads the frame at the start of `rest`. The frame is buffered only if `rest` does not
     /// contain all of it.
-    fn read_frame<T>(&mut self, rest: &mut &[u8], handler: &mut impl FrameHandler<T>) -> Option<T> {
-        let Some(head) = FrameHeader::parse(rest) else {
-            self.partial.extend_from_slice(rest);
-            *rest = &[];
-            return None;
-        };
-        if let Some(result) = handler.on_frame_header(&head) {
-            return Some(result);
+    fn read_frame(
+        &mut self,
+        rest: &mut &[u8],
+        driver: &mut StreamDriver<'_, impl ResponseHandler>,
+    ) -> Result<bool, Reason> {
+        if let Some(head) = FrameHeader::parse(rest) {
+            driver.stream.validate_frame_header(&head)?;
+            if let Some((frame, after)) = rest.split_at_checked(HEAD_BYTES + head.length) {
+                *rest = after;
+                return driver.handle_frame(&head, &frame[HEAD_BYTES..]);
+            }
         }
-        if let Some((frame, after)) = rest.split_at_checked(HEAD_BYTES + head.length) {
-            *rest = after;
-            return handler.on_frame(&head, &frame[HEAD_BYTES..]);
-        }
-        self.partial.extend_from_slice(rest);
-        *rest = &[];
-        None
+        self.partial.extend_from_slice(core::mem::take(rest));
+        Ok(false)
     }
 
     /// Appends bytes from `rest` to the buffered frame, and handles the frame once it is complete.
-    fn continue_frame<T>(
+    fn continue_frame(
         &mut self,
         rest: &mut &[u8],
-        handler: &mut impl FrameHandler<T>,
-    ) -> Option<T> {
-        if self.partial.len() < HEAD_BYTES {
-            self.fill_partial(HEAD_BYTES, rest);
-            let head = FrameHeader::parse(&self.partial)?;
-            if let Some(result) = handler.on_frame_header(&head) {
-                return Some(result);
-            }
+        driver: &mut StreamDriver<'_, impl ResponseHandler>,
+    ) -> Result<bool, Reason> {
+        let is_validated = self.partial.len() >= HEAD_BYTES;
+        self.fill_partial(HEAD_BYTES, rest);
+        let Some(head) = FrameHeader::parse(&self.partial) else {
+            return Ok(false);
+        };
+        if !is_validated {
+            driver.stream.validate_frame_header(&head)?;
         }
-        let head = FrameHeader::parse(&self.partial)?;
         let whole = HEAD_BYTES + head.length;
         self.fill_partial(whole, rest);
         if self.partial.len() < whole {
-            return None;
+            return Ok(false);
         }
-        let result = handler.on_frame(&head, &self.partial[HEAD_BYTES..]);
+        let result = driver.handle_frame(&head, &self.partial[HEAD_BYTES..]);
         self.partial.clear();
         result
     }
 
     fn fill_partial(&mut self, length: usize, rest: &mut &[u8]) {
-        let count = (length - self.partial.len()).min(rest.len());
+        let count = length.saturating_sub(self.partial.len()).min(rest.len());
         self.partial.extend_from_slice(&rest[..count]);
         *rest = &rest[count..];
     }

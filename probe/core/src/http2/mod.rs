@@ -19,9 +19,9 @@ mod stream;
 pub(crate) mod tests;
 
 pub(crate) use client::Http2Client;
-pub(crate) use fields::is_token_char;
+pub(crate) use fields::{CONNECTION_HEADERS, is_token_char, parse_content_length, parse_status};
 pub(crate) use readable::to_readable;
-pub(crate) use request::{FORBIDDEN, Http2Request};
+pub(crate) use request::Http2Request;
 pub(crate) use stream::ResponseHandler;
 
 /// The ALPN identifier of HTTP/2.

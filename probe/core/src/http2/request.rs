@@ -1,16 +1,12 @@
 //! Builds the client's first flight: the preface, the settings and the complete request.
 
 use super::connection::{CONNECTION_WINDOW_BYTES, FIRST_STREAM, PREFACE, settings_payload};
-use super::fields::CONNECTION_HEADERS;
 use super::frame::{self, END_HEADERS, END_STREAM, FrameHeader};
 use super::hpack;
 use crate::limits::{
     BODY_SENT_BYTES, HEADERS_SENT, HEADERS_SENT_BYTES, HOST_BYTES, HTTP2_FRAME_BYTES, PATH_BYTES,
     USER_AGENT_BYTES,
 };
-
-/// The connection-specific headers of HTTP/1.1, which a check must not send over HTTP/2.
-pub(crate) const FORBIDDEN: [&str; 5] = CONNECTION_HEADERS;
 
 /// The contents of one HTTP/2 request.
 pub(crate) struct Http2Request<'a> {

@@ -8,7 +8,7 @@ use watchfire_wire::Reason;
 
 use super::connection::{CONNECTION_WINDOW_BYTES, FIRST_STREAM, TABLE_BYTES};
 use super::fields::{is_valid_field, parse_content_length, parse_status};
-use super::frame::{self, FrameHandler, FrameHeader};
+use super::frame::{self, FrameHeader};
 use super::hpack::{Decoder, FIELD_OVERHEAD};
 use crate::limits::{
     HEAD_BYTES, HEADERS, HTTP2_FRAME_BYTES, HTTP2_FRAMES, HTTP2_WINDOW_BYTES, INTERIM_HEADS,
@@ -94,27 +94,10 @@ const FIRST_WINDOW: i64 = 65_535;
 /// The maximum size of a flow control window.
 const LARGEST_WINDOW: i64 = (1 << 31) - 1;
 
-/// The final result of the stream, or `None` while the response is incomplete.
-type End = Option<Result<(), Reason>>;
-
 /// Applies incoming frames to the stream state, and forwards the response to a handler.
 pub(super) struct StreamDriver<'a, H> {
     pub(super) stream: &'a mut Stream,
     pub(super) handler: &'a mut H,
-}
-
-impl<H: ResponseHandler> FrameHandler<Result<(), Reason>> for StreamDriver<'_, H> {
-    fn on_frame_header(&mut self, head: &FrameHeader) -> End {
-        self.stream.validate_frame_header(head).err().map(Err)
-    }
-
-    fn on_frame(&mut self, head: &FrameHeader, payload: &[u8]) -> End {
-        match self.handle_frame(head, payload) {
-            Ok(false) => None,
-            Ok(true) => Some(Ok(())),
-            Err(reason) => Some(Err(reason)),
-        }
-    }
 }
 
 impl Stream {
@@ -172,7 +155,7 @@ impl Stream {
 
     /// Verifies that a frame with the header `head` is allowed now and is within the size and flood
     /// limits.
-    fn validate_frame_header(&mut self, head: &FrameHeader) -> Result<(), Reason> {
+    pub(super) fn validate_frame_header(&mut self, head: &FrameHeader) -> Result<(), Reason> {
         if !self.has_settings {
             match head.kind {
                 frame::SETTINGS if head.stream == 0 && !head.has_flag(frame::ACK) => {}
@@ -294,7 +277,11 @@ impl Stream {
 
 impl<H: ResponseHandler> StreamDriver<'_, H> {
     /// Handles one complete frame. Returns `true` if no more of the response is needed.
-    fn handle_frame(&mut self, head: &FrameHeader, payload: &[u8]) -> Result<bool, Reason> {
+    pub(super) fn handle_frame(
+        &mut self,
+        head: &FrameHeader,
+        payload: &[u8],
+    ) -> Result<bool, Reason> {
         let stream = &mut *self.stream;
         match head.kind {
             frame::DATA => return self.on_data(head, payload),

@@ -58,12 +58,6 @@ pub(crate) trait CheckKind: Sized {
     /// Formats the check as one line without secrets. `target` is the origin's address for display.
     fn describe(&self, tls: bool, target: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result;
 
-    /// Returns the head of the request for display, with secrets redacted. Returns `None` if
-    /// secrets could be anywhere in the request.
-    fn redacted_request(&self, _prepared: &[u8]) -> Option<String> {
-        None
-    }
-
     /// Converts the first bytes that were sent or received into lines of text, without redacting
     /// secrets. Returns `None` if the bytes should be shown as they are.
     fn to_readable(_bytes: &[u8]) -> Option<Vec<u8>> {
@@ -88,14 +82,17 @@ pub(crate) trait Exchange {
     type Spec;
 
     /// Returns the first action on a new or reused connection.
-    fn on_connected(&mut self, spec: &Self::Spec) -> Next;
+    fn on_connected(&mut self, _spec: &Self::Spec) -> Next {
+        Next::Send
+    }
 
     /// Consumes all of the received `bytes`, and returns the next action or the result.
     fn receive(&mut self, spec: &Self::Spec, bytes: &[u8]) -> Next;
 
     /// Returns the result if the origin closes the stream. It is never called for datagrams.
-    fn on_eof(&mut self, _spec: &Self::Spec) -> Next {
-        Next::Fail(Reason::ClosedEarly)
+    fn on_eof(&mut self, spec: &Self::Spec) -> Next {
+        let partial = self.partial_result(spec);
+        partial.unwrap_or(Next::Fail(Reason::ClosedEarly))
     }
 
     /// Returns the result of a datagram probe that has timed out or reached its limit of datagrams
@@ -114,7 +111,9 @@ pub(crate) trait Exchange {
     /// send on an idle connection can outlast its probe, so its buffer must stay allocated until the
     /// connection is closed. If `prepared` is not empty, the first message on a new connection must
     /// be a prefix of it.
-    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8];
+    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
+        prepared
+    }
 
     /// Consumes `bytes` that follow a response on a keep-alive connection. Returns `true` if the
     /// connection remains usable.
@@ -139,8 +138,8 @@ pub(crate) trait Exchange {
         true
     }
 
-    /// Returns the result that replaces a timeout or a connection reset, if the data received so
-    /// far determines one.
+    /// Returns the result that replaces a timeout, a connection reset or an early close, if the
+    /// data received so far determines one.
     fn partial_result(&self, _spec: &Self::Spec) -> Option<Next> {
         None
     }

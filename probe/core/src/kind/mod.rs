@@ -23,6 +23,7 @@ pub(crate) use contract::{CheckKind, Exchange, Next, ProbeParams, Transport};
 use crate::encoding::CanonicalWriter;
 use crate::keys::{KeyError, Keys};
 use crate::stream::TlsSpec;
+use crate::trace::redact_head;
 
 /// Generates [`Kind`], `AnyExchange` and [`KINDS`] from one entry per kind.
 macro_rules! kinds {
@@ -137,17 +138,6 @@ macro_rules! kinds {
             ) -> fmt::Result {
                 match self {
                     $(Self::$name(spec) => CheckKind::describe(spec, tls, target, f),)*
-                }
-            }
-
-            /// Returns the head of the request for display, escaped and with secrets redacted.
-            /// Returns `None` if secrets could be anywhere in the request.
-            #[must_use]
-            pub fn redacted_request(&self, user_agent: &str, tls: bool) -> Option<String> {
-                match self {
-                    $(Self::$name(spec) => {
-                        CheckKind::redacted_request(spec, &CheckKind::prepare_request(spec, user_agent, tls))
-                    })*
                 }
             }
 
@@ -392,6 +382,14 @@ impl Kind {
     pub fn to_readable<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
         let to_readable = KINDS[self.registry_index()].to_readable;
         to_readable(bytes).map_or(Cow::Borrowed(bytes), Cow::Owned)
+    }
+
+    /// Returns the head of the request for display, escaped and with secrets redacted. Returns
+    /// `None` for a request without HTTP headers, in which secrets could be anywhere.
+    #[must_use]
+    pub fn redacted_request(&self, user_agent: &str, tls: bool) -> Option<String> {
+        let redact = || redact_head(&self.to_readable(&self.prepare_request(user_agent, tls)));
+        self.has_http_headers().then(redact)
     }
 
     /// Returns `true` if the check keeps its connection alive from one probe to the next.

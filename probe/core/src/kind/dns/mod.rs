@@ -78,10 +78,7 @@ impl CheckKind for Spec {
         out.write_bytes(&self.query.0);
         out.write_u64(self.record_type.into());
         out.write_byte(self.rcode);
-        out.write_u64(self.answers.len() as u64);
-        for answer in &self.answers {
-            out.write_str(answer);
-        }
+        out.write_list(&self.answers, |answer, out| out.write_str(answer));
     }
 
     fn transport(&self, _tls: bool) -> Transport {
@@ -175,10 +172,6 @@ impl DnsExchange {
 
 impl Exchange for DnsExchange {
     type Spec = Spec;
-
-    fn on_connected(&mut self, _spec: &Spec) -> Next {
-        Next::Send
-    }
 
     fn receive(&mut self, spec: &Spec, datagram: &[u8]) -> Next {
         let Some(message) = self.parse_response(spec, datagram) else {

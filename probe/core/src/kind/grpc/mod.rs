@@ -22,7 +22,6 @@ use crate::http2::{self, Http2Request};
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::GRPC_SERVICE_BYTES;
 use crate::stream::TlsSpec;
-use crate::trace::redact_head;
 
 impl CheckKind for Spec {
     const NAMES: &'static [&'static str] = &["grpc", "grpc-tls"];
@@ -83,11 +82,7 @@ impl CheckKind for Spec {
     fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
         out.write_str(&self.service);
         out.write_str(&self.host);
-        out.write_u64(self.headers.len() as u64);
-        for (name, value) in &self.headers {
-            out.write_str(name);
-            out.write_str(value);
-        }
+        out.write_headers(&self.headers);
         out.write_optional_duration(self.degraded_after);
         out.write_byte(u8::from(self.close_fin));
         out.write_tls(tls);
@@ -130,10 +125,6 @@ impl CheckKind for Spec {
             "health of {service} at {name}://{target} (host {})",
             self.host
         )
-    }
-
-    fn redacted_request(&self, prepared: &[u8]) -> Option<String> {
-        Some(redact_head(&http2::to_readable(prepared)))
     }
 
     fn to_readable(bytes: &[u8]) -> Option<Vec<u8>> {

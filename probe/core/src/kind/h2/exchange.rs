@@ -5,9 +5,7 @@ use watchfire_wire::Reason;
 use super::spec::Spec;
 use crate::http2::{Http2Client, ResponseHandler};
 use crate::kind::contract::{Exchange, Next};
-use crate::kind::http::{
-    self, BodyPrefix, HeadMatcher, HeadMatches, Method, RuleMatcher, StatusMatcher,
-};
+use crate::kind::http::{self, BodyPrefix, HeadMatcher, HeadMatches, Method, RuleMatcher};
 
 /// The state of one HTTP/2 probe. It is boxed, because its outgoing bytes must not move while they
 /// are being sent.
@@ -17,8 +15,7 @@ pub(crate) struct H2Exchange(Box<State>);
 #[derive(Debug)]
 struct State {
     client: Http2Client,
-    /// The results of the header rules, or `None` if the check has only default settings.
-    seen: Option<Box<HeadMatches>>,
+    seen: HeadMatches,
     body: Body,
 }
 
@@ -45,10 +42,9 @@ impl Body {
 
 impl H2Exchange {
     pub(super) fn new(spec: &http::Spec, reuses: bool) -> Self {
-        let body_sent = spec.extra.as_ref().map_or(0, |extra| extra.body.len());
         Self(Box::new(State {
-            client: Http2Client::new(spec.method == Method::Head, body_sent, reuses),
-            seen: HeadMatches::for_spec(spec),
+            client: Http2Client::new(spec.method == Method::Head, spec.body_sent_bytes(), reuses),
+            seen: HeadMatches::default(),
             body: Body::new(spec),
         }))
     }
@@ -65,16 +61,8 @@ impl Exchange for H2Exchange {
     fn receive(&mut self, spec: &Spec, bytes: &[u8]) -> Next {
         let State { client, seen, body } = &mut *self.0;
         let spec = &spec.http;
-        let progress = match (&spec.extra, seen) {
-            (Some(extra), Some(seen)) => {
-                let matcher = RuleMatcher { spec, extra, seen };
-                client.feed_bytes(bytes, &mut H2Handler { matcher, body })
-            }
-            _ => {
-                let matcher = StatusMatcher(spec);
-                client.feed_bytes(bytes, &mut H2Handler { matcher, body })
-            }
-        };
+        let matcher = RuleMatcher { spec, seen };
+        let progress = client.feed_bytes(bytes, &mut H2Handler { matcher, body });
         client.next_step(progress, || spec.verify_body(&body.kept))
     }
 
@@ -96,7 +84,7 @@ impl Exchange for H2Exchange {
 
     fn restart(&mut self, spec: &Spec, prepared: &[u8]) -> bool {
         self.0.client.open_next_stream(prepared);
-        self.0.seen = HeadMatches::for_spec(&spec.http);
+        self.0.seen = HeadMatches::default();
         self.0.body = Body::new(&spec.http);
         true
     }
@@ -111,22 +99,21 @@ impl Exchange for H2Exchange {
     }
 
     fn is_degraded(&self, spec: &Spec, first_byte_us: u32) -> bool {
-        http::is_degraded(&spec.http, self.0.seen.as_deref(), first_byte_us)
+        self.0.seen.is_degraded(&spec.http, first_byte_us)
     }
 
     fn is_down_at_once(&self) -> bool {
-        let seen = self.0.seen.as_ref();
-        seen.is_some_and(|seen| seen.is_down_at_once())
+        self.0.seen.down_at_once
     }
 }
 
 /// Passes an HTTP/2 response to the check's head matcher and body collector.
-struct H2Handler<'a, W> {
-    matcher: W,
+struct H2Handler<'a> {
+    matcher: RuleMatcher<'a>,
     body: &'a mut Body,
 }
 
-impl<W: HeadMatcher> ResponseHandler for H2Handler<'_, W> {
+impl ResponseHandler for H2Handler<'_> {
     fn on_header(&mut self, name: &[u8], value: &[u8]) {
         self.matcher.on_header(name, value);
     }

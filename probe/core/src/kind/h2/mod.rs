@@ -16,7 +16,6 @@ use crate::encoding::CanonicalWriter;
 use crate::http2::{self, Http2Request};
 use crate::keys::{KeyError, KeyValue, Keys};
 use crate::stream::TlsSpec;
-use crate::trace::redact_head;
 
 /// A view of the configuration keys that hides those that only HTTP/1 stores in its settings.
 struct SharedKeys<'a>(&'a mut dyn Keys);
@@ -86,10 +85,6 @@ impl CheckKind for Spec {
         )
     }
 
-    fn redacted_request(&self, prepared: &[u8]) -> Option<String> {
-        Some(redact_head(&http2::to_readable(prepared)))
-    }
-
     fn to_readable(bytes: &[u8]) -> Option<Vec<u8>> {
         Some(http2::to_readable(bytes))
     }
@@ -107,7 +102,7 @@ impl CheckKind for Spec {
 pub(super) fn validate_headers(headers: &[(String, String)]) -> Result<(), KeyError> {
     let of_http1 = |name: &str| {
         let known = |known: &&str| name.eq_ignore_ascii_case(known);
-        http2::FORBIDDEN.iter().any(known) || known(&"te")
+        http2::CONNECTION_HEADERS.iter().any(known) || known(&"te")
     };
     match headers.iter().find(|(name, _)| of_http1(name)) {
         None => Ok(()),

@@ -2,7 +2,7 @@
 
 use watchfire_wire::Reason;
 
-use super::matcher::{self, HeadMatches, RuleMatcher, StatusMatcher};
+use super::matcher::{HeadMatches, RuleMatcher};
 use super::response::{Progress, Response};
 use super::spec::{Method, Spec};
 use crate::kind::contract::{Exchange, Next};
@@ -11,8 +11,7 @@ use crate::kind::contract::{Exchange, Next};
 #[derive(Debug)]
 pub(crate) struct HttpExchange {
     response: Response,
-    /// The results of the header rules, or `None` if the check has only default settings.
-    seen: Option<Box<HeadMatches>>,
+    seen: HeadMatches,
 }
 
 impl HttpExchange {
@@ -20,7 +19,7 @@ impl HttpExchange {
         let (keep, enough) = spec.body_read_limits();
         Self {
             response: Response::new(matches!(spec.method, Method::Head), keep, enough),
-            seen: HeadMatches::for_spec(spec),
+            seen: HeadMatches::default(),
         }
     }
 
@@ -45,18 +44,11 @@ impl HttpExchange {
 impl Exchange for HttpExchange {
     type Spec = Spec;
 
-    fn on_connected(&mut self, _spec: &Spec) -> Next {
-        Next::Send
-    }
-
     fn receive(&mut self, spec: &Spec, bytes: &[u8]) -> Next {
-        let progress = match (&spec.extra, &mut self.seen) {
-            (Some(extra), Some(seen)) => {
-                let mut matcher = RuleMatcher { spec, extra, seen };
-                self.response.feed_bytes(bytes, &mut matcher)
-            }
-            _ => self.response.feed_bytes(bytes, &mut StatusMatcher(spec)),
-        };
+        let seen = &mut self.seen;
+        let progress = self
+            .response
+            .feed_bytes(bytes, &mut RuleMatcher { spec, seen });
         self.next_from_progress(spec, progress)
     }
 
@@ -65,22 +57,16 @@ impl Exchange for HttpExchange {
         self.next_from_progress(spec, progress)
     }
 
-    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
-        prepared
-    }
-
     fn status(&self) -> Option<u16> {
         let status = self.response.status();
         (status != 0).then_some(status)
     }
 
     fn is_degraded(&self, spec: &Spec, first_byte_us: u32) -> bool {
-        matcher::is_degraded(spec, self.seen.as_deref(), first_byte_us)
+        self.seen.is_degraded(spec, first_byte_us)
     }
 
     fn is_down_at_once(&self) -> bool {
-        self.seen
-            .as_ref()
-            .is_some_and(|seen| seen.is_down_at_once())
+        self.seen.down_at_once
     }
 }

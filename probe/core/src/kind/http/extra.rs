@@ -75,17 +75,10 @@ impl ResponseConditions {
     }
 
     fn write_canonical(&self, out: &mut CanonicalWriter) {
-        match &self.status {
-            None => out.write_byte(0),
-            Some(set) => {
-                out.write_byte(1);
-                out.write_str(&set.to_string());
-            }
-        }
-        out.write_u64(self.headers.len() as u64);
-        for rule in &self.headers {
-            rule.write_canonical(out);
-        }
+        out.write_optional(self.status.as_ref(), |set, out| {
+            out.write_str(&set.to_string())
+        });
+        out.write_list(&self.headers, HeaderRule::write_canonical);
     }
 }
 
@@ -141,19 +134,9 @@ impl Extra {
     pub(super) fn write_canonical(&self, out: &mut CanonicalWriter) {
         out.write_byte(u8::from(self.old_version));
         out.write_str(&self.body);
-        out.write_u64(self.headers.len() as u64);
-        for (name, value) in &self.headers {
-            out.write_str(name);
-            out.write_str(value);
-        }
-        out.write_u64(self.expect_headers.len() as u64);
-        for rule in &self.expect_headers {
-            rule.write_canonical(out);
-        }
-        out.write_u64(self.expect_body.len() as u64);
-        for rule in &self.expect_body {
-            rule.write_canonical(out);
-        }
+        out.write_headers(&self.headers);
+        out.write_list(&self.expect_headers, HeaderRule::write_canonical);
+        out.write_list(&self.expect_body, BodyRule::write_canonical);
         self.degraded.write_canonical(out);
         out.write_optional_duration(self.degraded_after);
         self.down_at_once.write_canonical(out);

@@ -9,7 +9,7 @@ use core::mem::MaybeUninit;
 use watchfire_wire::Reason;
 
 use super::matcher::HeadMatcher;
-use crate::http2::is_token_char;
+use crate::http2::{self, is_token_char};
 use crate::limits::{HEADER_NAME_BYTES, HEADERS};
 
 /// The prefix of every HTTP/1 response.
@@ -43,18 +43,11 @@ pub(super) struct ResponseHead {
     keep: bool,
 }
 
-/// The result of the strict parser.
-pub(super) enum HeadProgress {
-    /// The head is complete and valid, and has this length in bytes.
-    Complete(ResponseHead, usize),
-    /// The head is incomplete or nonstandard, so it must be buffered and may need the lenient
-    /// parser.
-    Undetermined,
-}
-
 impl ResponseHead {
     /// Parses a complete, well-formed head at the start of `bytes`, and passes its headers to
     /// `matcher`. This fast path handles nearly all responses.
+    ///
+    /// Returns the head and its length in bytes, or `None` if the head is incomplete or nonstandard.
     ///
     /// # Errors
     ///
@@ -62,7 +55,7 @@ impl ResponseHead {
     pub(super) fn parse_strict(
         bytes: &[u8],
         matcher: &mut impl HeadMatcher,
-    ) -> Result<HeadProgress, Reason> {
+    ) -> Result<Option<(Self, usize)>, Reason> {
         let mut headers = [const { MaybeUninit::uninit() }; HEADERS];
         let mut parsed = httparse::Response::new(&mut []);
         let result = httparse::ParserConfig::default().parse_response_with_uninit_headers(
@@ -71,7 +64,7 @@ impl ResponseHead {
             &mut headers,
         );
         let Ok(httparse::Status::Complete(length)) = result else {
-            return Ok(HeadProgress::Undetermined);
+            return Ok(None);
         };
         let mut head = Self {
             status: parsed.code.unwrap_or(0),
@@ -85,7 +78,7 @@ impl ResponseHead {
             head.record_header(header.name.as_bytes(), header.value)?;
             matcher.on_header(header.name.as_bytes(), header.value);
         }
-        Ok(HeadProgress::Complete(head, length))
+        Ok(Some((head, length)))
     }
 
     /// Parses the complete head in `bytes` as leniently as HAProxy and curl do, and passes its
@@ -112,7 +105,7 @@ impl ResponseHead {
             }
             if let [b' ' | b'\t', folded @ ..] = line {
                 let (name, value) = header.as_mut().ok_or(Reason::NotHttp)?;
-                if is_header_named(name, b"content-length") && !folded.trim_ascii().is_empty() {
+                if name.eq_ignore_ascii_case(b"content-length") && !folded.trim_ascii().is_empty() {
                     // HAProxy joins the lines, curl does not.
                     return Err(Reason::BadBody);
                 }
@@ -146,14 +139,14 @@ impl ResponseHead {
         // Compare the length first, because it rules out nearly all headers.
         match name.len() {
             HEADER_NAME_BYTES.. => return Err(Reason::HeadersTooLarge),
-            14 if is_header_named(name, b"content-length") => {
+            14 if name.eq_ignore_ascii_case(b"content-length") => {
                 let length = parse_content_length(value).ok_or(Reason::BadBody)?;
                 if self.length.is_some_and(|known| known != length) {
                     return Err(Reason::BadBody);
                 }
                 self.length = Some(length);
             }
-            17 if is_header_named(name, b"transfer-encoding") => {
+            17 if name.eq_ignore_ascii_case(b"transfer-encoding") => {
                 if value.trim_ascii_start().starts_with(b",") {
                     return Err(Reason::BadBody);
                 }
@@ -166,7 +159,7 @@ impl ResponseHead {
                     self.is_chunked = true;
                 }
             }
-            10 if is_header_named(name, b"connection") => {
+            10 if name.eq_ignore_ascii_case(b"connection") => {
                 for token in split_tokens(value) {
                     self.close |= token.eq_ignore_ascii_case(b"close");
                     self.keep |= token.eq_ignore_ascii_case(b"keep-alive");
@@ -221,35 +214,19 @@ fn parse_status_line(line: &[u8]) -> Option<ResponseHead> {
     };
     let rest = rest[3..].strip_prefix(b" ")?.trim_ascii_start();
     let (digits, after) = rest.split_at_checked(3)?;
-    if !digits.iter().all(u8::is_ascii_digit) || !matches!(after.first(), None | Some(b' ' | b'\t'))
-    {
-        return None;
-    }
-    let status = digits
-        .iter()
-        .fold(0, |status, digit| status * 10 + u16::from(digit - b'0'));
-    (status >= LOWEST).then_some(ResponseHead {
+    let status = http2::parse_status(digits)?;
+    matches!(after.first(), None | Some(b' ' | b'\t')).then_some(ResponseHead {
         status,
         persistent,
         ..ResponseHead::default()
     })
 }
 
-fn is_header_named(name: &[u8], lower: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(lower)
-}
-
 /// Parses a `Content-Length` value. A list of equal values counts as one value.
 fn parse_content_length(value: &[u8]) -> Option<u64> {
     let mut length = None;
     for token in value.split(|&byte| byte == b',') {
-        let token = token.trim_ascii();
-        if token.is_empty() || !token.iter().all(u8::is_ascii_digit) {
-            return None;
-        }
-        let number = token.iter().try_fold(0_u64, |number, digit| {
-            number.checked_mul(10)?.checked_add(u64::from(digit - b'0'))
-        })?;
+        let number = http2::parse_content_length(token.trim_ascii())?;
         if length.is_some_and(|length| length != number) {
             return None;
         }
@@ -347,11 +324,11 @@ mod tests {
             for header in headers {
                 let text = format!("{version}{header}\r\n");
                 let quick = match ResponseHead::parse_strict(text.as_bytes(), &mut AcceptAll) {
-                    Ok(HeadProgress::Complete(head, length)) => {
+                    Ok(Some((head, length))) => {
                         assert_eq!(length, text.len());
                         Ok(head)
                     }
-                    Ok(HeadProgress::Undetermined) => {
+                    Ok(None) => {
                         panic!("the strict parser must handle {text:?}")
                     }
                     Err(reason) => Err(reason),

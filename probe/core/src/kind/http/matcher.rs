@@ -5,7 +5,7 @@ use core::time::Duration;
 use watchfire_wire::Reason;
 
 use super::coding::Codings;
-use super::extra::{Extra, ResponseConditions};
+use super::extra::ResponseConditions;
 use super::spec::Spec;
 
 /// Evaluates the head of a response while it is parsed.
@@ -33,25 +33,16 @@ pub(crate) struct HeadMatches {
     /// A bitmap of the `expect_headers` rules that have matched. A check has fewer than 64 rules.
     expected: u64,
     degraded: bool,
-    down_at_once: bool,
+    pub(crate) down_at_once: bool,
     codings: Codings,
 }
 
 impl HeadMatches {
-    /// Creates empty results, or returns `None` if `spec` has no optional settings.
-    pub(crate) fn for_spec(spec: &Spec) -> Option<Box<Self>> {
-        spec.extra.as_ref().map(|_| Box::default())
+    /// Returns `true` if a passing response was too slow or matched a `degraded_*` rule.
+    pub(crate) fn is_degraded(&self, spec: &Spec, first_byte_us: u32) -> bool {
+        let limit = spec.extra.as_ref().and_then(|extra| extra.degraded_after);
+        exceeds_first_byte_limit(limit, first_byte_us) || self.degraded
     }
-
-    pub(crate) const fn is_down_at_once(&self) -> bool {
-        self.down_at_once
-    }
-}
-
-/// Returns `true` if a passing response was too slow or matched a `degraded_*` rule.
-pub(crate) fn is_degraded(spec: &Spec, seen: Option<&HeadMatches>, first_byte_us: u32) -> bool {
-    let limit = spec.extra.as_ref().and_then(|extra| extra.degraded_after);
-    exceeds_first_byte_limit(limit, first_byte_us) || seen.is_some_and(|seen| seen.degraded)
 }
 
 /// Returns `true` if the time to the first byte exceeds `limit`.
@@ -59,33 +50,18 @@ pub(crate) fn exceeds_first_byte_limit(limit: Option<Duration>, first_byte_us: u
     limit.is_some_and(|limit| u128::from(first_byte_us) > limit.as_micros())
 }
 
-/// The matcher for a check that inspects only the status code.
-pub(crate) struct StatusMatcher<'a>(pub(crate) &'a Spec);
-
-impl HeadMatcher for StatusMatcher<'_> {
-    fn on_header(&mut self, _name: &[u8], _value: &[u8]) {}
-
-    fn discard_headers(&mut self) {}
-
-    fn evaluate_status(&mut self, status: u16) -> Result<(), Reason> {
-        if self.0.expect.contains(status) {
-            Ok(())
-        } else {
-            Err(Reason::BadStatus)
-        }
-    }
-}
-
-/// The matcher for a check that has optional rules for the status and headers.
+/// Matches a response head against the expected status and the optional rules of a check.
 pub(crate) struct RuleMatcher<'a> {
     pub(crate) spec: &'a Spec,
-    pub(crate) extra: &'a Extra,
     pub(crate) seen: &'a mut HeadMatches,
 }
 
 impl HeadMatcher for RuleMatcher<'_> {
     fn on_header(&mut self, name: &[u8], value: &[u8]) {
-        for (index, rule) in self.extra.expect_headers.iter().enumerate() {
+        let Some(extra) = &self.spec.extra else {
+            return;
+        };
+        for (index, rule) in extra.expect_headers.iter().enumerate() {
             if rule.is_satisfied_by(name, value) {
                 self.seen.expected |= 1 << index;
             }
@@ -96,9 +72,9 @@ impl HeadMatcher for RuleMatcher<'_> {
                 .iter()
                 .any(|rule| rule.is_satisfied_by(name, value))
         };
-        self.seen.degraded |= header_matches(&self.extra.degraded);
-        self.seen.down_at_once |= header_matches(&self.extra.down_at_once);
-        if !self.extra.expect_body.is_empty() && name.eq_ignore_ascii_case(b"content-encoding") {
+        self.seen.degraded |= header_matches(&extra.degraded);
+        self.seen.down_at_once |= header_matches(&extra.down_at_once);
+        if !extra.expect_body.is_empty() && name.eq_ignore_ascii_case(b"content-encoding") {
             self.seen.codings.append(value);
         }
     }
@@ -112,23 +88,25 @@ impl HeadMatcher for RuleMatcher<'_> {
     }
 
     fn evaluate_status(&mut self, status: u16) -> Result<(), Reason> {
-        let status_matches = |signs: &ResponseConditions| {
-            signs
-                .status
-                .as_ref()
-                .is_some_and(|set| set.contains(status))
+        let is_expected = self.spec.expect.contains(status);
+        let Some(extra) = &self.spec.extra else {
+            return is_expected.then_some(()).ok_or(Reason::BadStatus);
         };
-        let is_degraded_status = status_matches(&self.extra.degraded);
+        let status_matches = |signs: &ResponseConditions| {
+            let set = signs.status.as_ref();
+            set.is_some_and(|set| set.contains(status))
+        };
+        let is_degraded_status = status_matches(&extra.degraded);
         self.seen.degraded |= is_degraded_status;
-        self.seen.down_at_once |= status_matches(&self.extra.down_at_once);
+        self.seen.down_at_once |= status_matches(&extra.down_at_once);
         if self.seen.down_at_once {
             return Err(Reason::DownAtOnce);
         }
         // A status in `degraded_status` passes even if `expect` does not list it.
-        if !is_degraded_status && !self.spec.expect.contains(status) {
+        if !is_degraded_status && !is_expected {
             return Err(Reason::BadStatus);
         }
-        let all = self.extra.expect_headers.len();
+        let all = extra.expect_headers.len();
         if self.seen.expected.count_ones() as usize != all {
             return Err(Reason::BadHeader);
         }

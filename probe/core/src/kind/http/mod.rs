@@ -22,9 +22,7 @@ pub(crate) use exchange::HttpExchange;
 pub use extra::{Extra, ResponseConditions};
 pub(crate) use extra::{KEYS as EXTRA_KEYS, read_close_fin, read_headers, validate_headers};
 pub(crate) use host::{host_header_for, strip_port, validate_host};
-pub(crate) use matcher::{
-    HeadMatcher, HeadMatches, RuleMatcher, StatusMatcher, exceeds_first_byte_limit, is_degraded,
-};
+pub(crate) use matcher::{HeadMatcher, HeadMatches, RuleMatcher, exceeds_first_byte_limit};
 pub use rules::{BodyRule, HeaderRule};
 pub use spec::{Method, Spec};
 
@@ -34,7 +32,6 @@ use crate::encoding::CanonicalWriter;
 use crate::keys::{self, KeyError, Keys};
 use crate::limits::{BODY_SENT_KEPT_BYTES, PATH_BYTES};
 use crate::stream::TlsSpec;
-use crate::trace::redact_head;
 
 /// The request keys that all HTTP versions share.
 pub(crate) const REQUEST_KEYS: &[&str] = &["method", "path", "host", "expect"];
@@ -90,11 +87,10 @@ impl CheckKind for Spec {
         out.write_byte(self.method as u8);
         out.write_str(&self.path);
         out.write_str(&self.host);
-        out.write_u64(self.expect.ranges().len() as u64);
-        for &(low, high) in self.expect.ranges() {
+        out.write_list(self.expect.ranges(), |&(low, high), out| {
             out.write_u64(u64::from(low));
             out.write_u64(u64::from(high));
-        }
+        });
         out.write_byte(u8::from(self.reuse));
         out.write_tls(tls);
         // Write nothing for the defaults, so that existing check ids do not change.
@@ -112,10 +108,6 @@ impl CheckKind for Spec {
             origin_first: false,
             fin: self.extra.as_ref().is_some_and(|extra| extra.close_fin),
         }
-    }
-
-    fn redacted_request(&self, prepared: &[u8]) -> Option<String> {
-        Some(redact_head(prepared))
     }
 
     fn prepare_request(&self, user_agent: &str, _tls: bool) -> Box<[u8]> {

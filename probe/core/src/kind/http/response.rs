@@ -6,7 +6,7 @@
 use watchfire_wire::Reason;
 
 use super::content::BodyPrefix;
-use super::head::{Framing, HeadProgress, ResponseHead, START};
+use super::head::{Framing, ResponseHead, START};
 use super::matcher::HeadMatcher;
 use crate::limits::{
     BODY_BYTES, CHUNK_LINE_BYTES, HEAD_BYTES, INTERIM_HEADS, TRAILER_BYTES, TRAILER_LINE_BYTES,
@@ -123,14 +123,10 @@ impl Response {
 
     /// Handles the end of the stream, which completes only a body that is delimited by the close.
     pub(super) fn on_eof(&mut self) -> Progress {
-        let state = core::mem::replace(&mut self.state, State::Ended);
-        if state == State::UntilClose {
-            return Progress::Done {
-                status: self.status,
-                keep_alive: false,
-            };
+        match self.state {
+            State::UntilClose => self.finish_response(),
+            _ => self.fail_response(Reason::ClosedEarly),
         }
-        Progress::Failed(Reason::ClosedEarly)
     }
 
     /// Parses the status line and headers from `rest`. If the result is `More` and `rest` is not
@@ -139,7 +135,7 @@ impl Response {
         // Use the fast path if the whole head is in one chunk, which is nearly always the case.
         if self.partial.is_empty() && rest.starts_with(START) {
             match ResponseHead::parse_strict(rest, matcher) {
-                Ok(HeadProgress::Complete(head, length)) => {
+                Ok(Some((head, length))) => {
                     if length > HEAD_BYTES {
                         return self.fail_response(Reason::HeadersTooLarge);
                     }
@@ -147,7 +143,7 @@ impl Response {
                     *rest = &rest[length..];
                     return self.finish_head(next, rest.is_empty());
                 }
-                Ok(HeadProgress::Undetermined) => matcher.discard_headers(),
+                Ok(None) => matcher.discard_headers(),
                 Err(reason) => return self.fail_response(reason),
             }
         }
@@ -185,7 +181,7 @@ impl Response {
     fn parse_buffered_head(&mut self, matcher: &mut impl HeadMatcher, last: bool) -> Progress {
         let bytes = core::mem::take(&mut self.partial);
         let parsed = match ResponseHead::parse_strict(&bytes, matcher) {
-            Ok(HeadProgress::Complete(head, length)) if length == bytes.len() => Ok(head),
+            Ok(Some((head, length))) if length == bytes.len() => Ok(head),
             Ok(_) => {
                 matcher.discard_headers();
                 ResponseHead::parse_lenient(&bytes, matcher)
@@ -233,11 +229,8 @@ impl Response {
         match next {
             Err(reason) => self.fail_response(reason),
             Ok(State::Ended) => {
-                self.state = State::Ended;
-                Progress::Done {
-                    status: self.status,
-                    keep_alive: self.keep_alive && last,
-                }
+                self.keep_alive &= last;
+                self.finish_response()
             }
             Ok(state) => {
                 self.state = state;

@@ -87,14 +87,8 @@ impl HeaderRule {
         out.write_str(&self.name);
         match &self.condition {
             HeaderCondition::Present => out.write_byte(0),
-            HeaderCondition::Equals(text) => {
-                out.write_byte(1);
-                out.write_str(text);
-            }
-            HeaderCondition::Matches(pattern) => {
-                out.write_byte(2);
-                out.write_str(pattern.as_str());
-            }
+            HeaderCondition::Equals(text) => out.write_variant(1, text),
+            HeaderCondition::Matches(pattern) => out.write_variant(2, pattern.as_str()),
         }
     }
 }
@@ -187,11 +181,10 @@ impl BodyRule {
             Self::Contains(text) => contains_bytes(body, text.as_bytes()),
             Self::Matches(pattern) => pattern.is_match(body),
             Self::Json { pointer, value } => {
-                let json: serde_json::Value =
-                    match serde_json::from_slice(body.strip_prefix(BOM).unwrap_or(body)) {
-                        Ok(json) => json,
-                        Err(_) => return false,
-                    };
+                let body = body.strip_prefix(BOM).unwrap_or(body);
+                let Ok(json) = serde_json::from_slice::<serde_json::Value>(body) else {
+                    return false;
+                };
                 json.pointer(pointer).is_some_and(|found| {
                     // 1.0 and 1 are the same number.
                     let same = found.is_f64() && found.as_f64() == value.parse().ok();
@@ -204,17 +197,10 @@ impl BodyRule {
 
     pub(super) fn write_canonical(&self, out: &mut CanonicalWriter) {
         match self {
-            Self::Contains(text) => {
-                out.write_byte(0);
-                out.write_str(text);
-            }
-            Self::Matches(pattern) => {
-                out.write_byte(1);
-                out.write_str(pattern.as_str());
-            }
+            Self::Contains(text) => out.write_variant(0, text),
+            Self::Matches(pattern) => out.write_variant(1, pattern.as_str()),
             Self::Json { pointer, value } => {
-                out.write_byte(2);
-                out.write_str(pointer);
+                out.write_variant(2, pointer);
                 out.write_str(value);
             }
         }

@@ -77,7 +77,7 @@ impl Method {
 
 impl Spec {
     /// Returns the length of the request body, in bytes.
-    pub(super) fn body_sent_bytes(&self) -> usize {
+    pub(crate) fn body_sent_bytes(&self) -> usize {
         self.extra.as_ref().map_or(0, |extra| extra.body.len())
     }
 

@@ -84,10 +84,6 @@ impl Echo {
 impl Exchange for Echo {
     type Spec = Spec;
 
-    fn on_connected(&mut self, _spec: &Spec) -> Next {
-        Next::Send
-    }
-
     fn receive(&mut self, _spec: &Spec, datagram: &[u8]) -> Next {
         self.answered = self.is_reply(datagram);
         if self.answered {

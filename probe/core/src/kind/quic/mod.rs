@@ -135,10 +135,6 @@ impl QuicExchange {
 impl Exchange for QuicExchange {
     type Spec = Spec;
 
-    fn on_connected(&mut self, _spec: &Spec) -> Next {
-        Next::Send
-    }
-
     fn receive(&mut self, _spec: &Spec, datagram: &[u8]) -> Next {
         if self.is_version_negotiation(datagram) {
             return Next::Pass { keep: false };

@@ -80,11 +80,6 @@ impl Exchange for StepsExchange {
         self.run_steps(steps)
     }
 
-    fn on_eof(&mut self, steps: &Vec<Step>) -> Next {
-        let partial = self.partial_result(steps);
-        partial.unwrap_or(Next::Fail(Reason::ClosedEarly))
-    }
-
     fn partial_result(&self, steps: &Vec<Step>) -> Option<Next> {
         if self.at == steps.len() {
             Some(Next::Pass { keep: false })

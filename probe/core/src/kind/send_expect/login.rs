@@ -29,8 +29,7 @@ impl Login {
     pub(super) fn write_canonical(&self, out: &mut CanonicalWriter) {
         match self {
             Self::Mysql(MysqlOptions { user, starttls }) => {
-                out.write_byte(0);
-                out.write_str(user.as_deref().unwrap_or_default());
+                out.write_variant(0, user.as_deref().unwrap_or_default());
                 out.write_byte(u8::from(*starttls));
             }
             Self::Postgres => out.write_byte(1),
@@ -144,11 +143,6 @@ impl Exchange for LoginExchange {
             None if *login == Login::Postgres => PASS,
             None => Next::Fail(Reason::TlsHandshake),
         }
-    }
-
-    fn on_eof(&mut self, login: &Login) -> Next {
-        let partial = self.partial_result(login);
-        partial.unwrap_or(Next::Fail(Reason::ClosedEarly))
     }
 
     fn partial_result(&self, _login: &Login) -> Option<Next> {

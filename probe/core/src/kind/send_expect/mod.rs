@@ -97,12 +97,7 @@ impl CheckKind for Spec {
 
     fn write_canonical(&self, tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
         match &self.script {
-            Script::Steps(steps) => {
-                out.write_u64(steps.len() as u64);
-                for step in steps {
-                    step.write_canonical(out);
-                }
-            }
+            Script::Steps(steps) => out.write_list(steps, Step::write_canonical),
             Script::Login(login) => {
                 // A valid list of steps is never empty.
                 out.write_u64(0);

@@ -45,10 +45,6 @@ impl Exchange for ScriptExchange {
         delegate!(self.receive(spec, bytes), Next::More)
     }
 
-    fn on_eof(&mut self, spec: &Spec) -> Next {
-        delegate!(self.on_eof(spec), Next::More)
-    }
-
     fn partial_result(&self, spec: &Spec) -> Option<Next> {
         delegate!(self.partial_result(spec), None)
     }

@@ -34,18 +34,9 @@ impl Step {
 
     pub(crate) fn write_canonical(&self, out: &mut CanonicalWriter) {
         match self {
-            Self::Send(bytes) => {
-                out.write_byte(0);
-                out.write_bytes(bytes);
-            }
-            Self::Expect(bytes) => {
-                out.write_byte(1);
-                out.write_bytes(bytes);
-            }
-            Self::Matches(pattern) => {
-                out.write_byte(2);
-                out.write_str(pattern.as_str());
-            }
+            Self::Send(bytes) => out.write_variant(0, bytes),
+            Self::Expect(bytes) => out.write_variant(1, bytes),
+            Self::Matches(pattern) => out.write_variant(2, pattern.as_str()),
         }
     }
 

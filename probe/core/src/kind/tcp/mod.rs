@@ -84,8 +84,4 @@ impl Exchange for Connected {
     fn receive(&mut self, _spec: &Spec, _bytes: &[u8]) -> Next {
         Next::Pass { keep: false }
     }
-
-    fn outgoing_bytes<'a>(&'a self, _prepared: &'a [u8]) -> &'a [u8] {
-        &[]
-    }
 }

@@ -82,10 +82,7 @@ impl CheckKind for Spec {
 
     fn write_canonical(&self, _tls: Option<&TlsSpec>, out: &mut CanonicalWriter) {
         out.write_bytes(&self.send);
-        out.write_u64(self.expect.len() as u64);
-        for step in &self.expect {
-            step.write_canonical(out);
-        }
+        out.write_list(&self.expect, Step::write_canonical);
         out.write_byte(u8::from(self.silence_passes));
     }
 
@@ -120,10 +117,6 @@ pub(crate) struct UdpExchange {
 impl Exchange for UdpExchange {
     type Spec = Spec;
 
-    fn on_connected(&mut self, _spec: &Spec) -> Next {
-        Next::Send
-    }
-
     fn receive(&mut self, spec: &Spec, datagram: &[u8]) -> Next {
         let mut rest = Some(datagram);
         for step in &spec.expect {
@@ -142,10 +135,6 @@ impl Exchange for UdpExchange {
             (false, true) => Next::Pass { keep: false },
             (false, false) => Next::Fail(Reason::NoAnswer),
         }
-    }
-
-    fn outgoing_bytes<'a>(&'a self, prepared: &'a [u8]) -> &'a [u8] {
-        prepared
     }
 }
 

@@ -25,9 +25,9 @@ pub(crate) struct TlsMemory {
     /// handshakes, in units of 1/65,536.
     jitter: u16,
     /// Whether the check stores its session for resumption.
-    stores_sessions: bool,
+    pub(super) stores_sessions: bool,
     /// Whether to capture a chain that fails verification, for display.
-    captures_chain: bool,
+    pub(crate) captures_chain: bool,
     /// The time until which the check uses OpenSSL, because a rustls handshake failed.
     openssl_until: Time,
     /// The time until which the check lists the hybrid group, because the origin refused the others.
@@ -53,20 +53,6 @@ impl TlsMemory {
             last_full: None,
             not_after_s: None,
         }
-    }
-
-    /// Returns whether the check stores its session for resumption.
-    pub(super) const fn stores_sessions(&self) -> bool {
-        self.stores_sessions
-    }
-
-    /// Makes the check's handshakes capture a chain that fails verification, for display.
-    pub(crate) const fn capture_rejected_chain(&mut self) {
-        self.captures_chain = true;
-    }
-
-    pub(super) const fn captures_rejected_chain(&self) -> bool {
-        self.captures_chain
     }
 
     /// Prevents the next handshake from resuming the stored session.

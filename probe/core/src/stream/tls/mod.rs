@@ -125,12 +125,12 @@ impl TlsContext {
     /// store, or has no roots.
     fn create_own_store(&self, options: Option<&TlsOptions>) -> Option<TrustStore> {
         let options = options?;
-        let roots = if options.has_ca() {
+        let roots = if options.has_own_ca() {
             &options.ca
         } else if options.rules.is_like_nginx && !self.system_roots.is_empty() {
             &self.system_roots
         } else if options.rules != Rules::default() {
-            self.roots.as_ref()?.roots()
+            &self.roots.as_ref()?.roots
         } else {
             return None;
         };
@@ -150,8 +150,6 @@ pub(crate) struct Session {
     out: Vec<u8>,
     /// Whether the handshake has completed.
     is_handshake_done: bool,
-    /// Whether a stored session was offered for resumption.
-    offered: bool,
 }
 
 /// The connection state of the library in use.
@@ -168,10 +166,6 @@ impl Session {
     /// Creates a session whose first flight is ready to be sent.
     fn start(library: Connection) -> Result<Box<Self>, Outcome> {
         let mut session = Box::new(Self {
-            offered: match &library {
-                Connection::Rustls(connection) => connection.has_offered_session(),
-                Connection::Openssl(connection) => connection.has_offered_session(),
-            },
             library,
             out: Vec::new(),
             is_handshake_done: false,
@@ -213,13 +207,16 @@ impl Session {
 
     /// Returns `true` if a stored session was offered for resumption.
     pub(crate) const fn has_offered_session(&self) -> bool {
-        self.offered
+        match &self.library {
+            Connection::Rustls(connection) => connection.offered,
+            Connection::Openssl(connection) => connection.offered,
+        }
     }
 
     /// Returns `true` if the origin requested a renegotiation, which only OpenSSL supports.
     pub(crate) const fn is_renegotiation_requested(&self) -> bool {
         match &self.library {
-            Connection::Rustls(connection) => connection.is_renegotiation_requested(),
+            Connection::Rustls(connection) => connection.is_renegotiation_requested,
             Connection::Openssl(_) => false,
         }
     }
@@ -314,7 +311,7 @@ impl Session {
         if !self.is_handshake_done {
             self.is_handshake_done = match &self.library {
                 Connection::Rustls(connection) => !connection.is_handshaking(),
-                Connection::Openssl(connection) => !connection.is_handshaking(),
+                Connection::Openssl(connection) => connection.is_established,
             };
         }
         Ok(state_after)

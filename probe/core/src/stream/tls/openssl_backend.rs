@@ -202,13 +202,11 @@ fn start_connection(
     resume: Option<Resume>,
 ) -> Result<OpensslConnection, ErrorStack> {
     let spec = start.spec;
+    let options = spec.options.as_deref();
     if !alpn.is_empty() {
         ssl.set_alpn_protos(alpn)?;
     }
-    let sends_sni = spec
-        .options
-        .as_ref()
-        .is_none_or(|options| options.sends_sni);
+    let sends_sni = options.is_none_or(|options| options.sends_sni);
     if sends_sni && spec.server_name.parse::<IpAddr>().is_err() {
         let name = &spec.server_name;
         // SNI has no trailing dot (RFC 6066, section 3).
@@ -218,7 +216,7 @@ fn start_connection(
         let now = i64::try_from(start.wall_s).unwrap_or(i64::MAX);
         ssl.param_mut().set_time(now);
     }
-    if (spec.options.as_ref()).is_some_and(|options| options.min_version == MinVersion::Tls13) {
+    if options.is_some_and(|options| options.min_version == MinVersion::Tls13) {
         ssl.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     }
     if let (Some(rejected_chain), true) = (&own.rejected_chain, spec.verify) {
@@ -242,12 +240,8 @@ fn start_connection(
     Ok(OpensslConnection {
         tls: SslStream::new(ssl, Pipe::default())?,
         name: spec.verify.then(|| spec.server_name.clone()),
-        any_name: (spec.options.as_ref()).is_some_and(|options| options.any_name),
-        rules: spec
-            .options
-            .as_ref()
-            .map(|options| options.rules)
-            .unwrap_or_default(),
+        any_name: options.is_some_and(|options| options.any_name),
+        rules: options.map(|options| options.rules).unwrap_or_default(),
         is_established: false,
         offered,
         rejected_chain: own.rejected_chain.clone(),
@@ -263,8 +257,9 @@ pub(super) struct OpensslConnection {
     /// Whether a certificate for another name is accepted.
     any_name: bool,
     rules: Rules,
-    is_established: bool,
-    offered: bool,
+    pub(super) is_established: bool,
+    /// Whether a stored session was offered for resumption.
+    pub(super) offered: bool,
     rejected_chain: Option<Arc<ThreadCell<Vec<Certificate>>>>,
     failed: Option<Failure>,
 }
@@ -288,10 +283,6 @@ impl Drop for OpensslConnection {
 }
 
 impl OpensslConnection {
-    pub(super) const fn has_offered_session(&self) -> bool {
-        self.offered
-    }
-
     pub(super) fn is_resumed(&self) -> bool {
         self.tls.ssl().session_reused()
     }
@@ -324,10 +315,6 @@ impl OpensslConnection {
     pub(super) fn not_after_s(&self) -> Option<u64> {
         let leaf = self.tls.ssl().peer_certificate()?;
         not_after_s(&leaf)
-    }
-
-    pub(super) const fn is_handshaking(&self) -> bool {
-        !self.is_established
     }
 
     fn record_failure(&mut self, error: openssl::ssl::Error) -> Outcome {
@@ -410,9 +397,7 @@ impl OpensslConnection {
                     self.flush_records(out).ok_or(internal)?;
                     return Ok(StreamState::Open);
                 }
-                Err(error) => {
-                    return Err(self.record_failure(error));
-                }
+                Err(error) => return Err(self.record_failure(error)),
             }
         }
         let mut buffer = [0; 4_096];
@@ -425,9 +410,7 @@ impl OpensslConnection {
                 }
                 Err(error) if error.code() == ErrorCode::WANT_READ => break StreamState::Open,
                 Err(error) if error.code() == ErrorCode::ZERO_RETURN => break StreamState::Closed,
-                Err(error) => {
-                    return Err(self.record_failure(error));
-                }
+                Err(error) => return Err(self.record_failure(error)),
             }
         };
         self.flush_records(out).ok_or(internal)?;

@@ -3,7 +3,6 @@
 //! The certificate is not verified, as with libpq's `sslmode=prefer`. The session carries no
 //! secret, and its answer is trusted no more than one in plain text.
 
-use core::fmt;
 use core::net::Ipv4Addr;
 use std::io::{self, Read as _, Write as _};
 use std::sync::{Arc, LazyLock};
@@ -73,6 +72,7 @@ impl ServerCertVerifier for AnyCertificate {
 
 /// A TLS session that is started within a plaintext protocol. Its methods return `None` if TLS has
 /// failed.
+#[derive(Debug)]
 pub(crate) struct OpportunisticTls(Box<ClientConnection>);
 
 impl OpportunisticTls {
@@ -109,11 +109,5 @@ impl OpportunisticTls {
     /// Appends all queued records to `out`.
     pub(crate) fn flush(&mut self, out: &mut Vec<u8>) {
         while self.0.wants_write() && self.0.write_tls(out).is_ok() {}
-    }
-}
-
-impl fmt::Debug for OpportunisticTls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("OpportunisticTls")
     }
 }

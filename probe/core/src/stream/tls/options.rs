@@ -42,18 +42,14 @@ pub(super) enum MinVersion {
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ClientIdentity {
     pub(super) chain: Vec<CertificateDer<'static>>,
-    key: Vec<u8>,
+    /// The private key, in PEM format.
+    pub(super) key: Vec<u8>,
 }
 
 impl ClientIdentity {
     /// Returns the private key for rustls, or `None` if rustls does not support its format.
     pub(super) fn rustls_key(&self) -> Option<PrivateKeyDer<'static>> {
         PrivateKeyDer::from_pem_slice(&self.key).ok()
-    }
-
-    /// Returns the private key in PEM format.
-    pub(super) fn key_pem(&self) -> &[u8] {
-        &self.key
     }
 }
 
@@ -67,7 +63,7 @@ pub struct TlsOptions {
     /// The ALPN protocols to offer, in order, or `None` for the default.
     pub(super) alpn: Option<Vec<String>>,
     /// Whether the check resumes its last session.
-    resumption: bool,
+    pub(super) resumption: bool,
     /// Whether a valid certificate is accepted regardless of its names.
     pub(super) any_name: bool,
     pub(super) sends_sni: bool,
@@ -76,8 +72,8 @@ pub struct TlsOptions {
     pub(super) rules: Rules,
     /// Whether nginx trusts a `ca_file` that this agent cannot use, so that it verifies nothing.
     pub(super) lacks_ca: bool,
-    /// The digest of the settings above.
-    digest: [u8; 16],
+    /// The digest of the settings above, which represents them in the canonical encoding of a check.
+    pub(crate) digest: [u8; 16],
 }
 
 impl TlsOptions {
@@ -215,28 +211,6 @@ impl TlsOptions {
             put(&self.rules.encode());
         }
         bytes
-    }
-
-    /// Returns `true` if the check has its own trusted certificates (`ca_file`).
-    pub(crate) fn has_ca(&self) -> bool {
-        !self.ca.is_empty()
-    }
-
-    /// Returns `true` if the check resumes its last session.
-    pub(crate) const fn resumes_sessions(&self) -> bool {
-        self.resumption
-    }
-
-    /// Returns `true` if the handshake offers the ALPN protocol `alpn` that the check's kind
-    /// requires, either by default or through the check's `alpn` setting.
-    pub(crate) fn offers_alpn(&self, alpn: &str) -> bool {
-        let names = self.alpn.as_ref();
-        names.is_none_or(|names| names.iter().any(|name| name == alpn))
-    }
-
-    /// Returns the digest that represents these options in the canonical encoding of a check.
-    pub(crate) const fn digest(&self) -> [u8; 16] {
-        self.digest
     }
 }
 
@@ -450,7 +424,7 @@ mod tests {
                 ("tls_min_version", text_value("1.3")),
             ]),
         ]
-        .map(|read| read.unwrap().unwrap().digest());
+        .map(|read| read.unwrap().unwrap().digest);
         let distinct: std::collections::HashSet<_> = all.iter().collect();
         assert_eq!(distinct.len(), all.len());
     }

@@ -43,7 +43,7 @@ impl Identity {
         let chain = client.chain.iter().map(|der| X509::from_der(der));
         Ok(Self {
             chain: chain.collect::<Result<_, _>>()?,
-            key: PKey::private_key_from_pem(client.key_pem())?,
+            key: PKey::private_key_from_pem(&client.key)?,
         })
     }
 }

@@ -215,24 +215,17 @@ fn encode_alpn(names: &[&str]) -> Vec<Vec<u8>> {
 /// One TLS connection that uses rustls.
 pub(super) struct RustlsConnection {
     tls: ClientConnection,
-    offered: bool,
+    /// Whether a stored session was offered for resumption.
+    pub(super) offered: bool,
     failed: Option<rustls::Error>,
     /// Whether any application data has been received.
     has_received_data: bool,
-    is_renegotiation_requested: bool,
+    /// Whether the server requested a renegotiation before it responded, which rustls refuses. TLS
+    /// 1.2 servers do this to require a client certificate for some paths only.
+    pub(super) is_renegotiation_requested: bool,
 }
 
 impl RustlsConnection {
-    pub(super) const fn has_offered_session(&self) -> bool {
-        self.offered
-    }
-
-    /// Returns `true` if the server requested a renegotiation before it responded, which rustls
-    /// refuses. TLS 1.2 servers do this to require a client certificate for some paths only.
-    pub(super) const fn is_renegotiation_requested(&self) -> bool {
-        self.is_renegotiation_requested
-    }
-
     pub(super) fn is_resumed(&self) -> bool {
         self.tls.handshake_kind() == Some(HandshakeKind::Resumed)
     }

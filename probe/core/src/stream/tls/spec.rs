@@ -50,14 +50,14 @@ impl TlsSpec {
     /// Returns `true` if a probe may resume the session of the previous probe.
     pub(crate) fn resumes_sessions(&self) -> bool {
         let options = self.options.as_ref();
-        options.is_none_or(|options| options.resumes_sessions())
+        options.is_none_or(|options| options.resumption)
     }
 
     /// Returns `true` if the handshake offers the ALPN protocol `alpn`, which the check's kind
-    /// requires.
+    /// requires, either by default or through the check's `alpn` setting.
     pub(crate) fn offers_alpn(&self, alpn: &str) -> bool {
-        let options = self.options.as_ref();
-        options.is_none_or(|options| options.offers_alpn(alpn))
+        let names = self.options.as_ref().and_then(|it| it.alpn.as_ref());
+        names.is_none_or(|names| names.iter().any(|name| name == alpn))
     }
 
     pub(crate) fn validate(&self) -> Result<(), KeyError> {

@@ -52,7 +52,7 @@ impl Rules {
 /// system store takes up to 100 ms to parse and many servers have no check that verifies
 /// certificates.
 pub(super) struct TrustStore {
-    roots: Arc<[CertificateDer<'static>]>,
+    pub(super) roots: Arc<[CertificateDer<'static>]>,
     rules: Rules,
     /// Identifies `roots` and `rules` in the cache of verified chains.
     pub(super) digest: Digest,
@@ -83,10 +83,6 @@ impl TrustStore {
             store: OnceLock::new(),
             openssl: Contexts::default(),
         }
-    }
-
-    pub(super) fn roots(&self) -> &Arc<[CertificateDer<'static>]> {
-        &self.roots
     }
 
     /// Returns the roots that can be parsed. Only the first call parses them.

@@ -26,12 +26,7 @@ impl Validity {
     /// OpenSSL 3.0 needs about as long to parse a certificate as rustls needs for a handshake,
     /// so OpenSSL parses only those certificates that the `der` crate rejects.
     pub(super) fn from_der(der: &[u8]) -> Option<Self> {
-        let by_openssl = || {
-            X509::from_der(der)
-                .ok()
-                .as_deref()
-                .and_then(Self::from_x509)
-        };
+        let by_openssl = || X509::from_der(der).ok().and_then(|it| Self::from_x509(&it));
         decode_validity(der).ok().or_else(by_openssl)
     }
 

@@ -58,7 +58,7 @@ impl CachedVerification {
         if let Some(period) = context.chain().and_then(Validity::from_path) {
             // OpenSSL prefers issuers that are currently valid. It may therefore build another
             // path as soon as any candidate becomes valid or expires.
-            let candidates = chain().chain(self.trust.roots().iter().map(AsRef::as_ref));
+            let candidates = chain().chain(self.trust.roots.iter().map(AsRef::as_ref));
             let periods = candidates.filter_map(Validity::from_der);
             let period = periods.fold(period, |all, it| all.exclude_bounds_of(it, self.now_s));
             self.chains.insert(key, period);
