@@ -1,12 +1,12 @@
 //! Parses `[admin]`, which configures the listeners of the admin API.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::source::{ConfigError, Source, parse_socket_address};
+use super::source::{Result, Source, parse_socket_address};
 
 /// The settings of the admin API's TCP listener.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,11 +56,7 @@ pub(super) struct RawAdmin {
 impl RawAdmin {
     /// Validates `admin.listen` and `admin.token_file`. Returns `None` if the TCP listener is
     /// disabled.
-    pub(super) fn parse_tcp(
-        &self,
-        source: &Source,
-        base: &Path,
-    ) -> Result<Option<AdminTcp>, ConfigError> {
+    pub(super) fn parse_tcp(&self, source: &Source) -> Result<Option<AdminTcp>> {
         let Some(text) = &self.listen else {
             return Ok(None);
         };
@@ -83,7 +79,7 @@ impl RawAdmin {
         };
         Ok(Some(AdminTcp {
             listen,
-            token_file: base.join(token_file),
+            token_file: source.resolve(token_file),
         }))
     }
 }

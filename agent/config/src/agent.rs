@@ -26,7 +26,9 @@ use super::quota::{Quotas, RawQuotas, parse_quotas};
 use super::remote::{RawRemote, Remote, parse_remote_config};
 use super::reports::{RawReports, ReportsConfig};
 use super::resolver::{RawResolver, ResolverConfig, parse_resolver_config};
-use super::source::{ConfigError, ConfigErrors, Source, parse_socket_address, validate_range};
+use super::source::{
+    ConfigError, ConfigErrors, Result, Source, parse_socket_address, validate_range,
+};
 use super::table::{RawTable, TableConfig, parse_table_config};
 use crate::metrics::{MetricsOrigins, RawMetrics, parse_origin_patterns};
 
@@ -285,24 +287,14 @@ struct RawOrigins {
 }
 
 impl RawOrigins {
-    /// Returns `origins.files`, or its default relative to the directory `base`. `is_explicit` is
-    /// the result of [`Raw::is_explicit`].
-    fn file_patterns(&self, base: &Path, is_explicit: bool) -> Vec<String> {
+    /// Returns `origins.files`, or its default. `is_explicit` is the result of [`Raw::is_explicit`].
+    fn file_patterns(&self, source: &Source, is_explicit: bool) -> Vec<String> {
         let is_remote_only = is_explicit && self.remote.is_some();
+        let is_missing = || matches!(source.resolve(ORIGINS_DIR).try_exists(), Ok(false));
         match &self.files {
             Some(files) => files.clone(),
-            None if is_remote_only || matches!(base.join(ORIGINS_DIR).try_exists(), Ok(false)) => {
-                Vec::new()
-            }
+            None if is_remote_only || is_missing() => Vec::new(),
             None => vec![format!("{ORIGINS_DIR}/*.toml")],
-        }
-    }
-
-    /// Returns the validated `origins.removals_max_percent`, or its default.
-    fn validate_removal_limit(&self, source: &Source) -> Result<u8, ConfigError> {
-        match &self.removals_max_percent {
-            None => Ok(REMOVALS_MAX_PERCENT),
-            Some(share) => validate_range(source, share, 0, 100, "removals_max_percent"),
         }
     }
 }
@@ -381,43 +373,37 @@ impl AgentConfig {
         let raw: Raw = source.parse()?;
         let (name, is_explicit) = (raw.node_name(running), raw.is_explicit());
         let origins = raw.origins.unwrap_or_default();
-        let base = path.parent().unwrap_or(Path::new("."));
         let mut errors = Errors::default();
-        errors.record(raw.defaults.reject_unknown_keys(source));
+        errors.0.extend(raw.defaults.find_unknown_key(source));
         errors.record(raw.node.validate_name(source));
         let history = errors.record(raw.node.parse_history(source));
         let pop = errors.record(raw.node.parse_pop(source)).flatten();
         let (running, mut host_errors) = (running.map(|it| &it.gossip), Vec::new());
-        let gossip = parse_gossip_config(
-            source,
-            base,
-            &raw.gossip,
-            running,
-            version,
-            &mut host_errors,
-        );
+        let gossip = parse_gossip_config(source, &raw.gossip, running, version, &mut host_errors);
         let gossip = errors.record(gossip);
-        let probe = errors.record(parse_probe_options(source, base, &raw.probe, &name));
+        let probe = errors.record(parse_probe_options(source, &raw.probe, &name));
         let policy = errors.record(parse_address_policy(source, &raw.probe, gossip.as_ref()));
-        let table = errors.record(parse_table_config(source, base, raw.table, is_explicit));
+        let table = errors.record(parse_table_config(source, raw.table, is_explicit));
         let brake = errors.record(parse_brake_config(source, &raw.brake));
-        let resolver = errors.record(parse_resolver_config(source, base, &raw.resolver));
+        let resolver = errors.record(parse_resolver_config(source, &raw.resolver));
         let quotas = (errors.record(parse_quotas(source, &raw.tenants))).unwrap_or_default();
         let mut listen = |raw: Option<&_>| errors.record(parse_socket_address(source, raw?));
         let metrics_listen = listen(raw.metrics.as_ref().map(|raw| &raw.listen));
         let agent_check_listen = listen(raw.agent_check.as_ref().map(|raw| &raw.listen));
         let admin = raw.admin.unwrap_or_default();
-        let admin_tcp = errors.record(admin.parse_tcp(source, base)).flatten();
-        let events = errors.record(parse_events_config(source, base, &raw.events));
+        let admin_tcp = errors.record(admin.parse_tcp(source)).flatten();
+        let events = errors.record(parse_events_config(source, &raw.events));
         let patterns = raw.metrics.as_ref().map_or(&[][..], |raw| &raw.origins);
         let metrics_origins = errors.record(parse_origin_patterns(source, patterns));
-        let removals_max_percent = errors.record(origins.validate_removal_limit(source));
+        let removals = &origins.removals_max_percent;
+        let removals = validate_range(source, removals, 0..=100, "removals_max_percent");
+        let removals = errors.record(removals).flatten();
         let remote = origins.remote.as_ref().and_then(|raw| {
             let roots = probe.as_ref().and_then(|(it, _)| it.tls_roots.clone());
-            errors.record(parse_remote_config(source, base, raw, roots))
+            errors.record(parse_remote_config(source, raw, roots))
         });
-        let proxy_sources = errors.record(parse_proxy_sources(source, base, &origins.proxy));
-        let followed = errors.record(parse_followed(source, base, &origins.follow));
+        let proxy_sources = errors.record(parse_proxy_sources(source, &origins.proxy));
+        let followed = errors.record(parse_followed(source, &origins.follow));
         let parts = gossip
             .zip(probe)
             .zip(policy.zip(table))
@@ -430,11 +416,10 @@ impl AgentConfig {
         if raw.node.name.is_none() {
             host_errors.extend(check_host_name(source, &name, gossip.joins_others()).err());
         }
-        let path_or = |path: Option<PathBuf>, usual: &str| base.join(path.unwrap_or(usual.into()));
         Ok(Self {
             file: path.to_owned(),
             capacity: raw.node.capacity.unwrap_or(100),
-            state_dir: path_or(raw.node.state_dir, STATE_DIR),
+            state_dir: source.resolve(raw.node.state_dir.unwrap_or(STATE_DIR.into())),
             history: history.unwrap_or_default(),
             gossip,
             probe,
@@ -443,20 +428,21 @@ impl AgentConfig {
             brake,
             join_patience,
             local_verdicts: raw.probe.local_verdicts.unwrap_or(true),
-            reports: raw.reports.map(|it| it.resolve(base, &table)),
+            reports: raw.reports.map(|it| it.resolve(source, &table)),
             declarers: raw.declarations.users,
             // By default, the group that may read the table may also query the admin API.
             admin_group: (admin.group.or_else(|| table.group.clone()))
                 .filter(|name| !name.is_empty()),
             table,
-            admin_socket: path_or(admin.socket, "/run/watchfire/admin.sock"),
+            admin_socket: source
+                .resolve(admin.socket.unwrap_or("/run/watchfire/admin.sock".into())),
             admin_tcp,
             metrics_listen,
             metrics_origins: metrics_origins.unwrap_or_default(),
             events: events.unwrap_or_default(),
             agent_check_listen,
-            removals_max_percent: removals_max_percent.unwrap_or_default(),
-            origins: origins.file_patterns(base, is_explicit),
+            removals_max_percent: removals.unwrap_or(REMOVALS_MAX_PERCENT),
+            origins: origins.file_patterns(source, is_explicit),
             remote,
             proxy_sources: proxy_sources.unwrap_or_default(),
             followed: followed.unwrap_or_default(),
@@ -472,13 +458,11 @@ impl AgentConfig {
 
     /// Returns whether `other` has more sources of origins of some kind, or a pattern of files that this lacks.
     fn lacks_sources_of(&self, other: &Self) -> bool {
+        let lacks_pattern = |pattern| !self.origins.contains(pattern);
         self.followed.len() < other.followed.len()
             || self.proxy_sources.len() < other.proxy_sources.len()
             || self.remote.is_none() && other.remote.is_some()
-            || other
-                .origins
-                .iter()
-                .any(|pattern| !self.origins.contains(pattern))
+            || other.origins.iter().any(lacks_pattern)
     }
 
     /// Returns the directory of `agent.toml`, from which relative paths are resolved.
@@ -493,7 +477,7 @@ struct Errors(Vec<ConfigError>);
 
 impl Errors {
     /// Returns the value of `read`, or records its error and returns `None`.
-    fn record<T>(&mut self, read: Result<T, ConfigError>) -> Option<T> {
+    fn record<T>(&mut self, read: Result<T>) -> Option<T> {
         read.map_err(|error| self.0.push(error)).ok()
     }
 }

@@ -1,11 +1,13 @@
 //! Parses `[brake]`, which configures when new Down verdicts are suspended during a mass failure.
 
+use std::ops::RangeInclusive;
+
 use serde::Deserialize;
 use toml::Spanned;
 use watchfire_core::ownership::BrakeConfig;
 
 use super::duration::Span;
-use super::source::{ConfigError, Source, validate_range};
+use super::source::{Result, Source, validate_range};
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -47,22 +49,11 @@ pub(super) struct RawBrake {
 }
 
 /// Validates the `[brake]` section, and applies it to the default brake settings.
-pub(super) fn parse_brake_config(
-    source: &Source,
-    raw: &RawBrake,
-) -> Result<BrakeConfig, ConfigError> {
+pub(super) fn parse_brake_config(source: &Source, raw: &RawBrake) -> Result<BrakeConfig> {
     let mut brake = BrakeConfig::default();
-    if let Some(enabled) = raw.enabled {
-        brake.enabled = enabled;
-    }
-    if let Some(share) = &raw.share_percent {
-        let share = validate_range(
-            source,
-            share,
-            SHARE_PERCENT_MIN,
-            SHARE_PERCENT_MAX,
-            "share_percent",
-        )?;
+    brake.enabled = raw.enabled.unwrap_or(brake.enabled);
+    let share = validate_range(source, &raw.share_percent, SHARE_PERCENT, "share_percent")?;
+    if let Some(share) = share {
         brake.share = share * 10;
         brake.release_share = share * 10 * 5 / 6;
         brake.small_sample_share = brake.small_sample_share.max(brake.share);
@@ -86,8 +77,7 @@ pub(super) fn parse_brake_config(
 
 /// The range of `brake.share_percent`. With a lower value, the outage of one hosting provider would
 /// engage the brake. With a higher value, a partial uplink failure would not engage it.
-const SHARE_PERCENT_MIN: u64 = 20;
-const SHARE_PERCENT_MAX: u64 = 95;
+const SHARE_PERCENT: RangeInclusive<u64> = 20..=95;
 
 #[cfg(test)]
 mod tests {

@@ -6,12 +6,11 @@ use http::HeaderMap;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::named_files::read_headers_file;
+use super::named_files::{read_headers_file, to_sensitive_headers};
 #[cfg(feature = "nats")]
 use super::nats::{NatsConfig, RawNats};
-use super::source::{ConfigError, Source};
+use super::source::{Result, Source, validate_range};
 use crate::HttpUrl;
-use crate::named_files::to_sensitive_headers;
 
 /// The validated destinations of events.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -181,49 +180,33 @@ struct RawWebhook {
 #[cfg(not(feature = "nats"))]
 type RawNats = toml::Table;
 
-/// Validates the `[events]` section and its subsections. Relative paths are resolved from `base`.
-pub(super) fn parse_events_config(
-    source: &Source,
-    base: &Path,
-    raw: &RawEvents,
-) -> Result<EventsConfig, ConfigError> {
+/// Validates the `[events]` section and its subsections.
+pub(super) fn parse_events_config(source: &Source, raw: &RawEvents) -> Result<EventsConfig> {
     let file = match &raw.file {
         None => None,
         Some(path) => Some(EventsFile {
-            path: base.join(path),
+            path: source.resolve(path),
             max_bytes: parse_mib_as_bytes(source, &raw.max_mb, "max_mb")?,
-            keep: validate_range_or_default(source, &raw.keep, 3, (0, 100), "keep")?,
+            keep: validate_range(source, &raw.keep, 0..=100, "keep")?.unwrap_or(3),
             all: raw.all,
         }),
     };
     let mut to = Vec::new();
     if let Some(raw) = &raw.webhook {
-        to.push(Destination::Webhook(parse_webhook_config(
-            source, base, raw,
-        )?));
+        to.push(Destination::Webhook(parse_webhook_config(source, raw)?));
     }
     if let Some(raw) = &raw.nats {
-        to.push(parse_nats_destination(source, base, raw)?);
+        to.push(parse_nats_destination(source, raw)?);
     }
     Ok(EventsConfig { file, to })
 }
 
-fn parse_webhook_config(
-    source: &Source,
-    base: &Path,
-    raw: &RawWebhook,
-) -> Result<WebhookConfig, ConfigError> {
-    let url = HttpUrl::parse(raw.url.get_ref()).map_err(|error| {
-        let message = format!("events.webhook.url is not a valid HTTP URL: {error}");
-        source.error(
-            raw.url.span(),
-            message,
-            error.hint("https://events.example/watchfire"),
-        )
-    })?;
+fn parse_webhook_config(source: &Source, raw: &RawWebhook) -> Result<WebhookConfig> {
+    let example = "https://events.example/watchfire";
+    let url = HttpUrl::parse_setting(source, &raw.url, "events.webhook.url", example)?;
     let mut headers = HeaderMap::new();
     if let Some(file) = &raw.headers_file {
-        let lines = read_headers_file(&base.join(file.get_ref()));
+        let lines = read_headers_file(&source.resolve(file.get_ref()));
         let lines = lines.map_err(|error| source.error(file.span(), error.message, error.hint))?;
         let hint = "write one \"Name: value\" header per line";
         headers = to_sensitive_headers(lines)
@@ -232,28 +215,20 @@ fn parse_webhook_config(
     Ok(WebhookConfig {
         url,
         headers,
-        ca_file: raw.ca_file.as_ref().map(|path| base.join(path)),
+        ca_file: raw.ca_file.as_ref().map(|path| source.resolve(path)),
         spool_bytes: parse_mib_as_bytes(source, &raw.spool_mb, "spool_mb")?,
     })
 }
 
 #[cfg(feature = "nats")]
-fn parse_nats_destination(
-    source: &Source,
-    base: &Path,
-    raw: &Spanned<RawNats>,
-) -> Result<Destination, ConfigError> {
+fn parse_nats_destination(source: &Source, raw: &Spanned<RawNats>) -> Result<Destination> {
     let raw = raw.get_ref();
     let spool_bytes = parse_mib_as_bytes(source, &raw.spool_mb, "spool_mb")?;
-    super::nats::parse(source, base, raw, spool_bytes).map(Destination::Nats)
+    super::nats::parse(source, raw, spool_bytes).map(Destination::Nats)
 }
 
 #[cfg(not(feature = "nats"))]
-fn parse_nats_destination(
-    source: &Source,
-    _: &Path,
-    raw: &Spanned<RawNats>,
-) -> Result<Destination, ConfigError> {
+fn parse_nats_destination(source: &Source, raw: &Spanned<RawNats>) -> Result<Destination> {
     Err(source.error(
         raw.span(),
         "[events.nats] is configured, but this watchfire binary was built without NATS support",
@@ -261,31 +236,8 @@ fn parse_nats_destination(
     ))
 }
 
-fn parse_mib_as_bytes(
-    source: &Source,
-    raw: &Option<Spanned<u32>>,
-    key: &str,
-) -> Result<u64, ConfigError> {
-    Ok(u64::from(validate_range_or_default(
-        source,
-        raw,
-        64,
-        (1, 65_536),
-        key,
-    )?) << 20)
-}
-
-pub(super) fn validate_range_or_default(
-    source: &Source,
-    raw: &Option<Spanned<u32>>,
-    default: u32,
-    (least, most): (u32, u32),
-    key: &str,
-) -> Result<u32, ConfigError> {
-    match raw {
-        None => Ok(default),
-        Some(value) => super::source::validate_range(source, value, least, most, key),
-    }
+fn parse_mib_as_bytes(source: &Source, raw: &Option<Spanned<u32>>, key: &str) -> Result<u64> {
+    Ok(u64::from(validate_range(source, raw, 1..=65_536, key)?.unwrap_or(64)) << 20)
 }
 
 #[cfg(test)]
@@ -298,7 +250,7 @@ mod tests {
     fn read(dir: &Path, text: &str) -> Result<EventsConfig, String> {
         let source = Source::from_text(&dir.join("a.toml"), text.to_owned());
         let raw: RawEvents = source.parse().map_err(|error| error.to_string())?;
-        parse_events_config(&source, dir, &raw).map_err(|error| error.to_string())
+        parse_events_config(&source, &raw).map_err(|error| error.to_string())
     }
 
     #[test]

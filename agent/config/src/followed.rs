@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use toml::{Spanned, Table};
@@ -11,7 +11,7 @@ pub use watchfire_host::dns::AddressFamily;
 use crate::limits::PROXY_SOURCES;
 pub use crate::mounts::Mounts;
 use crate::proxy_source::{PoolTemplate, parse_pool_templates};
-use crate::source::{ConfigError, Source};
+use crate::source::{Result, Source};
 
 /// A proxy whose configuration the agent can convert.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -178,14 +178,10 @@ pub(crate) struct RawFollowed {
     pool: Vec<Spanned<Table>>,
 }
 
-pub(crate) fn parse_followed(
-    source: &Source,
-    base: &Path,
-    raw: &[RawFollowed],
-) -> Result<Vec<Followed>, ConfigError> {
+pub(crate) fn parse_followed(source: &Source, raw: &[RawFollowed]) -> Result<Vec<Followed>> {
     let mut all: Vec<Followed> = Vec::new();
     for raw in raw {
-        let files = Vec::from_iter(raw.files.get_ref().iter().map(|it| base.join(it)));
+        let files = Vec::from_iter(raw.files.get_ref().iter().map(|it| source.resolve(it)));
         let mut proxy = ProxyFiles::new(raw.kind, &files, raw.env.clone());
         if let Some(path) = &raw.health_path {
             let is_valid = path.get_ref().starts_with('/')
@@ -206,15 +202,14 @@ pub(crate) fn parse_followed(
             let hint = "use the path in the proxy as the key, and the agent's path as the value";
             return Err(source.error(outer.span(), message, hint));
         }
-        let locate = |outer: &Spanned<PathBuf>| {
-            let outer = base.join(outer.get_ref());
-            std::path::absolute(&outer).unwrap_or(outer)
+        let locate = |(inner, outer): (&String, &Spanned<PathBuf>)| {
+            let outer = source.resolve(outer.get_ref());
+            (
+                PathBuf::from(inner),
+                std::path::absolute(&outer).unwrap_or(outer),
+            )
         };
-        proxy.mounts = (raw
-            .mounts
-            .iter()
-            .map(|(inner, outer)| (inner.into(), locate(outer))))
-        .collect();
+        proxy.mounts = raw.mounts.iter().map(locate).collect();
         let error = |message: &str, hint| Err(source.error(raw.files.span(), message, hint));
         if files.is_empty() || files.len() > 1 && raw.kind != Proxy::Haproxy {
             return error(
@@ -237,7 +232,7 @@ pub(crate) fn parse_followed(
             proxy,
             socket: raw.socket.clone(),
             user: raw.user.clone(),
-            pools: parse_pool_templates(source, base, &raw.pool, true)?,
+            pools: parse_pool_templates(source, &raw.pool, true)?,
         });
     }
     Ok(all)

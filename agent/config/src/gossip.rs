@@ -5,7 +5,7 @@ mod interfaces;
 mod join;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -17,7 +17,7 @@ pub use self::interfaces::LocalAddress;
 use self::join::Join;
 pub use self::join::JoinName;
 use super::duration::Span;
-use super::source::{ConfigError, Source, parse_socket_address, validate_range};
+use super::source::{ConfigError, Result, Source, parse_socket_address, validate_range};
 
 /// The default value of `gossip.port`.
 const DEFAULT_PORT: u16 = 7946;
@@ -178,18 +178,15 @@ pub(super) struct RawGossip {
 /// If the detection fails, the error is appended to `host_errors` and the address is a wildcard.
 pub(super) fn parse_gossip_config(
     source: &Source,
-    base: &Path,
     raw: &RawGossip,
     running: Option<&GossipConfig>,
     version: Option<IpVersion>,
     host_errors: &mut Vec<ConfigError>,
-) -> Result<GossipConfig, ConfigError> {
+) -> Result<GossipConfig> {
     let bind = raw.parse_bind(source)?;
     let advertise = raw.parse_advertise(source)?;
-    let port = match &raw.port {
-        Some(port) => validate_range(source, port, 1, u16::MAX, "port")?,
-        None => bind.map_or(DEFAULT_PORT, |bind| bind.port()),
-    };
+    let port = validate_range(source, &raw.port, 1..=u16::MAX, "port")?;
+    let port = port.unwrap_or(bind.map_or(DEFAULT_PORT, |bind| bind.port()));
     let join = Join::parse(source, &raw.join, port)?;
     let detection = raw.parse_detection(source, bind, advertise, &join, version)?;
     let detected = detection.as_ref().and_then(|detection| {
@@ -206,19 +203,8 @@ pub(super) fn parse_gossip_config(
         raw.check_ip_versions(source, bind, advertise, &join)?;
     }
     raw.validate_key_requirement(source, bind)?;
-    let datagram_bytes = match &raw.datagram_bytes {
-        None => DATAGRAM_BYTES,
-        Some(bytes) if (DATAGRAM_BYTES_MIN..=DATAGRAM_READ_BYTES).contains(bytes.get_ref()) => {
-            *bytes.get_ref()
-        }
-        Some(bytes) => {
-            return Err(source.error(
-                bytes.span(),
-                format!("datagram_bytes = {} is out of range", bytes.get_ref()),
-                format!("use a value from {DATAGRAM_BYTES_MIN} to {DATAGRAM_READ_BYTES}"),
-            ));
-        }
-    };
+    let sizes = DATAGRAM_BYTES_MIN..=DATAGRAM_READ_BYTES;
+    let datagram_bytes = validate_range(source, &raw.datagram_bytes, sizes, "datagram_bytes")?;
     let period = match &raw.period {
         None => Duration::from_millis(200),
         Some(span) if span.get_ref().0 >= Duration::from_millis(50) => span.get_ref().0,
@@ -233,21 +219,17 @@ pub(super) fn parse_gossip_config(
     Ok(GossipConfig {
         bind,
         advertise,
-        join: join
-            .addresses
-            .into_iter()
-            .map(Spanned::into_inner)
-            .collect(),
+        join: join.addresses.iter().map(|seed| *seed.get_ref()).collect(),
         join_names: join.names,
         detection,
-        key_file: raw.key_file.as_ref().map(|path| base.join(path)),
+        key_file: raw.key_file.as_ref().map(|path| source.resolve(path)),
         period,
-        datagram_bytes,
+        datagram_bytes: datagram_bytes.unwrap_or(DATAGRAM_BYTES),
     })
 }
 
 impl RawGossip {
-    fn parse_bind(&self, source: &Source) -> Result<Option<SocketAddr>, ConfigError> {
+    fn parse_bind(&self, source: &Source) -> Result<Option<SocketAddr>> {
         let Some(text) = &self.bind else {
             return Ok(None);
         };
@@ -270,7 +252,7 @@ impl RawGossip {
         Ok(Some(bind))
     }
 
-    fn parse_advertise(&self, source: &Source) -> Result<Option<SocketAddr>, ConfigError> {
+    fn parse_advertise(&self, source: &Source) -> Result<Option<SocketAddr>> {
         let Some(text) = &self.advertise else {
             return Ok(None);
         };
@@ -296,7 +278,7 @@ impl RawGossip {
         advertise: Option<SocketAddr>,
         join: &Join,
         version: Option<IpVersion>,
-    ) -> Result<Option<Detection>, ConfigError> {
+    ) -> Result<Option<Detection>> {
         let is_specified =
             bind.is_some_and(|bind| !bind.ip().is_unspecified() || advertise.is_some());
         let selector = match &self.interface {
@@ -325,11 +307,7 @@ impl RawGossip {
         }))
     }
 
-    fn detect_address(
-        &self,
-        source: &Source,
-        detection: &Detection,
-    ) -> Result<IpAddr, ConfigError> {
+    fn detect_address(&self, source: &Source, detection: &Detection) -> Result<IpAddr> {
         let addresses = LocalAddress::list().map_err(|error| {
             (
                 format!("failed to list the addresses of this host: {error}"),
@@ -349,7 +327,7 @@ impl RawGossip {
         bind: SocketAddr,
         advertise: SocketAddr,
         join: &Join,
-    ) -> Result<(), ConfigError> {
+    ) -> Result<()> {
         let describe = |addr: SocketAddr| {
             format!("{addr} has a different IP version than gossip.bind ({bind})")
         };
@@ -373,11 +351,7 @@ impl RawGossip {
         }
     }
 
-    fn validate_key_requirement(
-        &self,
-        source: &Source,
-        bind: SocketAddr,
-    ) -> Result<(), ConfigError> {
+    fn validate_key_requirement(&self, source: &Source, bind: SocketAddr) -> Result<()> {
         if self.key_file.is_some() || self.insecure || bind.ip().is_loopback() {
             return Ok(());
         }
@@ -407,10 +381,7 @@ fn reaches(bind: SocketAddr, addr: SocketAddr) -> bool {
 
 /// Parses a member's address into its canonical form, in which an IPv4-mapped IPv6 address becomes
 /// an IPv4 address.
-fn parse_member_address(
-    source: &Source,
-    text: &Spanned<String>,
-) -> Result<SocketAddr, ConfigError> {
+fn parse_member_address(source: &Source, text: &Spanned<String>) -> Result<SocketAddr> {
     let addr = parse_socket_address(source, text)?;
     Ok(SocketAddr::new(addr.ip().to_canonical(), addr.port()))
 }

@@ -6,8 +6,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::{HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
+use toml::Spanned;
 
 use crate::Redacted;
+use crate::source::{Result, Source};
 
 /// An `http` or `https` URL. `Display` omits the credentials and the values of the query. `Debug`
 /// also omits the path, because many webhook services put a secret there.
@@ -70,6 +72,19 @@ impl HttpUrl {
         })
     }
 
+    /// Parses `text`, the value of `key` in `source`. An error suggests the URL `example`.
+    pub(crate) fn parse_setting(
+        source: &Source,
+        text: &Spanned<String>,
+        key: &str,
+        example: &str,
+    ) -> Result<Self> {
+        Self::parse(text.get_ref()).map_err(|error| {
+            let message = format!("{key} is not a valid HTTP URL: {error}");
+            source.error(text.span(), message, error.hint(example))
+        })
+    }
+
     /// Resolves the `Location` of a redirect. The result inherits no credentials.
     pub fn join(&self, location: &str) -> Option<Self> {
         let target = ::url::Url::parse(&self.text).ok()?.join(location).ok()?;
@@ -113,10 +128,7 @@ impl HttpUrl {
     /// is allowed if the scheme, host and port are equal, or if `target` is the same host's HTTPS
     /// port.
     pub fn shares_secrets_with(&self, target: &Self) -> bool {
-        let (from, to) = (
-            (self.is_tls(), self.port()),
-            (target.is_tls(), target.port()),
-        );
+        let [from, to] = [self, target].map(|url| (url.is_tls(), url.port()));
         self.host().eq_ignore_ascii_case(target.host())
             && (from == to || (from, to) == ((false, 80), (true, 443)))
     }

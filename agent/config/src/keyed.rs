@@ -14,13 +14,13 @@ use crate::url_key::{self, URL};
 /// The keys and values of a TOML table, in file order. The TOML parser rejects duplicate keys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct KeyTable {
-    entries: Vec<(Spanned<String>, Spanned<Value>)>,
+    pub(super) entries: Vec<(Spanned<String>, Spanned<Value>)>,
     /// The keys that a valid `url` key implies, such as `kind` and `address`. Each value has the
     /// URL's position in the file.
     implied: Vec<(&'static str, Spanned<Value>)>,
     /// A Bloom filter with the [`bloom_bit`] of each key. It speeds up lookups, most of which are
     /// for absent keys.
-    bits: u64,
+    pub(super) bits: u64,
 }
 
 pub(super) fn bloom_bit(key: &str) -> u64 {
@@ -29,20 +29,6 @@ pub(super) fn bloom_bit(key: &str) -> u64 {
 }
 
 impl KeyTable {
-    /// Creates an empty table.
-    pub(super) const fn new() -> Self {
-        Self {
-            entries: Vec::new(),
-            implied: Vec::new(),
-            bits: 0,
-        }
-    }
-
-    /// Returns the union of the [`bloom_bit`] of all keys.
-    pub(super) const fn bloom_bits(&self) -> u64 {
-        self.bits
-    }
-
     /// Returns the value of `key`, which is either written or implied by `url`.
     pub(super) fn get(&self, key: &str) -> Option<&Spanned<Value>> {
         if self.bits & bloom_bit(key) == 0 {
@@ -79,33 +65,6 @@ impl KeyTable {
     }
 }
 
-/// The written keys that the parser has consumed.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ConsumedKeys(Vec<&'static str>);
-
-/// The number of keys that most checks stay within.
-const EXPECTED_KEY_COUNT: usize = 8;
-
-impl ConsumedKeys {
-    /// Records that the parser has consumed `key`.
-    pub(super) fn take(&mut self, key: &'static str) {
-        if self.0.is_empty() {
-            self.0.reserve(EXPECTED_KEY_COUNT);
-        }
-        self.0.push(key);
-    }
-
-    /// Returns whether the parser has consumed `key`.
-    pub(super) fn has(&self, key: &str) -> bool {
-        self.0.contains(&key)
-    }
-
-    /// Adds the consumed keys of `other`.
-    pub(super) fn extend(&mut self, other: &Self) {
-        self.0.extend_from_slice(&other.0);
-    }
-}
-
 impl<'de> Deserialize<'de> for KeyTable {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(TableVisitor)
@@ -123,7 +82,7 @@ impl<'de> Visitor<'de> for TableVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<KeyTable, A::Error> {
-        let mut table = KeyTable::new();
+        let mut table = KeyTable::default();
         while let Some((key, value)) = map.next_entry()? {
             table.push(key, value);
         }

@@ -8,9 +8,9 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::num::NonZeroU32;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -18,17 +18,20 @@ use toml::{Spanned, Value as Toml};
 use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
 use watchfire_probe_core::stream::tls::{FILE_KEYS, VERIFY_AS};
 
+pub(super) use super::keyed::KeyTable;
 use super::keyed::bloom_bit;
-pub(super) use super::keyed::{ConsumedKeys, KeyTable};
-use super::kind_keys::kinds_accepting_key;
 use super::known_keys::{
-    ORIGIN_LEVEL_KEYS, TARGET, USE, find_unknown_key_error, is_known_check_key, unknown_key_error,
+    ORIGIN_LEVEL_KEYS, TARGET, USE, find_unknown_key, is_known_check_key, is_origin_key,
+    kinds_accepting_key, unknown_key_error,
 };
 use super::named_files::{HEADERS_FILE, read_referenced_value};
-use super::source::{ConfigError, Source};
+use super::source::{ConfigError, Result, Source};
 use super::timeout::DefaultTimeouts;
 use super::toml_value::{to_key_value, total_string_bytes};
 use super::url_key::{self, URL};
+
+/// The number of keys that most checks stay within.
+const EXPECTED_KEY_COUNT: usize = 8;
 
 /// A `[defaults]` table, which provides values for the keys that an origin does not set. It cannot
 /// set an origin's name or address.
@@ -47,11 +50,9 @@ pub struct OriginDefaults {
 impl OriginDefaults {
     /// Returns a copy in which `convert` has replaced or removed each value.
     pub(super) fn filter_map(&self, convert: impl Fn(&str, &Toml) -> Option<Toml>) -> Self {
-        let mut keys = KeyTable::new();
-        for name in self.keys.keys() {
-            if let Some(written) = self.keys.get(name.get_ref())
-                && let Some(value) = convert(name.get_ref(), written.get_ref())
-            {
+        let mut keys = KeyTable::default();
+        for (name, written) in &self.keys.entries {
+            if let Some(value) = convert(name.get_ref(), written.get_ref()) {
                 keys.push(name.clone(), Spanned::new(written.span(), value));
             }
         }
@@ -61,13 +62,6 @@ impl OriginDefaults {
         }
     }
 
-    /// An empty set of defaults.
-    const NONE: Self = Self {
-        keys: KeyTable::new(),
-        by: None,
-        timeouts: DefaultTimeouts::UNLIMITED,
-    };
-
     /// Returns whether the defaults have a value for `key`.
     pub fn sets(&self, key: &str) -> bool {
         self.keys.has(key)
@@ -75,10 +69,8 @@ impl OriginDefaults {
 
     /// Returns the keys and their values.
     pub fn entries(&self) -> impl Iterator<Item = (&str, &toml::Value)> {
-        self.keys.keys().filter_map(|key| {
-            let key = key.get_ref().as_str();
-            Some((key, self.keys.get(key)?.get_ref()))
-        })
+        let entries = self.keys.entries.iter();
+        entries.map(|(key, value)| (key.get_ref().as_str(), value.get_ref()))
     }
 
     /// Returns a copy of the defaults that lacks `key`.
@@ -96,14 +88,9 @@ impl OriginDefaults {
         }
     }
 
-    /// Rejects any key that no kind of check accepts as a default.
-    pub(super) fn reject_unknown_keys(&self, source: &Source) -> Result<(), ConfigError> {
-        for key in self.keys.keys() {
-            if !is_known_check_key(key.get_ref()) {
-                return Err(unknown_key_error(source, key.span(), key.get_ref()));
-            }
-        }
-        Ok(())
+    /// Returns an error for the first key that no kind of check accepts as a default.
+    pub(super) fn find_unknown_key(&self, source: &Source) -> Option<ConfigError> {
+        find_unknown_key(source, &self.keys, is_known_check_key)
     }
 }
 
@@ -149,16 +136,12 @@ impl<'de> Deserialize<'de> for RawOrigin {
 pub(super) struct NamedChecks(BTreeMap<Spanned<String>, KeyTable>);
 
 impl NamedChecks {
-    /// Rejects any key that a named check cannot have, even if no origin uses the check.
-    pub(super) fn reject_unknown_keys(&self, source: &Source) -> Result<(), ConfigError> {
-        let keys = self.0.values().flat_map(KeyTable::keys);
-        match keys.into_iter().find(|key| {
-            let key = key.get_ref().as_str();
-            !is_known_check_key(key) && !TARGET.contains(&key) || key == "tenant"
-        }) {
-            Some(key) => Err(unknown_key_error(source, key.span(), key.get_ref())),
-            None => Ok(()),
-        }
+    /// Returns an error for the first key that a named check cannot have, even if no origin uses the check.
+    pub(super) fn find_unknown_key(&self, source: &Source) -> Option<ConfigError> {
+        let is_valid =
+            |key: &str| key != "tenant" && (is_known_check_key(key) || TARGET.contains(&key));
+        let mut tables = self.0.values();
+        tables.find_map(|table| find_unknown_key(source, table, is_valid))
     }
 
     /// Returns the name and the keys of the `[check.NAME]` table that the `use` key of the table
@@ -167,7 +150,7 @@ impl NamedChecks {
         &'a self,
         source: &Source,
         by: &KeyTable,
-    ) -> Result<Option<(&'a str, &'a KeyTable)>, ConfigError> {
+    ) -> Result<Option<(&'a str, &'a KeyTable)>> {
         let Some(value) = by.get(USE) else {
             return Ok(None);
         };
@@ -176,22 +159,15 @@ impl NamedChecks {
             return Ok(Some((name.get_ref(), table)));
         }
         let known: Vec<_> = self.0.keys().map(|name| name.get_ref().as_str()).collect();
-        Err(source.error(
-            value.span(),
-            format!(
-                "use = {} refers to a named check that this file does not define",
-                value.get_ref()
-            ),
-            match known.is_empty() {
-                true => {
-                    "define the check in this file, in a section such as [check.api]".to_owned()
-                }
-                false => format!(
-                    "use one of the checks that this file defines: {}",
-                    known.join(", ")
-                ),
-            },
-        ))
+        let list = known.join(", ");
+        let hint = match known.is_empty() {
+            true => "define the check in this file, in a section such as [check.api]".to_owned(),
+            false => format!("use one of the checks that this file defines: {list}"),
+        };
+        let written = value.get_ref();
+        let message =
+            format!("use = {written} refers to a named check that this file does not define");
+        Err(source.error(value.span(), message, hint))
     }
 }
 
@@ -224,7 +200,7 @@ pub(super) struct InheritedKeys<'a> {
 /// The TOML tables (layers) that supply the keys of one check, in order of precedence. Also tracks
 /// which keys the parser has consumed.
 pub(super) struct Layers<'a> {
-    source: &'a Source,
+    pub(super) source: &'a Source,
     origin: &'a Spanned<RawOrigin>,
     tables: Vec<(KeyLevel, &'a KeyTable)>,
     /// The Bloom filter of the keys in all `tables`.
@@ -234,8 +210,9 @@ pub(super) struct Layers<'a> {
     /// The byte range of the check's table in the origins file.
     span: Range<usize>,
     /// The name of the named check that this check uses, if any.
-    check_name: Option<&'a str>,
-    taken: ConsumedKeys,
+    pub(super) check_name: Option<&'a str>,
+    /// The written keys that the parser has consumed.
+    taken: Vec<&'static str>,
     /// Returns the fallback value for a key that no layer sets.
     fallback: fn(&str) -> Option<KeyValue>,
     /// The first error from reading a file that a key refers to.
@@ -251,7 +228,7 @@ impl<'a> Layers<'a> {
         origin: &'a Spanned<RawOrigin>,
         check: Option<&'a Spanned<KeyTable>>,
         inherited: InheritedKeys<'a>,
-    ) -> Result<Self, ConfigError> {
+    ) -> Result<Self> {
         let own = &origin.get_ref().keys;
         let mut tables = Vec::with_capacity(4);
         let mut check_name = None;
@@ -280,12 +257,12 @@ impl<'a> Layers<'a> {
         Ok(Self {
             source,
             origin,
-            bits: tables.iter().fold(0, |bits, it| bits | it.1.bloom_bits()),
+            bits: tables.iter().fold(0, |bits, it| bits | it.1.bits),
             tables,
             agent_file: inherited.agent.by.as_deref(),
             span: check.map_or_else(|| origin.span(), Spanned::span),
             check_name,
-            taken: ConsumedKeys::default(),
+            taken: Vec::with_capacity(EXPECTED_KEY_COUNT),
             fallback: |_| None,
             failed: None,
             expanded_bytes: inherited.expanded_bytes,
@@ -298,8 +275,8 @@ impl<'a> Layers<'a> {
         source: &'a Source,
         reference: &'a Spanned<RawOrigin>,
         expanded_bytes: &'a Cell<usize>,
-    ) -> Result<Self, ConfigError> {
-        static NONE: OriginDefaults = OriginDefaults::NONE;
+    ) -> Result<Self> {
+        static NONE: LazyLock<OriginDefaults> = LazyLock::new(OriginDefaults::default);
         static NAMED: NamedChecks = NamedChecks(BTreeMap::new());
         if let Some(check) = reference.get_ref().checks.first() {
             return Err(source.error(
@@ -322,25 +299,22 @@ impl<'a> Layers<'a> {
         })
     }
 
-    /// Returns the name of the named check that this check uses, if any.
-    pub(super) const fn named_check_name(&self) -> Option<&'a str> {
-        self.check_name
-    }
-
     /// Returns the error for the missing required `key`. If the origin has an unknown key, reports
     /// that key instead, because it is probably a misspelling.
     pub(super) fn missing_key_error(&self, key: &str, hint: &str) -> ConfigError {
         let mut own = self.tables.iter();
         let misspelt = own.find_map(|(level, table)| match level {
-            KeyLevel::Check | KeyLevel::Origin => find_unknown_key_error(self.source, table),
+            KeyLevel::Check | KeyLevel::Origin => {
+                find_unknown_key(self.source, table, is_origin_key)
+            }
             KeyLevel::File | KeyLevel::Agent => None,
         });
         misspelt.unwrap_or_else(|| self.check_error(&format!("missing field `{key}`"), hint))
     }
 
     /// Validates the `url` key in each of the tables that supply this check's keys.
-    pub(super) fn validate_urls(&mut self) -> Result<(), ConfigError> {
-        self.taken.take(URL);
+    pub(super) fn validate_urls(&mut self) -> Result<()> {
+        self.taken.push(URL);
         for (_, table) in &self.tables {
             let Some(url) = table.get(URL) else { continue };
             let written = table.keys().map(|key| key.get_ref().as_str());
@@ -367,10 +341,8 @@ impl<'a> Layers<'a> {
 
     /// Returns whether the origin or its check sets `key`, as opposed to a `[defaults]` table.
     pub(super) fn is_set_by_origin(&self, key: &str) -> bool {
-        let mut own = self.tables.iter();
-        own.any(|(level, table)| {
-            matches!(level, KeyLevel::Check | KeyLevel::Origin) && table.has(key)
-        })
+        let level = self.find_value(key).map(|(level, _)| level);
+        matches!(level, Some(KeyLevel::Check | KeyLevel::Origin))
     }
 
     /// Returns whether the check itself, or a named check that it uses, sets `key`.
@@ -392,20 +364,10 @@ impl<'a> Layers<'a> {
         written.is_some_and(|(level, _)| level != KeyLevel::Agent)
     }
 
-    /// Returns whether the origins file is owned by root or the agent's user.
-    pub(super) fn is_owned_by_operator(&self) -> bool {
-        self.source.is_owned_by_operator()
-    }
-
-    /// Returns the owner of the origins file, unless that is root or the agent's user.
-    pub(super) fn tenant_uid(&self) -> Option<NonZeroU32> {
-        self.source.tenant_uid()
-    }
-
     /// Returns whether the origin belongs to the operator: its file is owned by root or the agent's
     /// user, and does not set `tenant` for it.
     pub(super) fn is_trusted(&self) -> bool {
-        self.is_owned_by_operator() && !self.is_set_in_file("tenant")
+        self.source.is_owned_by_operator() && !self.is_set_in_file("tenant")
     }
 
     /// Returns whether the layer with the index `layer` sets `key`.
@@ -422,9 +384,9 @@ impl<'a> Layers<'a> {
     pub(super) fn reject_unconsumed_keys(
         &self,
         kind: &str,
-        taken: &mut ConsumedKeys,
+        taken: &mut Vec<&'static str>,
         is_last: bool,
-    ) -> Result<(), ConfigError> {
+    ) -> Result<()> {
         if let Some(error) = &self.failed {
             return Err(self.error(error));
         }
@@ -437,13 +399,13 @@ impl<'a> Layers<'a> {
             };
             for key in table.keys() {
                 let name = key.get_ref().as_str();
-                if taken.has(name) || name == USE || of_origin && ORIGIN_LEVEL_KEYS.contains(&name)
-                {
+                let is_origin_level = of_origin && ORIGIN_LEVEL_KEYS.contains(&name);
+                if taken.contains(&name) || name == USE || is_origin_level {
                     continue;
                 }
                 let kinds = kinds_accepting_key(name);
                 if kinds.is_empty() {
-                    return Err(unknown_key_error(self.source, key.span(), name));
+                    return Err(unknown_key_error(self.source, key));
                 }
                 if kinds.contains(&kind) && name == "connection" {
                     let message =
@@ -466,7 +428,7 @@ impl<'a> Layers<'a> {
 
     /// Returns whether any part of the parser has consumed a written `key` for this check.
     pub(super) fn is_consumed(&self, key: &str) -> bool {
-        self.taken.has(key)
+        self.taken.contains(&key)
     }
 
     /// Converts `error` to an error at the line of its key. If a referenced file could not be read,
@@ -520,16 +482,12 @@ impl<'a> Layers<'a> {
 pub(super) fn parse_origin_name(
     source: &Source,
     origin: &Spanned<RawOrigin>,
-) -> Result<Spanned<String>, ConfigError> {
-    let Some(value) = origin.get_ref().keys.get("name") else {
-        let missing = || {
-            source.error(
-                origin.span(),
-                "missing field `name`",
-                "set name to the name that the proxy uses to look up the origin",
-            )
-        };
-        return Err(find_unknown_key_error(source, &origin.get_ref().keys).unwrap_or_else(missing));
+) -> Result<Spanned<String>> {
+    let keys = &origin.get_ref().keys;
+    let Some(value) = keys.get("name") else {
+        let hint = "set name to the name that the proxy uses to look up the origin";
+        let missing = || source.error(origin.span(), "missing field `name`", hint);
+        return Err(find_unknown_key(source, keys, is_origin_key).unwrap_or_else(missing));
     };
     match value.get_ref() {
         Toml::String(name) => Ok(Spanned::new(value.span(), name.clone())),
@@ -559,7 +517,7 @@ impl Layers<'_> {
         level: KeyLevel,
         written: &Spanned<Toml>,
     ) -> Option<KeyValue> {
-        self.taken.take(key);
+        self.taken.push(key);
         let is_nginx_ca = key == "ca_file" && self.find_value(VERIFY_AS).is_some();
         let found = match to_key_value(written.get_ref()) {
             // nginx does not trust the agent's default.

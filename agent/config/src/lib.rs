@@ -32,7 +32,6 @@ mod gossip;
 mod http_url;
 mod keyed;
 mod keys;
-mod kind_keys;
 mod known_keys;
 pub mod limits;
 mod metrics;

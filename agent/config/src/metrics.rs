@@ -4,7 +4,7 @@ use glob::Pattern;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::source::{ConfigError, Source};
+use super::source::{Result, Source};
 use crate::pattern::matches_name;
 
 /// The patterns of the origins that have per-origin metrics even while they are Up.
@@ -43,7 +43,7 @@ pub(super) struct RawMetrics {
 pub(super) fn parse_origin_patterns(
     source: &Source,
     patterns: &[Spanned<String>],
-) -> Result<MetricsOrigins, ConfigError> {
+) -> Result<MetricsOrigins> {
     let patterns = patterns.iter().map(|pattern| {
         Pattern::new(pattern.get_ref()).map_err(|error| {
             source.error(

@@ -51,13 +51,7 @@ fn read_referenced_text(key: &'static str, path: &Path, by: &Path) -> Result<Str
         ),
     };
     let (meta, bytes) = read_regular_file(path, most).map_err(|unread| match unread {
-        ReadError::Failed(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
-            error(cause.to_string(), "create the file, or correct its path")
-        }
-        ReadError::Failed(cause) => error(
-            cause.to_string(),
-            "give the agent's user read access to the file",
-        ),
+        ReadError::Failed(cause, hint) => error(cause.to_string(), hint),
         ReadError::NotRegularFile => error("the path is not a regular file".to_owned(), holds),
         ReadError::TooLong => error(format!("the file contains more than {most} bytes"), holds),
     })?;
@@ -104,13 +98,10 @@ fn parse_header_lines(path: &Path, text: &str) -> Result<Vec<(String, String)>, 
     let written = lines.filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     let header = |(index, line): (usize, &str)| {
         let (name, value) = line.split_once(':').ok_or_else(|| {
+            let (path, number) = (path.display(), index + 1);
             KeyError::new(
                 HEADERS_FILE,
-                format!(
-                    "{}: line {} is not a valid header",
-                    path.display(),
-                    index + 1
-                ),
+                format!("{path}: line {number} is not a valid header"),
                 "write one \"Name: value\" header per line",
             )
         })?;

@@ -1,7 +1,7 @@
 //! `[events.nats]`: the NATS servers, and how the agent authenticates to them.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use async_nats::ServerAddr;
 use percent_encoding::percent_decode_str;
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::named_files::{read_pem_file, read_secret_file};
-use super::source::{ConfigError, Source};
+use super::source::{Result, Source};
 
 /// The length of an encoded NKey seed, in characters.
 const SEED_CHARS: usize = 58;
@@ -186,13 +186,8 @@ pub(super) struct RawNats {
     pub(super) spool_mb: Option<Spanned<u32>>,
 }
 
-/// Validates the `[events.nats]` section. Relative paths are resolved from `base`.
-pub(super) fn parse(
-    source: &Source,
-    base: &Path,
-    raw: &RawNats,
-    spool_bytes: u64,
-) -> Result<NatsConfig, ConfigError> {
+/// Validates the `[events.nats]` section.
+pub(super) fn parse(source: &Source, raw: &RawNats, spool_bytes: u64) -> Result<NatsConfig> {
     let subject = raw.subject.get_ref();
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if !subject.chars().all(plain) || subject.split('.').any(str::is_empty) {
@@ -202,13 +197,14 @@ pub(super) fn parse(
             "use dot-separated names without wildcards, such as \"watchfire.events\"",
         ));
     }
+    let resolve = |path: &PathBuf| source.resolve(path);
     let config = NatsConfig {
         servers: parse_servers(source, &raw.servers)?,
         subject: subject.clone(),
-        credentials_file: raw.credentials_file.as_ref().map(|path| base.join(path)),
-        nkey_file: raw.nkey_file.as_ref().map(|it| base.join(it.get_ref())),
-        ca_file: raw.ca_file.as_ref().map(|path| base.join(path)),
-        identity: parse_identity(source, base, raw)?,
+        credentials_file: raw.credentials_file.as_ref().map(resolve),
+        nkey_file: raw.nkey_file.as_ref().map(|it| resolve(it.get_ref())),
+        ca_file: raw.ca_file.as_ref().map(resolve),
+        identity: parse_identity(source, raw)?,
         tls_first: raw.tls_first,
         spool_bytes,
     };
@@ -235,11 +231,7 @@ pub(super) fn parse(
     Ok(config)
 }
 
-fn parse_identity(
-    source: &Source,
-    base: &Path,
-    raw: &RawNats,
-) -> Result<Option<NatsIdentity>, ConfigError> {
+fn parse_identity(source: &Source, raw: &RawNats) -> Result<Option<NatsIdentity>> {
     match (&raw.cert_file, &raw.key_file) {
         (None, None) => Ok(None),
         (Some(only), None) | (None, Some(only)) => Err(source.error(
@@ -249,8 +241,8 @@ fn parse_identity(
         )),
         (Some(cert), Some(key)) => {
             let identity = NatsIdentity {
-                cert_file: base.join(cert.get_ref()),
-                key_file: base.join(key.get_ref()),
+                cert_file: source.resolve(cert.get_ref()),
+                key_file: source.resolve(key.get_ref()),
             };
             identity.read().map_err(|cause| {
                 source.error(
@@ -266,10 +258,7 @@ fn parse_identity(
 }
 
 /// Parses the URLs. A URL without credentials uses those of the first URL that has any.
-fn parse_servers(
-    source: &Source,
-    raw: &Spanned<Vec<Spanned<String>>>,
-) -> Result<Vec<NatsServer>, ConfigError> {
+fn parse_servers(source: &Source, raw: &Spanned<Vec<Spanned<String>>>) -> Result<Vec<NatsServer>> {
     const HINT: &str = "list nats://, tls://, ws:// or wss:// URLs, such as \
      [\"nats://192.0.2.1:4222\"], and percent-encode the characters / ? # and , in credentials";
     let mut servers = Vec::new();
@@ -328,13 +317,14 @@ fn parse_server(text: &str) -> Result<NatsServer, &'static str> {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
+    use std::path::Path;
 
     use super::*;
 
     fn parse_section_text(dir: &Path, servers: &str, more: &str) -> Result<NatsConfig, String> {
         let text = format!("subject = \"a\"\nservers = {servers}\n{more}\n");
         let source = Source::from_text(&dir.join("a.toml"), text);
-        parse(&source, dir, &source.parse().unwrap(), 1).map_err(|error| error.to_string())
+        parse(&source, &source.parse().unwrap(), 1).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -6,8 +6,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use watchfire_wire::limits::NODE_NAME_BYTES;
 
-use super::events::validate_range_or_default;
-use super::source::{ConfigError, Source};
+use super::source::{ConfigError, Result, Source, validate_range};
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,23 +73,17 @@ pub struct HistoryConfig {
 }
 
 impl RawNode {
-    pub(super) fn parse_history(&self, source: &Source) -> Result<HistoryConfig, ConfigError> {
-        let mb =
-            validate_range_or_default(source, &self.history_mb, 256, (8, 65_536), "history_mb")?;
+    pub(super) fn parse_history(&self, source: &Source) -> Result<HistoryConfig> {
+        let mb = validate_range(source, &self.history_mb, 8..=65_536, "history_mb")?;
+        let days = validate_range(source, &self.history_days, 1..=3_650, "history_days")?;
         Ok(HistoryConfig {
-            days: validate_range_or_default(
-                source,
-                &self.history_days,
-                30,
-                (1, 3_650),
-                "history_days",
-            )?,
-            max_bytes: u64::from(mb) << 20,
+            days: days.unwrap_or(30),
+            max_bytes: u64::from(mb.unwrap_or(256)) << 20,
         })
     }
 
     /// Returns the validated `node.pop`.
-    pub(super) fn parse_pop(&self, source: &Source) -> Result<Option<String>, ConfigError> {
+    pub(super) fn parse_pop(&self, source: &Source) -> Result<Option<String>> {
         let Some(pop) = &self.pop else {
             return Ok(None);
         };
@@ -106,7 +99,7 @@ impl RawNode {
     }
 
     /// Validates `node.name`, if it is set.
-    pub(super) fn validate_name(&self, source: &Source) -> Result<(), ConfigError> {
+    pub(super) fn validate_name(&self, source: &Source) -> Result<()> {
         match &self.name {
             Some(name) if !is_valid_node_name(name.get_ref()) => Err(source.error(
                 name.span(),
@@ -130,20 +123,13 @@ fn is_valid_node_name(name: &str) -> bool {
 
 /// Returns the kernel's host name. Linux limits it to 64 bytes, like a node name.
 pub(super) fn host_name() -> String {
-    let system = nix::sys::utsname::uname();
-    system.map_or_else(
-        |_| String::new(),
-        |system| system.nodename().to_string_lossy().into_owned(),
-    )
+    let name = nix::sys::utsname::uname().map(|it| it.nodename().to_string_lossy().into_owned());
+    name.unwrap_or_default()
 }
 
 /// Verifies that the host name `name` can serve as the node name. If the agent joins other members
 /// (`joins_others`), a placeholder such as `localhost` is rejected, because it may not be unique.
-pub(super) fn check_host_name(
-    source: &Source,
-    name: &str,
-    joins_others: bool,
-) -> Result<(), ConfigError> {
+pub(super) fn check_host_name(source: &Source, name: &str, joins_others: bool) -> Result<()> {
     let first_label = name.split('.').next().unwrap_or_default();
     let cause = if !is_valid_node_name(name) {
         "contains characters other than ASCII letters, digits, hyphens, underscores and dots"

@@ -1,7 +1,7 @@
 //! Parses `[probe]`, which configures the probe threads and the addresses that they may probe.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use watchfire_probe_core::policy::{Network, NetworkError, Policy};
 
 use super::duration::Span;
 use super::gossip::GossipConfig;
-use super::source::{ConfigError, Source, validate_range};
+use super::source::{ConfigError, Result, Source, validate_range};
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -178,10 +178,9 @@ pub(super) struct RawProbe {
 /// `probe.join_patience`. `name` is the node name.
 pub(super) fn parse_probe_options(
     source: &Source,
-    base: &Path,
     raw: &RawProbe,
     name: &str,
-) -> Result<(probe::Options, Duration), ConfigError> {
+) -> Result<(probe::Options, Duration)> {
     let mut options = probe::Options {
         backend: parse_backend(source, raw)?,
         pin_cores: raw.pin_cores.clone(),
@@ -193,12 +192,10 @@ pub(super) fn parse_probe_options(
         mark: raw.mark,
         ..probe::Options::default()
     };
-    if let Some(threads) = &raw.threads {
-        options.threads = validate_range(source, threads, 1, 64, "threads")?;
-    }
-    if let Some(max) = &raw.in_flight_max {
-        options.in_flight_max = validate_range(source, max, 1, 19_000, "in_flight_max")?;
-    }
+    let threads = validate_range(source, &raw.threads, 1..=64, "threads")?;
+    options.threads = threads.unwrap_or(options.threads);
+    let in_flight = validate_range(source, &raw.in_flight_max, 1..=19_000, "in_flight_max")?;
+    options.in_flight_max = in_flight.unwrap_or(options.in_flight_max);
     if let Some(range) = &raw.port_range {
         let [low, high] = *range.get_ref();
         if low == 0 || low >= high {
@@ -211,30 +208,20 @@ pub(super) fn parse_probe_options(
         }
         options.port_range = Some((low, high));
     }
-    if let Some(dscp) = &raw.dscp {
-        options.dscp = Some(validate_range(source, dscp, 0, 63, "dscp")?);
-    }
+    options.dscp = validate_range(source, &raw.dscp, 0..=63, "dscp")?;
     options.rate_per_address = raw.per_address_per_s.or(options.rate_per_address);
     options.rate_per_prefix = raw.per_prefix_per_s.or(options.rate_per_prefix);
-    if let Some(bits) = &raw.prefix_bits_v4 {
-        options.prefix_len_v4 = validate_range(source, bits, 8, 32, "prefix_bits_v4")?;
+    let bits_v4 = validate_range(source, &raw.prefix_bits_v4, 8..=32, "prefix_bits_v4")?;
+    let bits_v6 = validate_range(source, &raw.prefix_bits_v6, 16..=128, "prefix_bits_v6")?;
+    options.prefix_len_v4 = bits_v4.unwrap_or(options.prefix_len_v4);
+    options.prefix_len_v6 = bits_v6.unwrap_or(options.prefix_len_v6);
+    options.tls_roots = raw.tls_roots.as_ref().map(|path| source.resolve(path));
+    if let Err(error) = options.validate() {
+        let (message, hint) = (error.to_string(), "correct the [probe] section");
+        return Err(ConfigError::for_file(source.path(), message, hint));
     }
-    if let Some(bits) = &raw.prefix_bits_v6 {
-        options.prefix_len_v6 = validate_range(source, bits, 16, 128, "prefix_bits_v6")?;
-    }
-    options.tls_roots = raw.tls_roots.as_ref().map(|path| base.join(path));
-    options.validate().map_err(|error| {
-        ConfigError::for_file(
-            source.path(),
-            error.to_string(),
-            "correct the [probe] section",
-        )
-    })?;
-    let patience = raw
-        .join_patience
-        .as_ref()
-        .map_or(Duration::from_secs(3), |span| span.get_ref().0);
-    Ok((options, patience))
+    let patience = raw.join_patience.as_ref().map(|span| span.get_ref().0);
+    Ok((options, patience.unwrap_or(Duration::from_secs(3))))
 }
 
 /// Builds the address policy from `probe.allow`, `probe.deny` and the member addresses in `gossip`.
@@ -242,8 +229,8 @@ pub(super) fn parse_address_policy(
     source: &Source,
     raw: &RawProbe,
     gossip: Option<&GossipConfig>,
-) -> Result<Policy, ConfigError> {
-    let networks = |texts: &[Spanned<String>]| -> Result<Vec<Network>, ConfigError> {
+) -> Result<Policy> {
+    let networks = |texts: &[Spanned<String>]| -> Result<Vec<Network>> {
         if let Some(beyond) = texts.get(POLICY_NETWORKS) {
             return Err(source.error(
                 beyond.span(),
@@ -268,19 +255,13 @@ pub(super) fn parse_address_policy(
     })
 }
 
-fn parse_backend(source: &Source, raw: &RawProbe) -> Result<probe::Backend, ConfigError> {
+fn parse_backend(source: &Source, raw: &RawProbe) -> Result<probe::Backend> {
     let Some(name) = &raw.backend else {
         return Ok(probe::Backend::Auto);
     };
-    name.get_ref()
-        .parse()
-        .map_err(|error: probe::UnknownBackend| {
-            source.error(
-                name.span(),
-                error.to_string(),
-                "correct probe.backend, or remove the setting to select a backend automatically",
-            )
-        })
+    let backend = name.get_ref().parse::<probe::Backend>();
+    let hint = "correct probe.backend, or remove the setting to select a backend automatically";
+    backend.map_err(|error| source.error(name.span(), error.to_string(), hint))
 }
 
 /// The version of the `watchfire` program, which differs from that of this library.
@@ -297,11 +278,7 @@ pub fn user_agent(template: &str, node: &str) -> String {
         .replace("{node}", node)
 }
 
-fn checked_user_agent(
-    source: &Source,
-    text: &Spanned<String>,
-    name: &str,
-) -> Result<String, ConfigError> {
+fn checked_user_agent(source: &Source, text: &Spanned<String>, name: &str) -> Result<String> {
     let agent = user_agent(text.get_ref(), name);
     let plain = |c: char| c == ' ' || c.is_ascii_graphic();
     if agent.is_empty() || agent.len() > USER_AGENT_BYTES || !agent.chars().all(plain) {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use glob::Pattern;
@@ -17,7 +17,7 @@ use crate::named_files::HEADERS_FILE;
 use crate::origins::generated::{GeneratedFile, InvalidOrigin, ValidOrigin};
 use crate::pattern::matches_name;
 use crate::remote::validate_poll_interval;
-use crate::source::{ConfigError, Source};
+use crate::source::{Result, Source};
 
 /// The default interval between requests to a proxy.
 const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -208,9 +208,8 @@ struct Inherited {
 
 pub(crate) fn parse_proxy_sources(
     source: &Source,
-    base: &Path,
     raw: &[RawProxySource],
-) -> Result<Vec<ProxySource>, ConfigError> {
+) -> Result<Vec<ProxySource>> {
     if let Some(surplus) = raw.get(PROXY_SOURCES) {
         return Err(source.error(
             surplus.socket.span(),
@@ -220,7 +219,7 @@ pub(crate) fn parse_proxy_sources(
     }
     let mut proxies: Vec<ProxySource> = Vec::new();
     for raw in raw {
-        let proxy = parse_proxy_source(source, base, raw)?;
+        let proxy = parse_proxy_source(source, raw)?;
         if proxies.iter().any(|other| other.socket == proxy.socket) {
             return Err(source.error(
                 raw.socket.span(),
@@ -233,20 +232,16 @@ pub(crate) fn parse_proxy_sources(
     Ok(proxies)
 }
 
-fn parse_proxy_source(
-    source: &Source,
-    base: &Path,
-    raw: &RawProxySource,
-) -> Result<ProxySource, ConfigError> {
+fn parse_proxy_source(source: &Source, raw: &RawProxySource) -> Result<ProxySource> {
     let socket_text = raw.socket.get_ref();
-    let socket = parse_socket(socket_text, base).ok_or_else(|| {
+    let socket = parse_socket(socket_text, source).ok_or_else(|| {
         source.error(
             raw.socket.span(),
             "origins.proxy.socket is neither a path nor an IP address with a port",
             "use a value such as \"/run/haproxy/watchfire.sock\" or \"127.0.0.1:9901\"",
         )
     })?;
-    let pools = parse_pool_templates(source, base, raw.pool.get_ref(), false)?;
+    let pools = parse_pool_templates(source, raw.pool.get_ref(), false)?;
     if pools.iter().all(|pool| pool.skip) {
         return Err(source.error(
             raw.pool.span(),
@@ -269,10 +264,9 @@ fn parse_proxy_source(
 /// with a converted check, which can have any kind.
 pub(crate) fn parse_pool_templates(
     source: &Source,
-    base: &Path,
     tables: &[Spanned<Table>],
     is_partial: bool,
-) -> Result<Vec<PoolTemplate>, ConfigError> {
+) -> Result<Vec<PoolTemplate>> {
     // Clients such as `watchfire status` load this file too, and may be unable to read the files
     // that keys refer to. The agent validates those files when it applies a template.
     let mut defaults = source.parse::<Inherited>()?.defaults;
@@ -281,25 +275,22 @@ pub(crate) fn parse_pool_templates(
     let file = GeneratedFile::new(source.path(), &defaults);
     let section = if is_partial { "follow" } else { "proxy" };
     let template = |table: &Spanned<Table>| {
-        let template = parse_pool_template(table.get_ref().clone(), base, &file, is_partial);
+        let template = parse_pool_template(table.get_ref().clone(), source, &file, is_partial);
         template.map_err(|(message, hint)| {
-            source.error(
-                table.span(),
-                format!("origins.{section}.pool: {message}"),
-                hint,
-            )
+            let message = format!("origins.{section}.pool: {message}");
+            source.error(table.span(), message, hint)
         })
     };
     tables.iter().map(template).collect()
 }
 
 /// Parses a path or a TCP address. Accepts HAProxy's address prefixes and Envoy's admin URL.
-fn parse_socket(text: &str, base: &Path) -> Option<ProxySocket> {
+fn parse_socket(text: &str, source: &Source) -> Option<ProxySocket> {
     let strip = |prefixes: &[&str]| prefixes.iter().find_map(|it| text.strip_prefix(it));
     let is_path = !text.contains(':') || text.starts_with(['/', '.']);
     if let Some(path) = strip(&["unix@", "unix://", "unix:"]).or(is_path.then_some(text)) {
         let is_valid = !path.is_empty() && path.parse::<std::net::IpAddr>().is_err();
-        return is_valid.then(|| ProxySocket::Unix(base.join(path)));
+        return is_valid.then(|| ProxySocket::Unix(source.resolve(path)));
     }
     let address = strip(&["ipv4@", "ipv6@", "http://"]).unwrap_or(text);
     let address = address.replacen("localhost:", "127.0.0.1:", 1);
@@ -310,7 +301,7 @@ fn parse_socket(text: &str, base: &Path) -> Option<ProxySocket> {
 /// Parses one `[[origins.proxy.pool]]` table. An error consists of the cause and the remedy.
 fn parse_pool_template(
     mut keys: Table,
-    base: &Path,
+    source: &Source,
     file: &GeneratedFile<'_>,
     is_partial: bool,
 ) -> Result<PoolTemplate, (String, String)> {
@@ -327,13 +318,13 @@ fn parse_pool_template(
             "set match to a pattern such as \"shop-*\", or to a list of patterns",
         )
     })?;
-    let skip = keys.remove("skip").map_or(Some(false), |it| it.as_bool());
-    let skip = skip.ok_or_else(|| error("skip is not a boolean", "use true or false"))?;
+    let mut take_flag = |key: &str| {
+        let flag = keys.remove(key).map_or(Some(false), |it| it.as_bool());
+        flag.ok_or_else(|| error(&format!("{key} is not a boolean"), "use true or false"))
+    };
+    let skip = take_flag("skip")?;
     // Only a followed pool has obstacles to early avoidance.
-    let move_clients = is_partial.then(|| keys.remove("move_clients")).flatten();
-    let move_clients = move_clients.map_or(Some(false), |value| value.as_bool());
-    let move_clients =
-        move_clients.ok_or_else(|| error("move_clients is not a boolean", "use true or false"))?;
+    let move_clients = is_partial && take_flag("move_clients")?;
     let port = keys.remove("port").map(|value| {
         let port = value.as_integer().and_then(|it| u16::try_from(it).ok());
         port.filter(|port| *port != 0)
@@ -361,7 +352,7 @@ fn parse_pool_template(
         }
     }
     map_paths(&mut keys, &|path| {
-        let path = base.join(path);
+        let path = source.resolve(path);
         let path = std::path::absolute(&path).unwrap_or(path);
         Some(path.to_string_lossy().into_owned())
     });
@@ -392,6 +383,8 @@ fn map_paths(keys: &mut Table, map: &dyn Fn(&str) -> Option<String>) {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     fn load(socket: &str, rest: &str) -> Result<Vec<ProxySource>, String> {
@@ -402,8 +395,7 @@ mod tests {
         let text = format!("[[proxy]]\nkind = \"haproxy\"\nsocket = \"{socket}\"\n{rest}\n");
         let source = Source::from_text(Path::new("/etc/w/agent.toml"), text);
         let file: File = source.parse().map_err(|error| error.to_string())?;
-        parse_proxy_sources(&source, Path::new("/etc/w"), &file.proxy)
-            .map_err(|error| error.to_string())
+        parse_proxy_sources(&source, &file.proxy).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -1,27 +1,24 @@
 //! Parses and enforces tenant quotas. `[tenants."NAME"]` sets the quota of one tenant, and
 //! `[tenants.default]` applies to all others.
 
-mod listed;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
 use toml::Spanned;
-use watchfire_host::TriggerQuota;
 use watchfire_host::dns::check_addresses::PROBED_ADDRESSES;
-use watchfire_host::per_address::{ENTRIES, max_check_count};
+use watchfire_host::per_address::{ENTRIES, is_template};
+use watchfire_host::{TriggerQuota, shortest_interval};
 use watchfire_probe_core::limits::{
     BODY_READ_BYTES, BODY_READ_KEPT_BYTES, INTERVAL_MIN, TIMEOUT_MAX,
 };
 use watchfire_probe_core::{CheckSpec, Tenant};
 
-pub use self::listed::Charge;
 use super::duration::Span;
 use super::limits::TENANT_QUOTAS;
-use super::origins::FileOrigin;
-use super::source::{ConfigError, Source, validate_range};
+use super::origins::{FileOrigin, StoredOrigins};
+use super::source::{Result, Source, validate_range};
 use super::timeout::DefaultTimeouts;
 
 /// The name of the quota that applies to tenants without their own section.
@@ -95,7 +92,7 @@ pub(super) struct RawQuota {
 }
 
 /// Validates all `[tenants.NAME]` sections.
-pub(super) fn parse_quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, ConfigError> {
+pub(super) fn parse_quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas> {
     if let Some((name, _)) = raw.iter().nth(TENANT_QUOTAS) {
         return Err(source.error(
             name.span(),
@@ -104,13 +101,9 @@ pub(super) fn parse_quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, C
              it",
         ));
     }
-    let read = |quota: &RawQuota| -> Result<Quota, ConfigError> {
-        let number = |value: &Option<Spanned<u64>>, key| {
-            let value = value.as_ref();
-            value
-                .map(|value| validate_range(source, value, 1, u64::MAX, key))
-                .transpose()
-        };
+    let read = |quota: &RawQuota| -> Result<Quota> {
+        let number = |value, key| validate_range(source, value, 1..=u64::MAX, key);
+        let body_sizes = BODY_READ_BYTES..=BODY_READ_KEPT_BYTES;
         let interval = quota.interval_min.as_ref();
         if let Some(span) = interval.filter(|span| span.get_ref().0 < INTERVAL_MIN) {
             return Err(source.error(
@@ -138,25 +131,18 @@ pub(super) fn parse_quotas(source: &Source, raw: &RawQuotas) -> Result<Quotas, C
             probes_per_s: number(&quota.probes_per_s_max, "probes_per_s_max")?,
             interval: interval.map(|span| span.get_ref().0),
             timeout: timeout.map(|span| span.get_ref().0),
-            body_bytes: quota
-                .body_bytes_max
-                .as_ref()
-                .map(|most| {
-                    validate_range(
-                        source,
-                        most,
-                        BODY_READ_BYTES,
-                        BODY_READ_KEPT_BYTES,
-                        "body_bytes_max",
-                    )
-                })
-                .transpose()?,
+            body_bytes: validate_range(
+                source,
+                &quota.body_bytes_max,
+                body_sizes,
+                "body_bytes_max",
+            )?,
         })
     };
     let all = raw
         .iter()
         .map(|(name, quota)| Ok((name.get_ref().clone(), read(quota)?)));
-    Ok(Quotas(all.collect::<Result<_, ConfigError>>()?))
+    Ok(Quotas(all.collect::<Result<_>>()?))
 }
 
 /// The number of checks and the probe rate that each tenant currently uses.
@@ -189,9 +175,18 @@ impl Quotas {
     /// Adds the origin `entry` to its tenant's `usage`. Returns a description of the first exceeded
     /// limit, if there is one. The origin is added even then.
     pub fn add_usage(&self, usage: &mut QuotaUsage, entry: &FileOrigin) -> Option<String> {
-        let specs = entry.specs().iter();
-        let over =
-            specs.map(|spec| self.count_check(usage, &entry.tenant, spec, max_check_count(spec)));
+        self.add_listed(usage, entry, ENTRIES)
+    }
+
+    /// Acts like [`add_usage`](Self::add_usage), but counts a host name as its number of `addresses`.
+    pub fn add_listed(
+        &self,
+        usage: &mut QuotaUsage,
+        origin: &FileOrigin,
+        addresses: usize,
+    ) -> Option<String> {
+        let specs = origin.specs().iter();
+        let over = specs.map(|spec| self.count_check(usage, &origin.tenant, spec, addresses));
         over.fold(None, Option::or)
     }
 
@@ -199,10 +194,8 @@ impl Quotas {
     /// the tenants in `usage` that have a limit on their probe rate or interval.
     pub fn for_triggered_probes(&self, usage: &QuotaUsage) -> BTreeMap<Tenant, TriggerQuota> {
         let quotas = usage.0.iter().filter_map(|(tenant, used)| {
-            Some((
-                Tenant::from_name(tenant),
-                self.trigger_quota(tenant, *used)?,
-            ))
+            let quota = self.trigger_quota(tenant, *used)?;
+            Some((Tenant::from_name(tenant), quota))
         });
         quotas.collect()
     }
@@ -226,8 +219,7 @@ impl Quotas {
         specs: impl Iterator<Item = &'a CheckSpec>,
     ) -> (TenantUsage, Option<String>) {
         let mut usage = QuotaUsage([(Arc::clone(tenant), used)].into());
-        let over =
-            specs.map(|spec| self.count_check(&mut usage, tenant, spec, max_check_count(spec)));
+        let over = specs.map(|spec| self.count_check(&mut usage, tenant, spec, ENTRIES));
         let over = over.fold(None, Option::or);
         let added = TenantUsage {
             checks: usage.0[tenant].checks - used.checks,
@@ -241,22 +233,20 @@ impl Quotas {
         usage.subtract(&Charge::new(entry, ENTRIES));
     }
 
-    /// Adds `spec`, which stands for `count` checks, to the `usage` of `tenant`.
+    /// Adds `spec`, whose host name has that many `addresses`, to the `usage` of `tenant`.
     fn count_check(
         &self,
         usage: &mut QuotaUsage,
         tenant: &Arc<str>,
         spec: &CheckSpec,
-        count: usize,
+        addresses: usize,
     ) -> Option<String> {
+        let count = count_checks(spec, addresses);
         let used = usage.0.entry(tenant.clone()).or_default();
         let quota = self.quota_for(tenant);
         used.checks += count as u64;
         used.probes_per_s += max_probes_per_s(spec, count);
-        let fastest = [spec.fast_interval, spec.down_interval]
-            .into_iter()
-            .flatten()
-            .fold(spec.interval, Duration::min);
+        let fastest = shortest_interval(spec);
         let note = || match count {
             1 => String::new(),
             count => format!("; a check with addresses = \"each\" counts as {count} checks"),
@@ -295,6 +285,63 @@ impl Quotas {
             ));
         }
         None
+    }
+}
+
+/// The part of its tenant's quota that one listed origin uses.
+#[derive(Clone, Debug)]
+pub struct Charge {
+    pub tenant: Arc<str>,
+    pub checks: u64,
+    pub probes_per_s: f64,
+}
+
+impl Charge {
+    /// Returns the charge with which the reader of the files counts `origin` of `file`. That reader does
+    /// not know the addresses of a listed host name, so it assumes one.
+    pub fn in_file(file: &StoredOrigins, origin: &FileOrigin) -> Self {
+        Self::new(origin, file.departed().map_or(ENTRIES, |_| 1))
+    }
+
+    /// Returns the charge for `origin`, if its host name has that many `addresses`.
+    pub fn new(origin: &FileOrigin, addresses: usize) -> Self {
+        let specs = origin.specs().iter();
+        let counted = specs.map(|spec| (spec, count_checks(spec, addresses)));
+        Self {
+            tenant: Arc::clone(&origin.tenant),
+            checks: counted.clone().map(|(_, count)| count as u64).sum(),
+            probes_per_s: counted
+                .map(|(spec, count)| max_probes_per_s(spec, count))
+                .sum(),
+        }
+    }
+}
+
+impl QuotaUsage {
+    /// Adds `charge`, whatever its tenant's quota is.
+    pub fn add(&mut self, charge: &Charge) {
+        let used = self.0.entry(Arc::clone(&charge.tenant)).or_default();
+        used.checks += charge.checks;
+        used.probes_per_s += charge.probes_per_s;
+    }
+
+    /// Subtracts `charge`, which was added earlier.
+    pub fn subtract(&mut self, charge: &Charge) {
+        let Some(used) = self.0.get_mut(&charge.tenant) else {
+            return;
+        };
+        used.checks = used.checks.saturating_sub(charge.checks);
+        used.probes_per_s -= charge.probes_per_s;
+        if used.checks == 0 {
+            self.0.remove(&charge.tenant);
+        }
+    }
+}
+
+fn count_checks(spec: &CheckSpec, addresses: usize) -> usize {
+    match is_template(spec) {
+        true => addresses.max(1),
+        false => 1,
     }
 }
 

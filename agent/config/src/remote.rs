@@ -1,7 +1,7 @@
 //! Parses `[origins.remote]`, which configures the control plane from which the agent fetches
 //! origins.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -10,7 +10,7 @@ use watchfire_probe::{Options, StartError, TrustedRoots};
 
 use super::duration::Span;
 use super::limits::POLL_INTERVAL_MIN;
-use super::source::{ConfigError, Source, validate_range};
+use super::source::{Result, Source, validate_range};
 use crate::HttpUrl;
 
 /// The default interval between requests to the control plane.
@@ -87,21 +87,14 @@ pub(super) struct RawRemote {
     ignore_labels: Vec<String>,
 }
 
-/// Validates the `[origins.remote]` section. Relative paths are resolved from `base`.
+/// Validates the `[origins.remote]` section.
 pub(super) fn parse_remote_config(
     source: &Source,
-    base: &Path,
     raw: &RawRemote,
     tls_roots: Option<PathBuf>,
-) -> Result<Remote, ConfigError> {
-    let url = HttpUrl::parse(raw.url.get_ref()).map_err(|error| {
-        let message = format!("origins.remote.url is not a valid HTTP URL: {error}");
-        source.error(
-            raw.url.span(),
-            message,
-            error.hint("https://control.example/origins"),
-        )
-    })?;
+) -> Result<Remote> {
+    let example = "https://control.example/origins";
+    let url = HttpUrl::parse_setting(source, &raw.url, "origins.remote.url", example)?;
     let name = raw.name.as_ref().map(|text| {
         NameTemplate::parse(text.get_ref()).ok_or_else(|| {
             source.error(
@@ -111,16 +104,13 @@ pub(super) fn parse_remote_config(
             )
         })
     });
-    let default_port = raw.default_port.as_ref();
-    let default_port =
-        default_port.map(|port| validate_range(source, port, 1, u16::MAX, "default_port"));
     Ok(Remote {
         url,
         every: validate_poll_interval(source, raw.every.as_ref(), "origins.remote.every")?
             .unwrap_or(DEFAULT_POLL_INTERVAL),
-        headers_file: raw.headers_file.as_ref().map(|file| base.join(file)),
+        headers_file: raw.headers_file.as_ref().map(|file| source.resolve(file)),
         name: name.transpose()?,
-        default_port: default_port.transpose()?,
+        default_port: validate_range(source, &raw.default_port, 1..=u16::MAX, "default_port")?,
         ignore_labels: raw.ignore_labels.clone(),
         tls_roots,
     })
@@ -131,18 +121,17 @@ pub(super) fn validate_poll_interval(
     source: &Source,
     every: Option<&Spanned<Span>>,
     key: &str,
-) -> Result<Option<Duration>, ConfigError> {
-    match every {
-        Some(every) if every.get_ref().0 < POLL_INTERVAL_MIN => Err(source.error(
+) -> Result<Option<Duration>> {
+    let Some(every) = every else { return Ok(None) };
+    let Span(interval) = *every.get_ref();
+    if interval < POLL_INTERVAL_MIN {
+        return Err(source.error(
             every.span(),
-            format!(
-                "the polling interval {key} = {:?} is too short",
-                every.get_ref().0
-            ),
+            format!("the polling interval {key} = {interval:?} is too short"),
             format!("use at least {POLL_INTERVAL_MIN:?}, because every agent polls this source"),
-        )),
-        _ => Ok(every.map(|every| every.get_ref().0)),
+        ));
     }
+    Ok(Some(interval))
 }
 
 /// A text in which each `{LABEL}` stands for the value of a label.

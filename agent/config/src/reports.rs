@@ -1,9 +1,10 @@
 //! Parses `[reports]`, which enables the socket for failure reports.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::Deserialize;
 
+use super::source::Source;
 use super::table::TableConfig;
 
 /// The default path of the failure report socket for `watchfire origin report`. The guides use the
@@ -51,10 +52,10 @@ pub(super) struct RawReports {
 }
 
 impl RawReports {
-    /// Resolves the path from `base`, and applies the group of `table` as the default group.
-    pub(super) fn resolve(self, base: &Path, table: &TableConfig) -> ReportsConfig {
+    /// Resolves the socket's path, and applies the group of `table` as the default group.
+    pub(super) fn resolve(self, source: &Source, table: &TableConfig) -> ReportsConfig {
         ReportsConfig {
-            socket: base.join(self.socket),
+            socket: source.resolve(self.socket),
             group: self.group.or_else(|| table.group.clone()),
             announcer: self.announcer,
         }

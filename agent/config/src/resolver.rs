@@ -1,7 +1,7 @@
 //! Parses `[resolver]`, which configures DNS resolution for origins that have host names.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -10,7 +10,7 @@ use watchfire_host::dns::{CacheConfig, LocalNames};
 use watchfire_host::resolve::ResolveConfig;
 
 use super::duration::Span;
-use super::source::{ConfigError, Source};
+use super::source::{Result, Source, validate_range};
 use crate::limits::{NAMESERVERS, QUERIES_PER_S_MAX};
 
 /// The resolver's settings.
@@ -124,47 +124,28 @@ pub(super) struct RawResolver {
     hosts_file: Option<Spanned<PathBuf>>,
 }
 
-/// Validates the `[resolver]` section. Relative paths are resolved from `base`.
-pub(super) fn parse_resolver_config(
-    source: &Source,
-    base: &Path,
-    raw: &RawResolver,
-) -> Result<ResolverConfig, ConfigError> {
-    let defaults = ResolverConfig::default();
-    let span = |span: &Option<Spanned<Span>>, name: &str, default, [least_s, most_s]: [u64; 2]| {
+/// Validates the `[resolver]` section.
+pub(super) fn parse_resolver_config(source: &Source, raw: &RawResolver) -> Result<ResolverConfig> {
+    let duration = |span: &Option<Spanned<Span>>, key: &str, most_s: u64, default: Duration| {
         let Some(span) = span else {
             return Ok(default);
         };
         let value = span.get_ref().0;
-        if (Duration::from_secs(least_s)..=Duration::from_secs(most_s)).contains(&value) {
+        if (Duration::from_secs(1)..=Duration::from_secs(most_s)).contains(&value) {
             return Ok(value);
         }
         Err(source.error(
             span.span(),
-            format!("{name} = {value:?} is out of range"),
-            format!("use a duration from {least_s}s to {most_s}s"),
+            format!("{key} = {value:?} is out of range"),
+            format!("use a duration from 1s to {most_s}s"),
         ))
     };
-    let times = ResolveConfig {
-        ttl_min: span(
-            &raw.ttl_min,
-            "ttl_min",
-            defaults.cache.times.ttl_min,
-            [1, 3_600],
-        )?,
-        ttl_max: span(
-            &raw.ttl_max,
-            "ttl_max",
-            defaults.cache.times.ttl_max,
-            [1, 86_400],
-        )?,
-        missing_after: span(
-            &raw.missing_after,
-            "missing_after",
-            defaults.cache.times.missing_after,
-            [1, 86_400],
-        )?,
-    };
+    let defaults = ResolverConfig::default();
+    let mut times = defaults.cache.times;
+    times.ttl_min = duration(&raw.ttl_min, "ttl_min", 3_600, times.ttl_min)?;
+    times.ttl_max = duration(&raw.ttl_max, "ttl_max", 86_400, times.ttl_max)?;
+    let missing_after = times.missing_after;
+    times.missing_after = duration(&raw.missing_after, "missing_after", 86_400, missing_after)?;
     if let Some(most) = &raw.ttl_max
         && times.ttl_max < times.ttl_min
     {
@@ -197,12 +178,10 @@ pub(super) fn parse_resolver_config(
     });
     Ok(ResolverConfig {
         nameservers: servers.collect::<Result<_, _>>()?,
-        timeout: span(&raw.timeout, "timeout", defaults.timeout, [1, 30])?,
+        timeout: duration(&raw.timeout, "timeout", 30, defaults.timeout)?,
         cache: parse_cache_config(source, raw, times)?,
-        resolv_conf: resolve_existing_file(source, base, raw.resolv_conf.as_ref())?
-            .unwrap_or(defaults.resolv_conf),
-        hosts_file: resolve_existing_file(source, base, raw.hosts_file.as_ref())?
-            .unwrap_or(defaults.hosts_file),
+        resolv_conf: find_file(source, &raw.resolv_conf)?.unwrap_or(defaults.resolv_conf),
+        hosts_file: find_file(source, &raw.hosts_file)?.unwrap_or(defaults.hosts_file),
     })
 }
 
@@ -210,18 +189,11 @@ fn parse_cache_config(
     source: &Source,
     raw: &RawResolver,
     times: ResolveConfig,
-) -> Result<CacheConfig, ConfigError> {
+) -> Result<CacheConfig> {
     let mut cache = CacheConfig::new(times);
-    if let Some(rate) = &raw.queries_per_s {
-        let valid = Some(*rate.get_ref()).filter(|it| (1..=QUERIES_PER_S_MAX).contains(it));
-        cache.queries_per_s = valid.and_then(|it| u32::try_from(it).ok()).ok_or_else(|| {
-            source.error(
-                rate.span(),
-                format!("queries_per_s = {} is out of range", rate.get_ref()),
-                format!("use a value from 1 to {QUERIES_PER_S_MAX}"),
-            )
-        })?;
-    }
+    let rates = 1..=QUERIES_PER_S_MAX;
+    let rate = validate_range(source, &raw.queries_per_s, rates, "queries_per_s")?;
+    cache.queries_per_s = rate.map_or(cache.queries_per_s, |rate| rate as u32);
     if let Some(value) = &raw.local_names {
         cache.local_names = match value.get_ref().as_str() {
             "operator" => LocalNames::Operator,
@@ -232,8 +204,7 @@ fn parse_cache_config(
                     value.span(),
                     format!("local_names = \"{other}\" is not a valid value"),
                     "use \"operator\", \"all\" or \"none\" to select the origins that use the \
-                     hosts \
-                     file and the search list",
+                     hosts file and the search list",
                 ));
             }
         };
@@ -242,13 +213,9 @@ fn parse_cache_config(
 }
 
 /// Returns the path of a file that the section names explicitly, which must exist.
-fn resolve_existing_file(
-    source: &Source,
-    base: &Path,
-    raw: Option<&Spanned<PathBuf>>,
-) -> Result<Option<PathBuf>, ConfigError> {
+fn find_file(source: &Source, raw: &Option<Spanned<PathBuf>>) -> Result<Option<PathBuf>> {
     let Some(raw) = raw else { return Ok(None) };
-    let path = base.join(raw.get_ref());
+    let path = source.resolve(raw.get_ref());
     if path.is_file() {
         return Ok(Some(path));
     }
@@ -266,9 +233,9 @@ mod tests {
     use super::*;
 
     fn parse_section_text(text: &str) -> Result<ResolverConfig, String> {
-        let source = Source::from_text(Path::new("agent.toml"), format!("{text}\n"));
+        let source = Source::from_text(Path::new("/agent.toml"), format!("{text}\n"));
         let raw: RawResolver = source.parse().map_err(|error| error.to_string())?;
-        parse_resolver_config(&source, Path::new("/"), &raw).map_err(|error| error.to_string())
+        parse_resolver_config(&source, &raw).map_err(|error| error.to_string())
     }
 
     #[test]

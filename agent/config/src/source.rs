@@ -6,18 +6,21 @@ use std::fs::Metadata;
 use std::io::Read as _;
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use nix::unistd::Uid;
 use serde::de::DeserializeOwned;
+use toml::Spanned;
 
 use super::limits::{FILE_BYTES, TOKENS};
 use super::redacted::Redacted;
 use super::stamp::ReferencedFiles;
 use super::text::shorten;
+
+pub(crate) type Result<T, E = ConfigError> = std::result::Result<T, E>;
 
 /// The reason why a configuration was rejected, with its location and a remedy. A rejected
 /// configuration does not change the agent's state.
@@ -59,12 +62,8 @@ impl fmt::Display for ConfigError {
         if let Some(line) = self.line {
             write!(f, ":{line}")?;
         }
-        write!(
-            f,
-            ": {}\n  help: {}",
-            escape_for_terminal(&self.message),
-            self.hint
-        )
+        let message = escape_for_terminal(&self.message);
+        write!(f, ": {message}\n  help: {}", self.hint)
     }
 }
 
@@ -123,32 +122,16 @@ pub struct Source {
 }
 
 impl Source {
-    /// Reads the file at `path`.
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of [`Self::read_text`].
-    pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        Ok(Self::from_text(path, Self::read_text(path)?))
-    }
-
-    /// Returns the content of the file at `path`. Only a regular file is read, because a FIFO could
-    /// block and a device may never end.
+    /// Reads the file at `path`. Only a regular file is read, because a FIFO could block and a
+    /// device may never end.
     ///
     /// # Errors
     ///
     /// The file is missing, unreadable, not a regular file, too large or not UTF-8.
-    pub(crate) fn read_text(path: &Path) -> Result<String, ConfigError> {
+    pub fn read(path: &Path) -> Result<Self> {
         let error = |message: String, hint: &str| ConfigError::for_file(path, message, hint);
         let (meta, bytes) = read_regular_file(path, FILE_BYTES).map_err(|unread| match unread {
-            ReadError::Failed(e) => {
-                let hint = if e.kind() == std::io::ErrorKind::NotFound {
-                    "create the file, or correct its path"
-                } else {
-                    "give the agent's user read access to the file"
-                };
-                error(format!("failed to read the file: {e}"), hint)
-            }
+            ReadError::Failed(e, hint) => error(format!("failed to read the file: {e}"), hint),
             ReadError::NotRegularFile => error(
                 "the path is not a regular file".into(),
                 "specify a regular file; to load a directory of origins files, use a pattern \
@@ -173,7 +156,7 @@ impl Source {
             let line = line_number_at(text.as_bytes(), offset);
             return Err(error(message, "save the file as UTF-8").at_line(line));
         }
-        Ok(text.into_owned())
+        Ok(Self::from_text(path, text.into_owned()))
     }
 
     /// Returns whether the file lacks its final newline, as it would if it were truncated.
@@ -229,7 +212,7 @@ impl Source {
     ///
     /// The text is not TOML, a key is unknown or missing, or a value is of
     /// another type.
-    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         self.check_tokens(0..self.text.len())?;
         toml::from_str(&self.text).map_err(|e| {
             let message = e.message().trim_end().to_owned();
@@ -260,7 +243,7 @@ impl Source {
     }
 
     /// Fails if `range` of the text exceeds [`TOKENS`]. The TOML parser needs about 100 bytes for each.
-    pub(super) fn check_tokens(&self, range: Range<usize>) -> Result<(), ConfigError> {
+    pub(super) fn check_tokens(&self, range: Range<usize>) -> Result<()> {
         let mut tokens = toml_parser::Source::new(&self.text[range.clone()]).lex();
         let Some(token) = (range.len() > TOKENS).then(|| tokens.nth(TOKENS)).flatten() else {
             return Ok(());
@@ -304,6 +287,11 @@ impl Source {
         &self.path
     }
 
+    /// Resolves `path` from the directory of the file.
+    pub(super) fn resolve(&self, path: impl AsRef<Path>) -> PathBuf {
+        self.path.parent().unwrap_or(Path::new(".")).join(path)
+    }
+
     /// Returns whether the file belongs to root or to the agent's user.
     pub(super) fn is_owned_by_operator(&self) -> bool {
         self.tenant_uid().is_none()
@@ -320,7 +308,8 @@ impl Source {
 
 /// The reason why [`read_regular_file`] failed.
 pub(super) enum ReadError {
-    Failed(std::io::Error),
+    /// The operating system's error, and its remedy.
+    Failed(std::io::Error, &'static str),
     /// The path is not a regular file but, for example, a directory, a FIFO or a device.
     NotRegularFile,
     TooLong,
@@ -328,7 +317,11 @@ pub(super) enum ReadError {
 
 impl From<std::io::Error> for ReadError {
     fn from(error: std::io::Error) -> Self {
-        Self::Failed(error)
+        let hint = match error.kind() {
+            std::io::ErrorKind::NotFound => "create the file, or correct its path",
+            _ => "give the agent's user read access to the file",
+        };
+        Self::Failed(error, hint)
     }
 }
 
@@ -433,33 +426,25 @@ fn line_number_at(text: &[u8], offset: usize) -> usize {
     1 + upto.iter().filter(|&&byte| byte == b'\n').count()
 }
 
-/// Returns the number in `value`, or an error about `key` if it is outside `low..=high`.
-pub(super) fn validate_range<T>(
+/// Returns the number in `value`, if it is set. Returns an error about `key` if it is outside `range`.
+pub(super) fn validate_range<T: Copy + PartialOrd + fmt::Display>(
     source: &Source,
-    value: &toml::Spanned<T>,
-    low: T,
-    high: T,
+    value: &Option<Spanned<T>>,
+    range: RangeInclusive<T>,
     key: &str,
-) -> Result<T, ConfigError>
-where
-    T: Copy + PartialOrd + std::fmt::Display,
-{
-    let number = *value.get_ref();
-    if number < low || number > high {
-        return Err(source.error(
+) -> Result<Option<T>> {
+    match value {
+        Some(value) if !range.contains(value.get_ref()) => Err(source.error(
             value.span(),
-            format!("{key} = {number} is out of range"),
-            format!("use a value from {low} to {high}"),
-        ));
+            format!("{key} = {} is out of range", value.get_ref()),
+            format!("use a value from {} to {}", range.start(), range.end()),
+        )),
+        _ => Ok(value.as_ref().map(|value| *value.get_ref())),
     }
-    Ok(number)
 }
 
 /// Parses `text` as an IP address and port.
-pub(super) fn parse_socket_address(
-    source: &Source,
-    text: &toml::Spanned<String>,
-) -> Result<SocketAddr, ConfigError> {
+pub(super) fn parse_socket_address(source: &Source, text: &Spanned<String>) -> Result<SocketAddr> {
     text.get_ref().parse().map_err(|_| {
         source.error(
             text.span(),

@@ -76,12 +76,8 @@ impl ReferencedFiles {
 
     /// Returns a new snapshot of the same files, with their current metadata.
     pub fn with_current_stamps(&self) -> Self {
-        let paths = self.0.keys();
-        Self(
-            paths
-                .map(|path| (path.clone(), FileStamp::read_from_path(path)))
-                .collect(),
-        )
+        let stamp = |path: &PathBuf| (path.clone(), FileStamp::read_from_path(path));
+        Self(self.0.keys().map(stamp).collect())
     }
 
     /// Returns whether all referenced files were recorded, and none has changed since.

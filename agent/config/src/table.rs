@@ -1,12 +1,12 @@
 //! Parses `[table]`, which configures the shared-memory file from which proxies read verdicts.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use nix::unistd::{Gid, Group, geteuid, getgroups};
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::source::{ConfigError, Source, validate_range};
+use super::source::{Result, Source, validate_range};
 
 /// The validated settings of the shared-memory verdict table.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,7 +21,7 @@ pub struct TableConfig {
     pub group: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawTable {
     /// The path of the table file. Put the file on a tmpfs, in a directory that only the agent's
@@ -30,8 +30,7 @@ pub(super) struct RawTable {
     /// - Type: path
     /// - Default: `"/run/watchfire/table"`
     /// - Example: `"/run/watchfire/table-2"`
-    #[serde(default = "default_table")]
-    path: PathBuf,
+    path: Option<PathBuf>,
     /// The number of origin names for which the table is initially sized. When the table is full,
     /// the agent replaces it with a larger table, and readers switch to the new file automatically.
     ///
@@ -58,24 +57,9 @@ pub(super) struct RawTable {
     group: Option<String>,
 }
 
-impl Default for RawTable {
-    fn default() -> Self {
-        Self {
-            path: default_table(),
-            capacity: None,
-            mode: None,
-            group: None,
-        }
-    }
-}
-
 /// The default path of the table. The directory belongs to the agent, so no other user can place a
 /// file there.
 pub const TABLE: &str = "/run/watchfire/table";
-
-fn default_table() -> PathBuf {
-    TABLE.into()
-}
 
 /// Returns the group `watchfire-readers`, which the packages create, if it exists and this process
 /// runs as root or as a member of it.
@@ -90,37 +74,33 @@ fn readers_group() -> Option<String> {
 /// `agent.toml` is an explicit file (`is_explicit`, see `Raw::is_explicit`).
 pub(super) fn parse_table_config(
     source: &Source,
-    base: &Path,
     raw: Option<RawTable>,
     is_explicit: bool,
-) -> Result<TableConfig, ConfigError> {
+) -> Result<TableConfig> {
     let raw = raw.unwrap_or_default();
-    let capacity = match &raw.capacity {
-        None => 65_536,
-        Some(capacity) => validate_range(source, capacity, 16, 4_194_304, "capacity")?,
-    };
-    let mode =
-        match &raw.mode {
-            None => 0o640,
-            Some(text) => u32::from_str_radix(text.get_ref(), 8)
-                .ok()
-                .filter(|mode| mode & !0o644 == 0 && mode & 0o600 == 0o600)
-                .ok_or_else(|| {
-                    source.error(
-                    text.span(),
-                    format!("table.mode = \"{}\" is not a permitted file mode", text.get_ref()),
-                    "use \"0600\", \"0640\", \"0604\" or \"0644\"; only the owner may have write \
-                     access to the table",
-                )
-                })?,
-        };
+    let capacity = validate_range(source, &raw.capacity, 16..=4_194_304, "capacity")?;
     Ok(TableConfig {
-        path: base.join(&raw.path),
-        capacity,
-        mode,
+        path: source.resolve(raw.path.unwrap_or(TABLE.into())),
+        capacity: capacity.unwrap_or(65_536),
+        mode: raw
+            .mode
+            .map_or(Ok(0o640), |text| parse_mode(source, &text))?,
         group: match raw.group {
             None if !is_explicit => readers_group(),
             group => group,
         },
     })
+}
+
+fn parse_mode(source: &Source, text: &Spanned<String>) -> Result<u32> {
+    let written = text.get_ref();
+    match u32::from_str_radix(written, 8) {
+        Ok(mode) if mode & !0o644 == 0 && mode & 0o600 == 0o600 => Ok(mode),
+        _ => Err(source.error(
+            text.span(),
+            format!("table.mode = \"{written}\" is not a permitted file mode"),
+            "use \"0600\", \"0640\", \"0604\" or \"0644\"; only the owner may have write \
+             access to the table",
+        )),
+    }
 }

@@ -16,16 +16,11 @@ pub(super) struct DefaultTimeouts {
 
 impl Default for DefaultTimeouts {
     fn default() -> Self {
-        Self::UNLIMITED
+        Self::new(None, std::iter::empty())
     }
 }
 
 impl DefaultTimeouts {
-    pub(super) const UNLIMITED: Self = Self {
-        standard: DEFAULT_TIMEOUT,
-        by_tenant: BTreeMap::new(),
-    };
-
     /// Applies the `timeout_max` of the tenants in `limits`, and `usual_limit` to all others.
     pub(super) fn new<'a>(
         usual_limit: Option<Duration>,

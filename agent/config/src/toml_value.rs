@@ -10,12 +10,10 @@ pub fn to_key_value(toml: &Toml) -> KeyValue {
         Toml::Boolean(flag) => KeyValue::Flag(*flag),
         Toml::Integer(number) => KeyValue::Number(*number),
         Toml::Array(list) => KeyValue::List(list.iter().map(to_key_value).collect()),
-        Toml::Table(table) => KeyValue::Table(
-            table
-                .iter()
-                .map(|(name, part)| (name.clone(), to_key_value(part)))
-                .collect(),
-        ),
+        Toml::Table(table) => {
+            let convert = |(name, part): (&String, &Toml)| (name.clone(), to_key_value(part));
+            KeyValue::Table(table.iter().map(convert).collect())
+        }
         Toml::Float(_) => KeyValue::Other("a float"),
         Toml::Datetime(_) => KeyValue::Other("a date"),
     }

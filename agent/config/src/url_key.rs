@@ -7,7 +7,7 @@ use toml::Value;
 use watchfire_probe_core::keys::KeyError;
 use watchfire_probe_core::kind::{KIND_KEYS, default_port};
 
-use crate::kind_keys::{kinds_accepting_key, quoted_kind_names};
+use crate::known_keys::{kind_hint, kinds_accepting_key};
 
 pub(crate) const URL: &str = "url";
 
@@ -57,8 +57,7 @@ pub(crate) fn expand(url: &Value) -> Result<Vec<(&'static str, String)>, KeyErro
         return Err(error("url is not a string of the form KIND://HOST", form));
     };
     let Some(url) = CheckUrl::split(text.trim()) else {
-        let hint = format!("use one of {}", quoted_kind_names().join(", "));
-        return Err(error("the scheme of url is not a check kind", &hint));
+        return Err(error("the scheme of url is not a check kind", &kind_hint()));
     };
     let (kind, authority, path) = (url.kind, url.authority, url.path);
     if authority.contains('@') {
@@ -124,7 +123,7 @@ mod tests {
         let source = Source::from_text(Path::new("o.toml"), text);
         let file = crate::parse(&source, &OriginDefaults::default());
         Ok(file.map_err(|it| it[0].to_string())?.origins[0]
-            .checks()
+            .checks
             .clone())
     }
 

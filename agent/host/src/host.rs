@@ -37,14 +37,14 @@ use watchfire_wire::{
 
 use self::convert::{inherited_from_carried, to_core_report};
 use crate::dns::demand::{NameDemand, NameDemands};
-use crate::limits::{AVOIDANCE_CHECKS, CHECKS_PER_REPORT, LOCAL_CHECKS};
+use crate::limits::{AVOIDANCE_CHECKS, AVOIDANCE_HISTORY, CHECKS_PER_REPORT, LOCAL_CHECKS};
 use crate::origins::addresses::opinion_report;
 use crate::origins::catalogue::Catalogue;
 use crate::output::{AvoidanceCause, AvoidanceRecord, LocalChange, Output, ProbeCommand};
 use crate::probing::overload::OverloadChange;
 use crate::probing::probes::Probes;
 use crate::publish::publisher::Publisher;
-use crate::view::admission::{Purpose, Request};
+use crate::view::admission::Purpose;
 use crate::view::entry::build_local_verdict;
 use crate::view::local_check::{
     Decision, LocalCheck, ProbeSettings, Step, capacity_for, is_missing_route,
@@ -70,19 +70,14 @@ pub struct Host<H: Storage> {
     prober_healthy: bool,
     probes: Probes,
     demands: NameDemands,
-    own_addresses: OwnAddresses,
+    policy: Policy,
+    /// The checks that `policy` denies because they probe a server of the POP itself. Each server denies
+    /// other ones, so the configuration digest includes them, or equal files would have different digests.
+    own_addresses: BTreeSet<CheckId>,
     causes: causes::CauseCounts,
     /// The checks that a timer has removed, which the next change returns.
     removed_checks: Vec<CheckId>,
     out: VecDeque<Output>,
-}
-
-/// The checks that the policy denies because they probe a server of the POP itself. Each server denies
-/// other ones, so the configuration digest includes them, or equal files would have different digests.
-#[derive(Debug, Default)]
-struct OwnAddresses {
-    policy: Policy,
-    listed: BTreeSet<CheckId>,
 }
 
 impl<H: Storage> Host<H> {
@@ -96,7 +91,8 @@ impl<H: Storage> Host<H> {
             prober_healthy: true,
             probes: Probes::default(),
             demands: NameDemands::default(),
-            own_addresses: OwnAddresses::default(),
+            policy: Policy::default(),
+            own_addresses: BTreeSet::new(),
             causes: causes::CauseCounts::default(),
             removed_checks: Vec::new(),
             out: VecDeque::new(),
@@ -198,8 +194,7 @@ impl<H: Storage> Host<H> {
     /// Requests that the host names of the origin `name` be resolved, so that their addresses can
     /// be shown to an operator.
     pub fn request_name_resolution(&mut self, now: Time, name: &str) {
-        let checks = self.publisher.catalogue.checks_of(name);
-        for check in checks.into_iter().flat_map(|checks| checks.ids()) {
+        for check in self.publisher.catalogue.check_ids_of(name) {
             self.demands.request_name(now, *check);
         }
     }
@@ -215,15 +210,8 @@ impl<H: Storage> Host<H> {
             let interval = self.probe_interval(id, &spec);
             (interval != meta.interval).then_some((id, CheckMeta { interval, ..meta }))
         });
-        let add: Vec<_> = changed.collect();
-        self.handle(
-            now,
-            Input::Checks {
-                add: &add,
-                remove: &[],
-                more: false,
-            },
-        );
+        let (add, remove, more) = (&Vec::from_iter(changed), &[], false);
+        self.handle(now, Input::Checks { add, remove, more });
     }
 
     /// Sets whether the probe threads as a whole are able to measure origins. Returns `true` if the
@@ -271,13 +259,13 @@ impl<H: Storage> Host<H> {
     /// Returns the active override of the origin `name`, if any.
     #[must_use]
     pub fn active_override(&self, name: &str) -> Option<&Arc<Override>> {
-        self.publisher.writer.overrides.override_for(name)
+        self.publisher.writer.overrides.forced.get(name)
     }
 
     /// Returns the operator's freeze of the POP, if one is active.
     #[must_use]
     pub const fn active_freeze(&self) -> Option<&Arc<Override>> {
-        self.publisher.writer.overrides.active_freeze()
+        self.publisher.writer.overrides.freeze.as_ref()
     }
 
     /// Writes the table's heartbeat, and the pending verdict updates of large origin groups. Call
@@ -298,13 +286,10 @@ impl<H: Storage> Host<H> {
     /// unless another input arrives first.
     #[must_use]
     pub fn next_timeout(&self) -> Time {
-        let own = self
-            .probes
-            .failovers
-            .next_timeout()
-            .min(self.publisher.view.next_timeout())
-            .min(self.catalogue().declared.next_timeout());
-        self.node.next_timeout().min(own)
+        let sweeps = self.probes.failovers.next_timeout();
+        let view = self.publisher.view.next_timeout();
+        let declared = self.catalogue().declared.next_timeout();
+        self.node.next_timeout().min(sweeps).min(view).min(declared)
     }
 
     /// Returns the POP core, which holds the membership, ownership and replication state.
@@ -402,22 +387,19 @@ impl<H: Storage> Host<H> {
                 return None;
             }
             io::Output::Expedite { check } => Output::Probe(ProbeCommand::Expedite(check)),
-            io::Output::Publish {
-                check,
-                verdict: Some(published),
-            } if self.publisher.outlasts_delay(check, published) => return None,
-            io::Output::Publish {
-                check,
-                verdict: published,
-            } => {
-                // The table must not show Up between a local Down and a shared one.
-                let is_up = published.is_some_and(|it| it.verdict == Verdict::Up);
-                if is_up {
-                    self.observe_shared_verdict(now, check, published);
+            io::Output::Publish { check, verdict } => {
+                if verdict.is_some_and(|published| self.publisher.outlasts_delay(check, published))
+                {
+                    return None;
                 }
-                let output = self.publish_verdict(check, published, wall_ms);
+                // The table must not show Up between a local Down and a shared one.
+                let is_up = verdict.is_some_and(|it| it.verdict == Verdict::Up);
+                if is_up {
+                    self.observe_shared_verdict(now, check, verdict);
+                }
+                let output = self.publish_verdict(check, verdict, wall_ms);
                 if !is_up {
-                    self.observe_shared_verdict(now, check, published);
+                    self.observe_shared_verdict(now, check, verdict);
                 }
                 output
             }
@@ -457,14 +439,10 @@ impl<H: Storage> Host<H> {
         wall_ms: u64,
     ) -> Output {
         let decided = published.filter(|published| !published.is_undecided());
-        let published = decided
-            .or_else(|| self.publisher.retained_verdict(check))
-            .or(published);
-        self.publisher.publish_verdict(check, published, wall_ms);
-        Output::Published {
-            check,
-            verdict: published,
-        }
+        let retained = || self.publisher.retained_verdict(check);
+        let verdict = decided.or_else(retained).or(published);
+        self.publisher.publish_verdict(check, verdict, wall_ms);
+        Output::Published { check, verdict }
     }
 
     /// Requests the resolution of any host name that the core's `output` needs. If `output` may
@@ -528,13 +506,13 @@ impl<H: Storage> Host<H> {
             }
             self.out.push_back(Output::Transition(transition));
         }
-        let problems = self
-            .publisher
-            .writer
-            .problems
-            .drain(..)
-            .map(Output::TableProblem);
-        self.out.extend(problems);
+        let problems = self.publisher.writer.problems.drain(..);
+        self.out.extend(problems.map(Output::TableProblem));
+    }
+
+    /// Returns whether the POP considers `check` Up.
+    fn is_up(&self, check: CheckId) -> bool {
+        self.node.published_verdict(check).map(|it| it.verdict) == Some(Verdict::Up)
     }
 
     /// Returns the best estimate of POP time at `now`, in milliseconds since 1970.
@@ -622,11 +600,8 @@ impl<H: Storage> Host<H> {
         };
         let pace = ProbeSettings::of(&spec);
         if failures < pace.fall - 1 {
-            self.probes.handle_command(
-                now,
-                ProbeCommand::ReportNextOutcome(report.check),
-                &mut self.out,
-            );
+            let command = ProbeCommand::ReportNextOutcome(report.check);
+            self.probes.handle_command(now, command, &mut self.out);
             return;
         }
         // A destination's rate limit lengthens the fast interval too.
@@ -647,13 +622,11 @@ impl<H: Storage> Host<H> {
     /// Handles the local proxy's `finding` about the origin `name`, unless that is not configured.
     /// Call [`flush`](Self::flush) after a batch of reports.
     pub fn report_failure(&mut self, now: Time, name: &str, finding: Finding) {
-        let Some(checks) = self.catalogue().checks_of(name) else {
-            return;
-        };
         let timeouts = &self.publisher.view.connect_timeouts;
         let pool = name.split_once('/').map(|(pool, _)| pool);
         let connect_timeout = pool.and_then(|pool| timeouts.get(pool).copied());
-        let checks = checks.ids().iter().take(CHECKS_PER_REPORT).copied();
+        let checks = self.catalogue().check_ids_of(name).iter();
+        let checks = checks.take(CHECKS_PER_REPORT).copied();
         for check in checks.collect::<SmallVec<_, CHECKS_PER_REPORT>>() {
             let shows_fault = self.node.report_finding(now, check, finding);
             // Without counts, a background looks like an origin that blocks this server.
@@ -680,13 +653,15 @@ impl<H: Storage> Host<H> {
     /// Sets the `origins` for which the local proxy may have loaded another check. Their entries are
     /// not current.
     pub fn set_unconfirmed_origins(&mut self, origins: BTreeSet<Arc<str>>) {
-        self.publisher.set_unconfirmed(origins);
+        self.publisher
+            .replace_origins(|view| &mut view.unconfirmed, origins);
     }
 
     /// Sets the `origins` for which the operator has replaced the path or the kind of a guessed check. Such a
     /// check may select a role, so nginx never takes them back while they are Down.
     pub fn set_adjusted_origins(&mut self, origins: BTreeSet<Arc<str>>) {
-        self.publisher.set_adjusted(origins);
+        self.publisher
+            .replace_origins(|view| &mut view.adjusted, origins);
     }
 
     /// Sets the `names` of the servers whose checks stay with the local proxy, so that overrides apply
@@ -725,9 +700,7 @@ impl<H: Storage> Host<H> {
     pub fn local_downs(&self) -> impl Iterator<Item = (CheckId, Published)> + '_ {
         let checks = self.publisher.view.list_findings();
         checks.filter_map(|(check, findings)| {
-            let down = findings
-                .verdict
-                .filter(|local| local.verdict == Verdict::Down)?;
+            let down = findings.verdict.filter(|it| it.verdict == Verdict::Down)?;
             Some((check, self.explain_down(check, down)))
         })
     }
@@ -767,11 +740,8 @@ impl<H: Storage> Host<H> {
         mut finding: Finding,
         connect_timeout: Duration,
     ) {
-        if self
-            .node
-            .mutations()
-            .is_enabled(Mutation::ErrorsDelayLocalProbes)
-        {
+        let mutations = self.node.mutations();
+        if mutations.is_enabled(Mutation::ErrorsDelayLocalProbes) {
             finding.is_connect_failure = false;
         }
         if self.is_measuring(check) {
@@ -779,10 +749,8 @@ impl<H: Storage> Host<H> {
             self.publisher.view.owned.insert(check, report);
             return;
         }
-        if self
-            .node
-            .published_verdict(check)
-            .is_some_and(|shown| !shown.frozen)
+        if let Some(shown) = self.node.published_verdict(check)
+            && !shown.frozen
             && self.node.check_meta(check).is_some_and(|meta| meta.able)
             && !self.is_behind_dead_path(check)
             && let Some(mut local) = self.open_local_check(now, check, capacity_for(finding))
@@ -862,12 +830,8 @@ impl<H: Storage> Host<H> {
     fn run_local_checks(&mut self, now: Time) {
         for timer in self.publisher.view.list_expired(now) {
             if let Timer::Probe(request_id) = timer {
-                self.finish_extra_probe(
-                    now,
-                    request_id,
-                    Outcome::NotMeasured(Unmeasured::Late),
-                    false,
-                );
+                let outcome = Outcome::NotMeasured(Unmeasured::Late);
+                self.finish_extra_probe(now, request_id, outcome, false);
             }
         }
         for timer in self.publisher.view.list_expired(now) {
@@ -999,7 +963,7 @@ impl<H: Storage> Host<H> {
         check: CheckId,
         capacity: usize,
     ) -> Option<LocalCheck> {
-        if self.is_measuring(check) || self.node.published_verdict(check)?.verdict != Verdict::Up {
+        if self.is_measuring(check) || !self.is_up(check) {
             return None;
         }
         let existing = self.publisher.view.local_check(check);
@@ -1026,7 +990,7 @@ impl<H: Storage> Host<H> {
         let before = self.publisher.view.replace_local_check(check, local);
         let [reason_before, reason] = [before, local].map(|local| local?.verdict_reason());
         let [was_adopted, is_adopted] =
-            [before, local].map(|local| local.is_some_and(|local| local.is_adopted()));
+            [before, local].map(|local| local.is_some_and(|local| local.is_adopted));
         if (reason, is_adopted) != (reason_before, was_adopted) {
             self.set_local_verdict(now, check, reason, is_adopted);
         }
@@ -1034,7 +998,7 @@ impl<H: Storage> Host<H> {
             [before, local].map(|local| local?.unmeasured_cause());
         self.publisher
             .update_findings(check, self.wall_ms(now), |findings| {
-                findings.is_throttled = local.is_some_and(|local| local.is_throttled());
+                findings.is_throttled = local.is_some_and(|local| local.is_throttled);
                 findings.unmeasured = unmeasured;
             });
         let change = match (unmeasured_before, unmeasured) {
@@ -1175,7 +1139,7 @@ impl<H: Storage> Host<H> {
 
     /// Returns the last avoidances in this server's table, oldest first.
     pub fn recent_avoidances(&self) -> impl Iterator<Item = &AvoidanceRecord> {
-        self.publisher.view.history.0.iter()
+        self.publisher.view.history.iter()
     }
 
     /// Sets whether proxies can report failed requests to this agent. If they can, a wrong answer to a
@@ -1219,7 +1183,7 @@ impl<H: Storage> Host<H> {
         for timer in self.publisher.view.list_expired(now) {
             while let Timer::Suspect(check) = timer
                 && let Some(suspect) = self.publisher.view.suspect(check)
-                && suspect.deadline() <= now
+                && suspect.deadline <= now
             {
                 // On an overloaded agent, a missed deadline is no evidence about the origin.
                 let event = match suspect.scope() {
@@ -1239,19 +1203,14 @@ impl<H: Storage> Host<H> {
         for check in self.publisher.view.list_suspects() {
             let view = &self.publisher.view;
             let is_observed = self.node.is_probing(check)
-                || view
-                    .local_check(check)
-                    .is_some_and(|local| !local.is_idle());
+                || view.local_check(check).is_some_and(|it| !it.is_idle());
             let event = match view.scope(check) {
                 Some(_) if !is_observed => suspect::Event::Cancel,
                 _ => suspect::Event::Review,
             };
             self.advance_suspect(now, check, event);
             let view = &mut self.publisher.view;
-            if view
-                .suspect(check)
-                .is_some_and(|suspect| suspect.is_forgotten(now))
-            {
+            if view.suspect(check).is_some_and(|it| it.is_forgotten(now)) {
                 view.set_suspect(check, None);
             }
         }
@@ -1292,11 +1251,16 @@ impl<H: Storage> Host<H> {
                 began_ms: wall_ms,
                 ended_ms: None,
             };
-            view.history.record_start(record);
+            if view.history.len() == AVOIDANCE_HISTORY {
+                view.history.pop_front();
+            }
+            view.history.push_back(record);
             self.out
                 .push_back(Output::Local(LocalChange::Avoided(record)));
-        } else if has_changed {
-            view.history.record_end(check, wall_ms);
+        } else if has_changed
+            && let Some(last) = view.history.iter_mut().rfind(|it| it.check == check)
+        {
+            last.ended_ms.get_or_insert(wall_ms);
         }
     }
 
@@ -1386,13 +1350,9 @@ impl<H: Storage> Host<H> {
 
     /// Returns whether `check` has early avoidance and is Up, and whether this agent and its path work.
     fn may_avoid(&self, now: Time, check: CheckId) -> bool {
-        self.catalogue()
-            .check_settings(check)
-            .is_some_and(|spec| spec.avoids)
-            && self
-                .node
-                .published_verdict(check)
-                .is_some_and(|shown| shown.verdict == Verdict::Up)
+        let settings = self.catalogue().check_settings(check);
+        settings.is_some_and(|spec| spec.avoids)
+            && self.is_up(check)
             && !self.find_impaired_families(now)[self.family_of(check)]
     }
 }
@@ -1403,7 +1363,7 @@ impl<H: Storage> Host<H> {
     /// [`LocalChange::ConnectionTested`] reports the result. Returns `None` if this agent may not probe
     /// the origin, or if a limit applies.
     pub fn test_connection(&mut self, now: Time, name: &str) -> Option<u64> {
-        let check = *self.catalogue().checks_of(name)?.ids().first()?;
+        let check = *self.catalogue().check_ids_of(name).first()?;
         let original = self.catalogue().unpack_spec(check)?;
         if !original.has_address() || !self.node.check_meta(check)?.able {
             return None;
@@ -1432,13 +1392,10 @@ impl<H: Storage> Host<H> {
 
     /// Returns whether the quotas allow an extra probe or vote of `check` for `purpose`.
     fn admit(&mut self, now: Time, check: CheckId, purpose: Purpose) -> bool {
-        let request = Request {
-            tenant: self.tenant_of(check),
-            members: self.node.live_member_count(),
-            destination_limits: self.probes.destination_limits(),
-        };
+        let (tenant, members) = (self.tenant_of(check), self.node.live_member_count());
+        let limits = self.probes.destination_limits();
         let view = &mut self.publisher.view;
-        let is_admitted = view.admission.admit(now, purpose, request);
+        let is_admitted = view.admission.admit(now, purpose, tenant, members, limits);
         match (purpose, is_admitted) {
             (Purpose::ErrorResponse | Purpose::LocalCheck, false) => view.counters.limited += 1,
             (Purpose::PathTest(_), true) => view.counters.sample_probes += 1,
@@ -1515,19 +1472,13 @@ impl<H: Storage> Host<H> {
         if purpose == Purpose::LocalCheck {
             // On any server but the owner, the probes of a local check are the regular ones.
             if !self.node.is_probing(check) {
-                self.notify_suspect(
-                    now,
-                    check,
-                    suspect::Event::of_outcome(Source::Regular, outcome),
-                );
+                let event = suspect::Event::of_outcome(Source::Regular, outcome);
+                self.notify_suspect(now, check, event);
             }
             self.finish_local_probe(now, check, outcome, is_degraded);
         } else {
-            self.advance_suspect(
-                now,
-                check,
-                suspect::Event::of_outcome(Source::Extra, outcome),
-            );
+            let event = suspect::Event::of_outcome(Source::Extra, outcome);
+            self.advance_suspect(now, check, event);
         }
         true
     }
@@ -1537,7 +1488,7 @@ impl<H: Storage> Host<H> {
 impl<H: Storage> Host<H> {
     /// Sets the address policy from which the refusals of later changes come.
     pub fn set_policy(&mut self, policy: Policy) {
-        self.own_addresses.policy = policy;
+        self.policy = policy;
     }
 
     /// Marks `template` as one whose addresses the local proxy may announce, so that they can differ
@@ -1552,27 +1503,24 @@ impl<H: Storage> Host<H> {
     ) {
         let is_listed = unroutable.is_some() && !self.catalogue().departed.contains(&template);
         self.node.set_announced_template(now, template, is_listed);
-        self.publisher
-            .catalogue
-            .expansion_mut()
-            .set_announced(template, unroutable);
+        let announced = &mut self.publisher.catalogue.expansion.announced;
+        match unroutable {
+            Some(addresses) => announced.insert(template, addresses),
+            None => announced.remove(&template),
+        };
     }
 
     fn set_unroutable(&mut self, now: Time, check: CheckId, is_unroutable: bool) {
         let local = self.publisher.view.local_check(check);
-        if local.is_some_and(|local| local.is_adopted()) {
+        if local.is_some_and(|local| local.is_adopted) {
             self.cancel_local_check(now, check);
         }
         self.publisher
             .update_findings(check, self.wall_ms(now), |findings| {
                 findings.is_unroutable = is_unroutable;
             });
-        self.set_local_verdict(
-            now,
-            check,
-            is_unroutable.then_some(Reason::HostUnreachable),
-            false,
-        );
+        let reason = is_unroutable.then_some(Reason::HostUnreachable);
+        self.set_local_verdict(now, check, reason, false);
     }
 
     /// Estimates the probes per hour with which other members check the addresses that only their
@@ -1592,10 +1540,7 @@ impl<H: Storage> Host<H> {
     /// Removes and returns the origins that have begun to lack address entries, because all origins
     /// together have reached [`ENTRIES_PER_AGENT`](crate::per_address::ENTRIES_PER_AGENT).
     pub fn take_truncated_origins(&mut self) -> Vec<Arc<str>> {
-        self.publisher
-            .catalogue
-            .expansion_mut()
-            .take_newly_truncated()
+        std::mem::take(&mut self.publisher.catalogue.expansion.newly_truncated)
     }
 
     /// Returns the state from which the probing of `check` starts, and the time of its first probe,
@@ -1612,11 +1557,8 @@ impl<H: Storage> Host<H> {
             contrary,
             passing: false,
         });
-        match known.or_else(|| {
-            self.publisher
-                .oldest_carried_verdict(check)
-                .map(inherited_from_carried)
-        }) {
+        let carried = || self.publisher.oldest_carried_verdict(check);
+        match known.or_else(|| carried().map(inherited_from_carried)) {
             None if self.node.is_announced(check) => (Some(Inherited::NEW_ADDRESS), first),
             None if self.has_name_moved(check) => (None, FirstProbe::At(now)),
             known => (known, first),
@@ -1635,19 +1577,11 @@ impl<H: Storage> Host<H> {
 
 /// Returns whether the path of `node` allows a local Down of `check`.
 fn clear_failure(node: &mut Node, now: Time, check: CheckId, decision: Decision) -> Clearance {
-    if node
-        .mutations()
-        .is_enabled(Mutation::LocalDownWithoutWitness)
-    {
-        Clearance::Granted
-    } else if node
-        .published_verdict(check)
-        .is_some_and(|shown| shown.frozen)
-    {
-        Clearance::Denied
-    } else {
-        decision.failures.map_or(Clearance::Granted, |failures| {
-            node.clear_local_down(now, check, failures, decision.at)
-        })
+    let (mutations, shown) = (node.mutations(), node.published_verdict(check));
+    match decision.failures {
+        _ if mutations.is_enabled(Mutation::LocalDownWithoutWitness) => Clearance::Granted,
+        _ if shown.is_some_and(|shown| shown.frozen) => Clearance::Denied,
+        Some(failures) => node.clear_local_down(now, check, failures, decision.at),
+        None => Clearance::Granted,
     }
 }

@@ -119,14 +119,9 @@ impl Detection {
 
     pub(super) fn select(&self, addresses: &[LocalAddress]) -> Result<IpAddr, Problem> {
         let usual = self.select_preferring(None, addresses);
+        let has_version = |ip| self.version.is_none_or(|it| it == IpVersion::of(ip));
         match usual {
-            Ok(ip)
-                if self
-                    .version
-                    .is_none_or(|version| version == IpVersion::of(ip)) =>
-            {
-                usual
-            }
+            Ok(ip) if has_version(ip) => usual,
             _ => self.select_preferring(self.version, addresses).or(usual),
         }
     }
@@ -136,10 +131,7 @@ impl Detection {
         version: Option<IpVersion>,
         addresses: &[LocalAddress],
     ) -> Result<IpAddr, Problem> {
-        let eligible = addresses
-            .iter()
-            .filter(|address| self.is_candidate(address));
-        let mut candidates: Vec<_> = eligible.collect();
+        let mut candidates = Vec::from_iter(addresses.iter().filter(|it| self.is_candidate(it)));
         retain_preferred(&mut candidates, |it| self.advertised == Some(it.ip));
         retain_preferred(&mut candidates, |it| self.peers.contains(&it.ip));
         retain_preferred(&mut candidates, |it| {

@@ -7,7 +7,7 @@ use toml::Spanned;
 use watchfire_probe_core::HostName;
 
 use crate::limits::JOIN_NAMES;
-use crate::source::{ConfigError, Source};
+use crate::source::{Result, Source};
 
 /// A DNS name in `gossip.join`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Join {
         source: &Source,
         entries: &[Spanned<String>],
         default_port: u16,
-    ) -> Result<Self, ConfigError> {
+    ) -> Result<Self> {
         let mut join = Self::default();
         for entry in entries {
             let text = entry.get_ref();

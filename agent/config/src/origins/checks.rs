@@ -9,10 +9,10 @@ use watchfire_host::per_address::have_same_expansion;
 use watchfire_host::{Combine, CombinedChecks, OriginChecks};
 use watchfire_probe_core::CheckSpec;
 
-use super::super::keys::{ConsumedKeys, InheritedKeys, Layers, RawOrigin};
-use super::super::source::{ConfigError, Source};
+use super::super::keys::{InheritedKeys, Layers, RawOrigin};
+use super::super::source::{Result, Source};
 use super::parsed::WarningFlags;
-use super::spec;
+use super::spec::parse_check_spec;
 use super::warnings::flags_of;
 use crate::limits::CHECKS_PER_ORIGIN;
 
@@ -32,7 +32,7 @@ pub(super) fn parse_checks(
     inherited: InheritedKeys<'_>,
     mut layers: Layers<'_>,
     default_timeout: Duration,
-) -> Result<ParsedChecks, ConfigError> {
+) -> Result<ParsedChecks> {
     let raw = origin.get_ref();
     if raw.checks.is_empty() {
         if let Some(combine) = raw.keys.get("combine") {
@@ -42,12 +42,7 @@ pub(super) fn parse_checks(
                 "define each check in an [[origin.check]] table, or remove combine",
             ));
         }
-        let spec = spec::parse_check_spec(
-            &mut layers,
-            default_timeout,
-            &mut ConsumedKeys::default(),
-            true,
-        )?;
+        let spec = parse_check_spec(&mut layers, default_timeout, &mut Vec::new(), true)?;
         return Ok(ParsedChecks {
             warnings: flags_of(&spec, &layers),
             checks: spec.id().into(),
@@ -61,13 +56,14 @@ pub(super) fn parse_checks(
             "remove some of the [[origin.check]] tables",
         ));
     }
-    let mut taken = ConsumedKeys::default();
+    let mut taken = Vec::new();
     let mut warnings = 0;
-    let (mut ids, mut specs, mut names) = (Vec::new(), Vec::new(), Vec::<Arc<str>>::new());
+    let (mut ids, mut names) = (Vec::new(), Vec::<Arc<str>>::new());
+    let mut specs = Vec::<Arc<CheckSpec>>::new();
     for (place, check) in raw.checks.iter().enumerate() {
         let is_last = place + 1 == raw.checks.len();
         let mut layers = Layers::new(source, origin, Some(check), inherited)?;
-        let spec = spec::parse_check_spec(&mut layers, default_timeout, &mut taken, is_last)?;
+        let spec = parse_check_spec(&mut layers, default_timeout, &mut taken, is_last)?;
         let id = spec.id();
         if ids.contains(&id) {
             return Err(layers.check_error(
@@ -75,9 +71,8 @@ pub(super) fn parse_checks(
                 "remove one of the two checks, or give them different settings",
             ));
         }
-        if specs
-            .first()
-            .is_some_and(|first: &Arc<CheckSpec>| !have_same_expansion(first, &spec))
+        if let Some(first) = specs.first()
+            && !have_same_expansion(first, &spec)
         {
             return Err(layers.check_error(
                 "addresses = \"each\" must apply to all checks of an origin, and they must use \
@@ -86,7 +81,7 @@ pub(super) fn parse_checks(
                  separate origin",
             ));
         }
-        let name = layers.named_check_name().unwrap_or_else(|| spec.kind_key());
+        let name = layers.check_name.unwrap_or_else(|| spec.kind_key());
         names.push(match names.iter().any(|known| &**known == name) {
             true => format!("{name} #{}", place + 1).into(),
             false => name.into(),
@@ -112,7 +107,7 @@ pub(super) fn parse_checks(
 }
 
 /// Parses the `combine` key of `origin`, which sets how many checks must pass. The default is all.
-fn parse_combine(source: &Source, origin: &RawOrigin) -> Result<Combine, ConfigError> {
+fn parse_combine(source: &Source, origin: &RawOrigin) -> Result<Combine> {
     let Some(value) = origin.keys.get("combine") else {
         return Ok(Combine::All);
     };

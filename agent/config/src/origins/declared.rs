@@ -244,22 +244,16 @@ impl OriginBuilder {
             keys: self.convert_keys(table)?,
             checks: Vec::new(),
         };
-        let checks = table.get("check").map(|checks| {
-            let tables = checks
-                .as_array()
-                .map(|list| list.iter().map(Value::as_table));
-            let hint = "check must be a list of checks; use keys such as check.1.kind";
-            tables
-                .and_then(Iterator::collect::<Option<Vec<_>>>)
-                .ok_or(hint.to_owned())
-        });
-        for check in checks.transpose()?.unwrap_or_default() {
+        let checks = match table.get("check") {
+            None => Some(Vec::new()),
+            Some(Value::Array(list)) => list.iter().map(Value::as_table).collect(),
+            Some(_) => None,
+        };
+        let reason = || "check must be a list of checks; use keys such as check.1.kind".to_owned();
+        for check in checks.ok_or_else(reason)? {
             let mut keys = self.convert_keys(check)?;
-            self.add_address(
-                &mut keys,
-                read_port(check, port)?,
-                check.get("kind").or(kind),
-            );
+            let (port, kind) = (read_port(check, port)?, check.get("kind").or(kind));
+            self.add_address(&mut keys, port, kind);
             origin.checks.push(Spanned::new(0..0, keys));
         }
         if origin.checks.is_empty() {
@@ -269,7 +263,7 @@ impl OriginBuilder {
     }
 
     fn convert_keys(&mut self, table: &Table) -> Result<KeyTable, Invalid> {
-        let mut keys = KeyTable::new();
+        let mut keys = KeyTable::default();
         for (key, value) in table {
             let is_pem = || value.as_str().is_some_and(|it| it.contains("-----BEGIN "));
             let remedy = match key.as_str() {
@@ -281,10 +275,8 @@ impl OriginBuilder {
                 "mark" | "interface" | "source_address" => "the operator can set it in [defaults]",
                 HEADERS_FILE => "set headers instead",
                 key if FILE_KEYS.contains(&key) && !is_pem() => {
-                    return Err(format!(
-                        "{key} is not PEM text; pass the file's content instead of its path"
-                    )
-                    .into());
+                    let remedy = "pass the file's content instead of its path";
+                    return Err(format!("{key} is not PEM text; {remedy}").into());
                 }
                 _ => {
                     self.push(&mut keys, key, value.clone());
@@ -336,9 +328,5 @@ fn read_port(table: &Table, default: u16) -> Result<u16, Invalid> {
         return Ok(default);
     };
     let port = port.as_str().and_then(|text| text.parse().ok());
-    port.ok_or_else(|| {
-        "port is invalid; use a number from 1 to 65535"
-            .to_owned()
-            .into()
-    })
+    port.ok_or_else(|| Invalid::from("port is invalid; use a number from 1 to 65535".to_owned()))
 }

@@ -1,7 +1,7 @@
 //! Builds the content of an origins file whose removals are delayed: its new text, followed by the
 //! origins that it would remove. That text is a valid origins file, so it is persisted like any other.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
 use toml::{Table, Value};
 
@@ -62,13 +62,7 @@ pub fn delay_removals(
         departed.retain(|name, _| old.origins.has_departed(name));
     }
     if let Some(pools) = &mut annotations.pools {
-        pools.extend(
-            old.origins
-                .pools()
-                .into_iter()
-                .flat_map(BTreeSet::iter)
-                .cloned(),
-        );
+        pools.extend(old.origins.pools().into_iter().flatten().cloned());
     }
     let [before, after] = [&new.origins.annotations, &annotations]
         .map(|it| format!("\n{ANNOTATIONS}{}\n", it.to_json()));

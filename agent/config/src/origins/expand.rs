@@ -4,15 +4,12 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use super::super::skipped::{self, Skipped};
-use super::super::source::ConfigError;
+use super::super::source::{ConfigError, Result};
 
 /// Returns the origins files that `patterns` currently match, and the matches that were skipped. A
 /// pattern without a wildcard is returned even if the file is missing, so that reading it reports
 /// the error.
-pub fn expand(
-    patterns: &[String],
-    base: &Path,
-) -> Result<(Vec<PathBuf>, Vec<Skipped>), ConfigError> {
+pub fn expand(patterns: &[String], base: &Path) -> Result<(Vec<PathBuf>, Vec<Skipped>)> {
     let mut paths = Vec::new();
     let mut skipped_paths = Vec::new();
     for pattern in patterns {

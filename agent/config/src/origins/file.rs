@@ -19,7 +19,7 @@ use super::parsed::{Annotations, FileOrigin, FileOrigins};
 use super::stored::SEGMENTED_BYTES;
 use crate::keys::{InheritedKeys, Layers, NamedChecks, OriginDefaults, RawOrigin};
 use crate::limits::{ERRORS_PER_FILE, EXPANDED_BYTES};
-use crate::source::{ConfigError, Source, is_terminal_control_char};
+use crate::source::{ConfigError, Result, Source, is_terminal_control_char};
 
 /// The maximum length of an origin's name in bytes, which the table imposes.
 pub(super) const ORIGIN_NAME_BYTES: usize = watchfire_table::limits::NAME_BYTES;
@@ -86,11 +86,16 @@ pub(super) fn parse_whole_file(
     agent: &OriginDefaults,
 ) -> Result<FileOrigins, Vec<ConfigError>> {
     let file: File = source.parse().map_err(|error| vec![error])?;
-    let mut reader = OriginReader::new(source, &file, agent, default_tenant(source));
-    reader.reject_unknown_keys();
-    reader.read_tables(&file.origin, 0, false);
-    reader.read_tables(&file.reference, 0, true);
-    reader.finish()
+    let head = FileHead::new(source, file, agent);
+    let reader = head.read_own_tables();
+    if !reader.errors.is_empty() {
+        return Err(reader.errors);
+    }
+    Ok(FileOrigins {
+        path: source.path().to_owned(),
+        origins: reader.origins,
+        annotations: Annotations::from_source(source),
+    })
 }
 
 /// The origins of a part of a file, and the size of their values, which [`EXPANDED_BYTES`] limits.
@@ -101,10 +106,30 @@ pub(super) struct FileHead<'a> {
     source: &'a Source,
     file: File,
     agent: &'a OriginDefaults,
+    /// The path of the file, which is the default tenant of its origins.
     own: Arc<str>,
 }
 
 impl<'a> FileHead<'a> {
+    fn new(source: &'a Source, file: File, agent: &'a OriginDefaults) -> Self {
+        Self {
+            source,
+            file,
+            agent,
+            own: source.path().display().to_string().into(),
+        }
+    }
+
+    /// Validates the defaults and the named checks, and parses the origins and references in `file`.
+    fn read_own_tables(&self) -> OriginReader<'_> {
+        let (source, file, mut reader) = (self.source, &self.file, OriginReader::new(self));
+        reader.errors.extend(file.defaults.find_unknown_key(source));
+        reader.errors.extend(file.check.find_unknown_key(source));
+        reader.read_tables(&file.origin, 0, false);
+        reader.read_tables(&file.reference, 0, true);
+        reader
+    }
+
     /// Parses the first `bytes` of `source`, and returns them with their reference addresses. Returns
     /// `None` on any error.
     pub(super) fn parse(
@@ -121,70 +146,41 @@ impl<'a> FileHead<'a> {
         if has_origins || has_references && file.reference.is_empty() {
             return None;
         }
-        let mut reader = OriginReader::new(source, &file, agent, default_tenant(source));
-        reader.reject_unknown_keys();
-        reader.read_tables(&file.reference, 0, true);
-        let (own, references) = (Arc::clone(&reader.own), reader.into_part()?);
-        Some((
-            Self {
-                source,
-                file,
-                agent,
-                own,
-            },
-            references,
-        ))
+        let head = Self::new(source, file, agent);
+        let references = head.read_own_tables().into_part()?;
+        Some((head, references))
     }
 
     /// Parses the `[[origin]]` blocks in `range` of the file. Returns `None` on any error.
     pub(super) fn parse_blocks(&self, range: Range<usize>) -> Option<ParsedPart> {
         self.source.check_tokens(range.clone()).ok()?;
         let chunk: Chunk = toml::from_str(&self.source.text()[range.clone()]).ok()?;
-        let mut reader =
-            OriginReader::new(self.source, &self.file, self.agent, Arc::clone(&self.own));
+        let mut reader = OriginReader::new(self);
         reader.read_tables(&chunk.origin, range.start, false);
         reader.read_tables(&chunk.reference, range.start, true);
         reader.into_part()
     }
 }
 
-fn default_tenant(source: &Source) -> Arc<str> {
-    source.path().display().to_string().into()
-}
-
 /// Accumulates the origins and errors of one file while it is parsed.
 struct OriginReader<'a> {
-    source: &'a Source,
-    file: &'a File,
-    agent: &'a OriginDefaults,
+    head: &'a FileHead<'a>,
     /// The total size of the checks' values so far, which [`EXPANDED_BYTES`] limits.
     expanded_bytes: Cell<usize>,
-    /// The path of the file, which is the default tenant of its origins.
-    own: Arc<str>,
     origins: Vec<FileOrigin>,
     by_name: HashMap<Arc<str>, usize>,
     errors: Vec<ConfigError>,
 }
 
 impl<'a> OriginReader<'a> {
-    fn new(source: &'a Source, file: &'a File, agent: &'a OriginDefaults, own: Arc<str>) -> Self {
+    fn new(head: &'a FileHead<'a>) -> Self {
         Self {
-            source,
-            file,
-            agent,
+            head,
             expanded_bytes: Cell::new(0),
-            own,
             origins: Vec::new(),
             by_name: HashMap::new(),
             errors: Vec::new(),
         }
-    }
-
-    fn reject_unknown_keys(&mut self) {
-        self.errors
-            .extend(self.file.defaults.reject_unknown_keys(self.source).err());
-        self.errors
-            .extend(self.file.check.reject_unknown_keys(self.source).err());
     }
 
     fn into_part(self) -> Option<ParsedPart> {
@@ -214,12 +210,12 @@ impl<'a> OriginReader<'a> {
         table: &Spanned<RawOrigin>,
         offset: usize,
         is_reference: bool,
-    ) -> Result<FileOrigin, ConfigError> {
-        let source = self.source;
+    ) -> Result<FileOrigin> {
+        let (head, source) = (self.head, self.head.source);
         let inherited = InheritedKeys {
-            named: &self.file.check,
-            file: &self.file.defaults,
-            agent: self.agent,
+            named: &head.file.check,
+            file: &head.file.defaults,
+            agent: head.agent,
             expanded_bytes: &self.expanded_bytes,
         };
         let written = crate::keys::parse_origin_name(source, table)?;
@@ -229,8 +225,8 @@ impl<'a> OriginReader<'a> {
         } else {
             Layers::new(source, table, None, inherited)?
         };
-        let tenant = parse_tenant(&mut layers)?.map_or_else(|| Arc::clone(&self.own), Arc::from);
-        let timeout = self.agent.timeouts.of(&tenant);
+        let tenant = parse_tenant(&mut layers)?.map_or_else(|| Arc::clone(&head.own), Arc::from);
+        let timeout = head.agent.timeouts.of(&tenant);
         let read = checks::parse_checks(source, table, inherited, layers, timeout)?;
         if self.exceeds_size_limit() {
             return Err(source.error(
@@ -259,22 +255,16 @@ impl<'a> OriginReader<'a> {
         })
     }
 
-    fn add_origin(&mut self, origin: FileOrigin) -> Result<(), ConfigError> {
+    fn add_origin(&mut self, origin: FileOrigin) -> Result<()> {
         match self.by_name.entry(Arc::clone(&origin.name)) {
             Entry::Vacant(place) => {
                 place.insert(self.origins.len());
                 self.origins.push(origin);
             }
             Entry::Occupied(place) => {
-                let (first, path) = (&self.origins[*place.get()], self.source.path());
+                let (first, path) = (&self.origins[*place.get()], self.head.source.path());
                 if first.checks != origin.checks {
-                    return Err(conflicting_definition_error(
-                        path,
-                        origin.line,
-                        &origin.name,
-                        path,
-                        first.line,
-                    ));
+                    return Err(redefinition_error((path, &origin), (path, first)));
                 }
             }
         }
@@ -284,23 +274,12 @@ impl<'a> OriginReader<'a> {
     const fn exceeds_size_limit(&self) -> bool {
         self.expanded_bytes.get() > EXPANDED_BYTES
     }
-
-    fn finish(self) -> Result<FileOrigins, Vec<ConfigError>> {
-        if !self.errors.is_empty() {
-            return Err(self.errors);
-        }
-        Ok(FileOrigins {
-            path: self.source.path().to_owned(),
-            origins: self.origins,
-            annotations: Annotations::from_source(self.source),
-        })
-    }
 }
 
 /// Returns the validated `tenant` key of an origin, which may come from the defaults.
-fn parse_tenant(layers: &mut Layers<'_>) -> Result<Option<String>, ConfigError> {
+fn parse_tenant(layers: &mut Layers<'_>) -> Result<Option<String>> {
     let read = keys::text(layers, "tenant").and_then(|text| match text {
-        Some(_) if layers.is_set_in_file("tenant") && !layers.is_owned_by_operator() => {
+        Some(_) if layers.is_set_in_file("tenant") && !layers.source.is_owned_by_operator() => {
             Err(KeyError::new(
                 "tenant",
                 "tenant can be set only in a file that is owned by root or the agent's user",
@@ -323,30 +302,19 @@ fn parse_tenant(layers: &mut Layers<'_>) -> Result<Option<String>, ConfigError> 
     read.map_err(|error| layers.error(&error))
 }
 
-pub(super) fn conflicting_definition_error(
-    file: &Path,
-    line: usize,
-    name: &str,
-    other: &Path,
-    first: usize,
+/// Returns the error for `origin` in `file`, which differs from the origin `first` in `other`.
+pub(super) fn redefinition_error(
+    (file, origin): (&Path, &FileOrigin),
+    (other, first): (&Path, &FileOrigin),
 ) -> ConfigError {
-    ConfigError::for_file(
-        file,
-        format!(
-            "origin \"{name}\" is defined differently in {}:{first}",
-            other.display()
-        ),
-        "rename one of the two origins, or make their definitions identical",
-    )
-    .at_line(line)
+    let (name, other, line) = (&origin.name, other.display(), first.line);
+    let message = format!("origin \"{name}\" is defined differently in {other}:{line}");
+    let hint = "rename one of the two origins, or make their definitions identical";
+    ConfigError::for_file(file, message, hint).at_line(origin.line)
 }
 
 /// Validates an origin that has `addresses = "each"`.
-fn validate_per_address(
-    source: &Source,
-    name: &Spanned<String>,
-    is_reference: bool,
-) -> Result<(), ConfigError> {
+fn validate_per_address(source: &Source, name: &Spanned<String>, is_reference: bool) -> Result<()> {
     if is_reference {
         return Err(source.error(
             name.span(),
@@ -368,38 +336,26 @@ fn validate_per_address(
     Ok(())
 }
 
-fn check_name<'a>(source: &Source, name: &'a Spanned<String>) -> Result<&'a str, ConfigError> {
-    let text = name.get_ref().as_str();
+fn check_name<'a>(source: &Source, name: &'a Spanned<String>) -> Result<&'a str> {
+    let (text, length) = (name.get_ref().as_str(), name.get_ref().len());
+    let fail = |message: &str, hint: &str| Err(source.error(name.span(), message, hint));
     if text.is_empty() {
-        return Err(source.error(
-            name.span(),
-            "the origin's name is empty",
-            "set name to the name that the proxy uses to look up the origin",
-        ));
+        let hint = "set name to the name that the proxy uses to look up the origin";
+        return fail("the origin's name is empty", hint);
     }
     if text.chars().any(is_terminal_control_char) {
-        return Err(source.error(
-            name.span(),
-            "the origin's name contains a control character",
-            "use only printable characters",
-        ));
+        let hint = "use only printable characters";
+        return fail("the origin's name contains a control character", hint);
     }
     if EntryName::strip_tag(text).is_some() {
-        return Err(source.error(
-            name.span(),
-            "a name that ends with an address, `#` and eight hexadecimal digits is reserved for declared checks",
-            "change the end of the name",
-        ));
+        let message = "a name that ends with an address, `#` and eight hexadecimal digits is reserved for declared checks";
+        return fail(message, "change the end of the name");
     }
-    if text.len() > ORIGIN_NAME_BYTES {
-        return Err(source.error(
-            name.span(),
-            format!(
-                "the origin's name is {} bytes long; the limit is {ORIGIN_NAME_BYTES} bytes",
-                text.len()
-            ),
-            "shorten the name",
-        ));
+    if length > ORIGIN_NAME_BYTES {
+        let message = format!(
+            "the origin's name is {length} bytes long; the limit is {ORIGIN_NAME_BYTES} bytes"
+        );
+        return fail(&message, "shorten the name");
     }
     Ok(text)
 }

@@ -22,6 +22,7 @@ pub use super::parsed::CONVERTED_FROM;
 use super::parsed::{ANNOTATIONS, Annotations, FileOrigin, HEADER};
 use super::stored::parse;
 use crate::keys::OriginDefaults;
+pub use crate::known_keys::origin_keys;
 use crate::source::{Source, is_terminal_control_char};
 
 /// The text before an origin's keys, when the origin is parsed alone.
@@ -192,12 +193,10 @@ impl<'a> GeneratedFile<'a> {
                 write_key(&mut text, key, value);
                 line.is_some_and(|line| line <= text.lines().count())
             });
+            let message = error.message.trim_start_matches("origin \"-\": ");
             Arc::new(InvalidOrigin {
                 key: key.map(|it| it.0.clone()),
-                message: error
-                    .message
-                    .trim_start_matches("origin \"-\": ")
-                    .to_owned(),
+                message: message.to_owned(),
                 hint: error.hint,
             })
         });
@@ -278,11 +277,6 @@ fn write_key(text: &mut String, key: &str, value: &toml::Value) {
         true => writeln!(text, "{key} = {value}"),
         false => writeln!(text, "{key:?} = {value}"),
     };
-}
-
-/// Returns the name of every origin key.
-pub fn origin_keys() -> Vec<&'static str> {
-    crate::known_keys::all_keys()
 }
 
 pub(super) fn validate_name(name: &str, is_per_address: bool) -> Result<(), String> {

@@ -26,13 +26,13 @@ mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use derived::ShadowedName;
 pub use expand::expand;
-use file::conflicting_definition_error;
 pub use file::is_origins_file;
+use file::redefinition_error;
 pub use index::FileIndex;
 pub use parsed::{FileOrigin, FileOrigins};
 pub use scope::Scope;
@@ -89,12 +89,9 @@ pub struct Denied {
 
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (file, line, name) = (self.file.display(), self.line, &self.name);
-        write!(
-            f,
-            "{file}:{line}: origin \"{name}\" is not probed: {}",
-            self.because
-        )
+        let (file, line) = (self.file.display(), self.line);
+        let (name, cause) = (&self.name, &self.because);
+        write!(f, "{file}:{line}: origin \"{name}\" is not probed: {cause}")
     }
 }
 
@@ -153,11 +150,7 @@ impl OriginSet {
         let mut lines: Vec<String> = names
             .flat_map(|(name, checks)| checks.ids().iter().filter_map(|id| changes(name, id)))
             .collect();
-        if let Some(rest) = lines
-            .len()
-            .checked_sub(DENIED_LOGGED_MAX)
-            .filter(|&n| n > 0)
-        {
+        if let Some(rest @ 1..) = lines.len().checked_sub(DENIED_LOGGED_MAX) {
             lines.truncate(DENIED_LOGGED_MAX);
             lines.push(format!(
                 "this agent's ability to probe also changed for {rest} more origins"
@@ -219,11 +212,9 @@ impl OriginSet {
     /// [`take_fixed`](Self::take_fixed) may have removed checks. The scope must include all reference
     /// addresses.
     pub fn replace_part(&mut self, old: &Origins, mut new: Self) {
-        let kept = self
-            .names_of_tenants
-            .iter()
-            .filter(|name| !old.names.contains_key(*name));
-        let mut names = Vec::from_iter(kept.chain(&*new.names_of_tenants).cloned());
+        let mut names = self.names_of_tenants.to_vec();
+        names.retain(|name| !old.names.contains_key(name));
+        names.extend_from_slice(&new.names_of_tenants);
         names.sort();
         self.names_of_tenants = names.into();
         let all = &mut self.origins;
@@ -288,11 +279,7 @@ impl OriginSet {
         for denied in changes.iter().take(DENIED_LOGGED_MAX) {
             log(denied.to_string());
         }
-        if let Some(rest) = changes
-            .len()
-            .checked_sub(DENIED_LOGGED_MAX)
-            .filter(|&rest| rest > 0)
-        {
+        if let Some(rest @ 1..) = changes.len().checked_sub(DENIED_LOGGED_MAX) {
             log(format!("{rest} more origins are not probed by this agent"));
         }
     }
@@ -308,6 +295,22 @@ pub struct Conflict {
     pub names: Option<[Arc<str>; 2]>,
     /// The error to report for each of the two `files`, at the relevant line.
     pub errors: Box<[ConfigError; 2]>,
+}
+
+impl Conflict {
+    /// Returns the conflict between `both`. `error` describes it at its first argument.
+    fn between(
+        both: [Definition<'_>; 2],
+        files: &[&FileOrigins],
+        error: impl Fn((&Path, &FileOrigin), (&Path, &FileOrigin)) -> ConfigError,
+    ) -> Self {
+        let [one, other] = both.map(|it| (files[it.file].path.as_path(), it.origin));
+        Self {
+            files: both.map(|definition| definition.file),
+            names: Some(both.map(|definition| Arc::clone(&definition.origin.name))),
+            errors: Box::new([error(one, other), error(other, one)]),
+        }
+    }
 }
 
 /// Merges the origins of `files`. `find_refusal` returns the reason why this agent cannot probe a
@@ -337,7 +340,7 @@ pub fn merge(
                 origin: entry,
             };
             if let Some(&known) = places.get(&*entry.name) {
-                if known.origin.tenant_uid() != entry.tenant_uid() {
+                if known.has_other_owner(entry) {
                     // An identical copy would prevent the other owner from editing the origin.
                     let cause = "their files have different owners";
                     return Err(reserved::build_conflict([definition, known], files, cause));
@@ -345,17 +348,11 @@ pub fn merge(
                 if known.origin.checks == entry.checks {
                     continue;
                 }
-                let [here, there] = [
-                    (&file.path, entry.line),
-                    (&files[known.file].path, known.origin.line),
-                ];
-                return Err(Conflict {
-                    files: [index, known.file],
-                    errors: Box::new([(here, there), (there, here)].map(|(one, other)| {
-                        conflicting_definition_error(one.0, one.1, &entry.name, other.0, other.1)
-                    })),
-                    names: Some([Arc::clone(&entry.name), Arc::clone(&entry.name)]),
-                });
+                return Err(Conflict::between(
+                    [definition, known],
+                    files,
+                    redefinition_error,
+                ));
             }
             if all.len() >= ORIGINS {
                 let error = too_many_origins_error(file, entry);
@@ -376,12 +373,8 @@ pub fn merge(
     }
     let all = Vec::from_iter(all.into_iter().map(|definition| definition.origin));
     set.origins = build_origins(&all);
-    let with_new_timeout = all
-        .iter()
-        .filter(|entry| entry.warnings & HAS_NEW_TIMEOUT != 0);
-    set.with_new_timeout = with_new_timeout
-        .map(|entry| Arc::clone(&entry.name))
-        .collect();
+    let changed = all.iter().filter(|it| it.warnings & HAS_NEW_TIMEOUT != 0);
+    set.with_new_timeout = changed.map(|entry| Arc::clone(&entry.name)).collect();
     let of_tenants = all.iter().filter(|entry| entry.is_in_tenant_file());
     let mut names = Vec::from_iter(of_tenants.map(|entry| Arc::clone(&entry.name)));
     names.sort_unstable();
@@ -431,18 +424,15 @@ fn build_origins(all: &[&FileOrigin]) -> Origins {
     let of_operator = checks().filter(|(.., entry)| !entry.is_in_tenant_file());
     let is_trusted = |spec: &CheckSpec| spec.name.as_ref().is_some_and(|it| it.is_trusted());
     let trusted = checks().filter(|(_, spec, _)| is_trusted(spec));
+    let by_priority = of_tenants.chain(of_operator).chain(trusted);
+    let specs = by_priority.map(|(id, spec, _)| (id, spec.clone()));
+    let tenants = checks().map(|(id, _, entry)| (id, entry.tenant.clone()));
     let names = all.iter().map(|it| (it.name.clone(), it.checks.clone()));
     let references = checks().filter(|(.., entry)| entry.is_reference);
     Origins {
         names: names.collect(),
-        checks: (of_tenants
-            .chain(of_operator)
-            .chain(trusted)
-            .map(|(id, spec, _)| (id, spec.clone())))
-        .collect(),
-        tenants: checks()
-            .map(|(id, _, it)| (id, it.tenant.clone()))
-            .collect(),
+        checks: specs.collect(),
+        tenants: tenants.collect(),
         references: references.map(|(id, ..)| id).collect(),
         ..Origins::default()
     }
@@ -460,16 +450,10 @@ pub(crate) fn refusal_reason(
         return None;
     }
     if let Err(denial) = policy.verify_for(spec.target, spec.tenant_uid) {
-        return Some(Refusal {
-            reason: Unmeasured::Denied,
-            because: denial.to_string().into(),
-        });
+        return Some(Refusal::new(Unmeasured::Denied, denial.to_string()));
     }
     let lack = ability.missing_prerequisite(spec)?;
-    Some(Refusal {
-        reason: lack.reason,
-        because: lack.message.into(),
-    })
+    Some(Refusal::new(lack.reason, lack.message))
 }
 
 /// Records in `set` the origins that this agent cannot or may not probe. They are not errors,
@@ -510,6 +494,12 @@ fn record_denied_origins(
 struct Definition<'a> {
     file: usize,
     origin: &'a FileOrigin,
+}
+
+impl Definition<'_> {
+    fn has_other_owner(&self, origin: &FileOrigin) -> bool {
+        self.origin.tenant_uid() != origin.tenant_uid()
+    }
 }
 
 type NameIndex<'a> = HashMap<&'a str, Definition<'a>>;

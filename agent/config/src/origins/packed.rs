@@ -1,15 +1,14 @@
-//! Stores a parsed origins file compactly between reloads.
+//! Stores parsed origins compactly between reloads.
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use watchfire_host::{CombinedChecks, OriginChecks};
 use watchfire_probe_core::CheckSpec;
 use watchfire_probe_core::check::CheckPacker;
 
-use super::parsed::{Annotations, FileOrigin, FileOrigins};
+use super::parsed::FileOrigin;
 use crate::compressed::Compressed;
 
 const IS_REFERENCE: u8 = 1;
@@ -17,10 +16,9 @@ const HAS_SEVERAL_CHECKS: u8 = 2;
 /// The position of an origin's warnings in its flags.
 const WARNINGS_SHIFT: u8 = 2;
 
-/// A compressed form of a [`FileOrigins`], which needs about a tenth of the memory.
+/// A compressed form of a list of [`FileOrigin`]s, which needs about a tenth of the memory.
 #[derive(Debug)]
 pub(crate) struct PackedOrigins {
-    path: PathBuf,
     count: usize,
     /// The compressed records, one per origin. A record refers to values in this struct's other
     /// lists by index.
@@ -28,17 +26,15 @@ pub(crate) struct PackedOrigins {
     templates: Vec<Arc<CheckSpec>>,
     tenants: Vec<Arc<str>>,
     combinations: Vec<Arc<CombinedChecks>>,
-    /// The groups and proxy pools of a generated file as compressed JSON, or `None` if it has none.
-    annotations: Option<Compressed>,
 }
 
 impl PackedOrigins {
-    /// Packs `file`. Files that use the same `packer` share the settings of their checks.
-    pub(crate) fn new(file: &FileOrigins, packer: &mut CheckPacker) -> Self {
+    /// Packs `origins`. Lists that use the same `packer` share the settings of their checks.
+    pub(crate) fn new(origins: &[FileOrigin], packer: &mut CheckPacker) -> Self {
         let (mut templates, mut tenants) = (InternedList::default(), InternedList::default());
         let mut combinations = Vec::new();
         let (mut out, mut previous_line) = (Vec::new(), 0);
-        for origin in &file.origins {
+        for origin in origins {
             write_bytes(&mut out, origin.name.as_bytes());
             // Consecutive lines differ in few bits, which compresses better than the number.
             write_number(&mut out, origin.line ^ previous_line);
@@ -64,33 +60,22 @@ impl PackedOrigins {
             }
         }
         Self {
-            path: file.path.clone(),
-            count: file.origins.len(),
+            count: origins.len(),
             records: Compressed::new(&out),
             templates: templates.values,
             tenants: tenants.values,
             combinations,
-            annotations: (file.annotations != Annotations::default())
-                .then(|| Compressed::new(file.annotations.to_json().as_bytes())),
         }
     }
 
-    /// Returns the file that was packed.
-    pub(crate) fn unpack(&self) -> FileOrigins {
+    pub(crate) fn unpack(&self) -> Vec<FileOrigin> {
         let records = self.records.decompress();
         let (mut input, mut line) = (records.as_slice(), 0);
         let read = |_| {
             self.read_origin(&mut input, &mut line)
                 .expect("`new` wrote it")
         };
-        let annotations = self.annotations.as_ref();
-        let annotations = annotations.map(|json| serde_json::from_slice(&json.decompress()));
-        FileOrigins {
-            annotations: annotations
-                .map_or_else(Default::default, |it| it.expect("`new` wrote it")),
-            path: self.path.clone(),
-            origins: (0..self.count).map(read).collect(),
-        }
+        (0..self.count).map(read).collect()
     }
 
     fn read_origin(&self, input: &mut &[u8], line: &mut usize) -> Option<FileOrigin> {
@@ -170,7 +155,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::{OriginDefaults, Source, merge, parse};
+    use crate::{FileOrigins, OriginDefaults, Source, merge, parse};
 
     const TEXT: &str = r#"
 origin = [
@@ -195,9 +180,9 @@ reference = [{ name = "uplink", address = "192.0.2.7:80", kind = "tcp" }]
     }
 
     #[test]
-    fn unpacking_returns_the_parsed_file() {
-        let packed = PackedOrigins::new(&parse_example_file(), &mut CheckPacker::default());
-        assert_eq!(packed.unpack(), parse_example_file());
+    fn unpacking_returns_the_parsed_origins() {
+        let packed = PackedOrigins::new(&parse_example_file().origins, &mut CheckPacker::default());
+        assert_eq!(packed.unpack(), parse_example_file().origins);
     }
 
     #[test]

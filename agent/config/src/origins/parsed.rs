@@ -91,7 +91,7 @@ pub struct FileOrigin {
     /// The name that proxies use to look up the origin.
     pub name: Arc<str>,
     pub(super) line: usize,
-    pub(super) checks: OriginChecks,
+    pub(crate) checks: OriginChecks,
     /// The definition of each check, in the order of the IDs in `checks`.
     pub(super) specs: Box<[Arc<CheckSpec>]>,
     pub(super) is_reference: bool,
@@ -119,12 +119,6 @@ impl FileOrigin {
     /// Returns whether the origin has `addresses = "each"`.
     pub fn is_per_address(&self) -> bool {
         self.specs.iter().any(|spec| is_template(spec))
-    }
-
-    /// Returns the ids of the origin's checks and the rule that combines them.
-    #[cfg(all(test, feature = "nats"))]
-    pub(crate) const fn checks(&self) -> &OriginChecks {
-        &self.checks
     }
 
     /// Returns the line of the origin's name in its file, counted from 1.

@@ -7,7 +7,6 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use watchfire_host::per_address::split_entry_name;
 
@@ -109,11 +108,7 @@ impl<'a> Matches<'a> {
     fn add(&mut self, servers: Servers<'a>, definition: Definition<'a>) {
         let known = self.0.entry(servers).or_default();
         // Of two different owners, one always differs from the tenant that is examined.
-        if known.len() < 2
-            && known
-                .iter()
-                .all(|other| other.origin.tenant_uid() != definition.origin.tenant_uid())
-        {
+        if known.len() < 2 && known.iter().all(|it| it.has_other_owner(definition.origin)) {
             known.push(definition);
         }
     }
@@ -132,13 +127,8 @@ impl<'a> Matches<'a> {
                 sets.push(Servers::SomeOf(pool));
             }
         }
-        let mut matching = sets
-            .iter()
-            .filter_map(|servers| self.0.get(servers))
-            .flatten();
-        matching
-            .find(|other| other.origin.tenant_uid() != origin.tenant_uid())
-            .copied()
+        let mut matching = sets.iter().filter_map(|it| self.0.get(it)).flatten();
+        matching.find(|it| it.has_other_owner(origin)).copied()
     }
 }
 
@@ -159,17 +149,12 @@ fn find_address_entry_conflict(
     names: &NameIndex<'_>,
     files: &[&FileOrigins],
 ) -> Option<Conflict> {
-    if !all
-        .iter()
-        .any(|definition| definition.origin.is_per_address())
-    {
+    if !all.iter().any(|it| it.origin.is_per_address()) {
         return None;
     }
     all.iter().find_map(|&entry| {
         let (name, _) = split_entry_name(&entry.origin.name)?;
-        let parent = *names
-            .get(name)
-            .filter(|parent| parent.origin.is_per_address())?;
+        let parent = *names.get(name).filter(|it| it.origin.is_per_address())?;
         let mut both = [entry, parent];
         both.sort_by_key(|definition| std::cmp::Reverse((definition.file, definition.origin.line)));
         let cause =
@@ -183,29 +168,20 @@ fn find_tenant_conflict(
     names: &NameIndex<'_>,
     files: &[&FileOrigins],
 ) -> Option<Conflict> {
-    let mut of_tenants = all
-        .iter()
-        .filter(|definition| definition.origin.is_in_tenant_file())
-        .peekable();
+    let of_tenants = all.iter().filter(|it| it.origin.is_in_tenant_file());
+    let mut of_tenants = of_tenants.peekable();
     of_tenants.peek()?;
     let matches = Matches::new(all, files, names);
-    let with_groups = Vec::from_iter(
-        files
-            .iter()
-            .filter(|file| !file.annotations.groups.is_empty()),
-    );
+    let groups = files.iter().map(|file| &file.annotations.groups);
+    let groups = Vec::from_iter(groups.filter(|groups| !groups.is_empty()));
     of_tenants.find_map(|&definition| {
         let origin = definition.origin;
         let parent = split_address(&origin.name).and_then(|(stem, _)| names.get(stem));
-        let members = with_groups
-            .iter()
-            .filter_map(|file| file.annotations.groups.get(&*origin.name));
-        let members = members
-            .flatten()
-            .filter_map(|member| names.get(member.as_str()));
+        let members = groups.iter().filter_map(|groups| groups.get(&*origin.name));
+        let members = members.flatten().filter_map(|it| names.get(it.as_str()));
         let reach = MatchedServers::of(origin);
         let other = (parent.into_iter().chain(members))
-            .find(|other| other.origin.tenant_uid() != origin.tenant_uid())
+            .find(|other| other.has_other_owner(origin))
             .copied()
             .or_else(|| matches.find_preceded_by(origin, &reach))?;
         let cause = "a proxy can match one server to both, and their files have different owners";
@@ -219,20 +195,12 @@ pub(super) fn build_conflict(
     files: &[&FileOrigins],
     cause: &str,
 ) -> Conflict {
-    let error = |here: Definition<'_>, there: Definition<'_>| {
+    Conflict::between(both, files, |(file, here), (other_file, there)| {
+        let (name, other, path, line) = (&here.name, &there.name, other_file.display(), there.line);
         let message = format!(
-            "origin \"{}\" conflicts with origin \"{}\" in {}:{}, because {cause}",
-            here.origin.name,
-            there.origin.name,
-            files[there.file].path.display(),
-            there.origin.line
+            "origin \"{name}\" conflicts with origin \"{other}\" in {path}:{line}, because {cause}"
         );
         let hint = "rename one of the two origins; a name of the form POOL/NAME with another pool does not conflict";
-        ConfigError::for_file(&files[here.file].path, message, hint).at_line(here.origin.line)
-    };
-    Conflict {
-        files: both.map(|definition| definition.file),
-        names: Some(both.map(|definition| Arc::clone(&definition.origin.name))),
-        errors: Box::new([error(both[0], both[1]), error(both[1], both[0])]),
-    }
+        ConfigError::for_file(file, message, hint).at_line(here.line)
+    })
 }

@@ -53,12 +53,8 @@ impl KeyList {
         for (name, members) in groups {
             let own = name_key(name);
             keys.push(own | FIRST);
-            keys.extend(
-                members
-                    .iter()
-                    .map(|it| name_key(it))
-                    .filter(|it| *it != own),
-            );
+            let members = members.iter().map(|it| name_key(it));
+            keys.extend(members.filter(|it| *it != own));
         }
         Self(keys.into())
     }

@@ -7,35 +7,29 @@ use watchfire_host::per_address::AddressMode;
 use watchfire_probe_core::check::{Addresses, CheckSpec, DEFAULT_INTERVAL, HealthRule, SpecError};
 use watchfire_probe_core::keys::{self, KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::default_port;
-use watchfire_probe_core::limits::{RISE_FALL_MAX, WINDOW_MAX};
-use watchfire_probe_core::limits::{TIMEOUT_MAX, TIMEOUT_MIN};
+use watchfire_probe_core::limits::{RISE_FALL_MAX, TIMEOUT_MAX, TIMEOUT_MIN, WINDOW_MAX};
 use watchfire_probe_core::{CheckDraft, Egress, HostName, Kind, ProxyHeader, TlsSpec};
 use watchfire_wire::Verdict;
 
 use super::super::duration;
-use super::super::keys::{ConsumedKeys, Layers};
-use super::super::kind_keys::quoted_kind_names;
-use super::super::source::ConfigError;
+use super::super::keys::Layers;
+use super::super::known_keys::kind_hint;
+use super::super::source::Result;
 
 /// Parses the check that `layers` define. `taken` accumulates the keys that the origin's checks
 /// have consumed, and `is_last` marks its last check; see [`Layers::reject_unconsumed_keys`].
 pub(super) fn parse_check_spec(
     layers: &mut Layers<'_>,
     default_timeout: Duration,
-    taken: &mut ConsumedKeys,
+    taken: &mut Vec<&'static str>,
     is_last: bool,
-) -> Result<CheckSpec, ConfigError> {
+) -> Result<CheckSpec> {
     layers.validate_urls()?;
     if layers.first_layer_with(&["address"]).is_none() {
         let hint = "set address or url on the origin, or on each of its checks";
         return Err(layers.missing_key_error("address", hint));
     }
-    let read = parse_check_draft(layers, default_timeout);
-    let mut spec = read.map_err(|error| layers.error(&error))?;
-    spec.reuses_http2 = parse_http2_reuse(layers, &spec).map_err(|error| layers.error(&error))?;
-    spec.connect_timeout =
-        parse_connect_timeout(layers, &spec).map_err(|error| layers.error(&error))?;
-    spec.avoids = keys::flag(layers, "avoid").map_err(|error| layers.error(&error))? == Some(true);
+    let spec = parse_check_draft(layers, default_timeout).map_err(|error| layers.error(&error))?;
     layers.reject_unconsumed_keys(spec.kind_key(), taken, is_last)?;
     let spec = spec.build().map_err(|error| match error {
         SpecError::Key(error) => layers.error(&error),
@@ -122,24 +116,21 @@ fn parse_check_draft(
     kind.make_ascii_lowercase();
     let has_ports = default_port(&kind) != Some(0);
     let ParsedAddress { name, target, zone } = ParsedAddress::read(layers, has_ports)?;
-    let mut named = KeysWithDefaultHost {
-        host: name
-            .as_ref()
-            .map(|name| host_header(name, target.port(), &kind)),
-        keys: layers,
-    };
+    let host = name
+        .as_ref()
+        .map(|it| host_header(it, target.port(), &kind));
+    let mut named = KeysWithDefaultHost { host, keys: layers };
     let (kind, in_tls) = Kind::read(&kind, &mut named, &target).unwrap_or_else(|| {
         Err(KeyError::new(
             "kind",
             format!("\"{kind}\" is not a valid check kind"),
-            format!("use one of {}", quoted_kind_names().join(", ")),
+            kind_hint(),
         ))
     })?;
     let tls = if in_tls {
         let mut server_name = kind.server_name().or(name.as_ref().map(certificate_domain));
-        if name
-            .as_ref()
-            .is_some_and(|name| name.as_str().ends_with('.'))
+        if let Some(name) = &name
+            && name.as_str().ends_with('.')
         {
             // SNI and certificates never have the trailing dot (RFC 6066, section 3).
             server_name = server_name.map(|it| it.trim_end_matches('.'));
@@ -157,7 +148,7 @@ fn parse_check_draft(
     };
     let egress = apply_zone_to_egress(Egress::read(layers)?, zone)?;
     let marks = egress.as_ref().is_some_and(|it| it.mark.is_some());
-    if marks && layers.is_set_in_file("mark") && !layers.is_owned_by_operator() {
+    if marks && layers.is_set_in_file("mark") && !layers.source.is_owned_by_operator() {
         return Err(KeyError::new(
             "mark",
             "mark can be set only in a file that is owned by root or the agent's user",
@@ -168,7 +159,7 @@ fn parse_check_draft(
     let interval = parse_duration_key(layers, "interval")?.unwrap_or(DEFAULT_INTERVAL);
     let addresses = parse_addresses_key(layers, name.is_some())?;
     let name = name.map(|name| name.with_trust(layers.is_trusted()));
-    Ok(CheckDraft {
+    let mut draft = CheckDraft {
         target,
         name,
         addresses,
@@ -181,9 +172,13 @@ fn parse_check_draft(
         fast_interval: parse_duration_key(layers, "fast_interval")?,
         down_interval: parse_duration_key(layers, "down_interval")?,
         rule: parse_health_rule(layers)?,
-        tenant_uid: layers.tenant_uid(),
+        tenant_uid: layers.source.tenant_uid(),
         ..CheckDraft::tcp(target)
-    })
+    };
+    draft.reuses_http2 = parse_http2_reuse(layers, &draft)?;
+    draft.connect_timeout = parse_connect_timeout(layers, &draft)?;
+    draft.avoids = keys::flag(layers, "avoid")? == Some(true);
+    Ok(draft)
 }
 
 /// The parsed `address` key of a check.
@@ -223,12 +218,13 @@ impl ParsedAddress {
         {
             return Ok(at(target.into(), Some(zone.to_owned())));
         }
+        let named = |name, port| Self {
+            name: Some(name),
+            target: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port),
+            zone: None,
+        };
         if let Some(service) = text.strip_prefix("srv:") {
-            return Ok(Self {
-                name: Some(HostName::parse_service(service)?),
-                target: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0),
-                zone: None,
-            });
+            return Ok(named(HostName::parse_service(service)?, 0));
         }
         let error = |message: &str| {
             KeyError::new(
@@ -237,23 +233,15 @@ impl ParsedAddress {
                 "use the form \"192.0.2.10:8080\", \"[2001:db8::10]:8080\" or \"app.example:8080\"",
             )
         };
-        let (name, port) = match text.rsplit_once(':') {
-            Some((name, port)) if !name.contains([':', '[']) => (name, port),
-            _ => {
-                return Err(error(
-                    "is not an IP address or host name followed by a port",
-                ));
-            }
-        };
+        let parts = text
+            .rsplit_once(':')
+            .filter(|(name, _)| !name.contains([':', '[']));
+        let (name, port) =
+            parts.ok_or_else(|| error("is not an IP address or host name followed by a port"))?;
         let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
         let port = port.parse::<u16>().ok().filter(|_| digits);
         let port = port.ok_or_else(|| error("does not end with a valid port number"))?;
-        let nowhere = Ipv4Addr::UNSPECIFIED.into();
-        Ok(Self {
-            name: Some(HostName::parse(name)?),
-            target: SocketAddr::new(nowhere, port),
-            zone: None,
-        })
+        Ok(named(HostName::parse(name)?, port))
     }
 }
 
@@ -367,73 +355,58 @@ fn parse_health_rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
     let counts = layers.first_layer_with(&["rise", "fall"]);
     let windows = layers.first_layer_with(&["window", "threshold"]);
     let initial_layer = layers.first_layer_with(&["initial"]);
-    let most = i64::from(RISE_FALL_MAX);
-    let rise = keys::number(layers, "rise", 1, most)?.unwrap_or(2);
-    let fall = keys::number(layers, "fall", 1, most)?.unwrap_or(3);
-    let most = i64::from(WINDOW_MAX);
-    let window = keys::number(layers, "window", 1, most)?;
-    let threshold = keys::number(layers, "threshold", 1, most)?;
+    let rise = parse_count(layers, "rise", RISE_FALL_MAX)?.unwrap_or(2);
+    let fall = parse_count(layers, "fall", RISE_FALL_MAX)?.unwrap_or(3);
+    let window = parse_count(layers, "window", WINDOW_MAX)?;
+    let threshold = parse_count(layers, "threshold", WINDOW_MAX)?;
     let initials = [
         ("up", Verdict::Up),
         ("down", Verdict::Down),
         ("unknown", Verdict::Unknown),
     ];
-    let initial = keys::choice(layers, "initial", &initials)?.unwrap_or(Verdict::Unknown);
-    match (counts, windows) {
-        (Some(counts), Some(windows)) if counts == windows => Err(KeyError::new(
-            if layers.has(counts, "rise") {
+    let initial = keys::choice(layers, "initial", &initials)?;
+    if let Some(layer) = counts.filter(|_| counts == windows) {
+        return Err(KeyError::new(
+            if layers.has(layer, "rise") {
                 "rise"
             } else {
                 "fall"
             },
             "rise and fall cannot be combined with window or threshold",
             "use either rise and fall, or window and threshold",
-        )),
-        (Some(counts), Some(windows))
-            if counts > initial_layer.map_or(windows, |it| it.min(windows)) =>
-        {
-            build_window_rule(window, threshold, initial)
-        }
-        (None, Some(_)) => build_window_rule(window, threshold, initial),
-        _ => Ok(HealthRule::RiseFall {
-            rise: saturate_to_u8(rise),
-            fall: saturate_to_u8(fall),
-            // The initial verdict of an overridden window is overridden with it.
-            initial: if initial_layer == windows {
-                Verdict::Unknown
-            } else {
-                initial
-            },
-        }),
+        ));
     }
-}
-
-fn build_window_rule(
-    window: Option<i64>,
-    threshold: Option<i64>,
-    initial: Verdict,
-) -> Result<HealthRule, KeyError> {
-    match (window, threshold) {
-        (Some(window), Some(threshold)) => Ok(HealthRule::Window {
-            window: saturate_to_u8(window),
-            threshold: saturate_to_u8(threshold),
-            initial,
-        }),
-        (window, _) => Err(KeyError::new(
-            if window.is_some() {
-                "window"
-            } else {
-                "threshold"
-            },
+    let window_layer = windows.map(|layer| layer.min(initial_layer.unwrap_or(layer)));
+    if window_layer.is_none_or(|layer| counts.is_some_and(|counts| counts <= layer)) {
+        // The initial verdict of an overridden window is overridden with it.
+        let initial = initial.filter(|_| initial_layer != windows);
+        return Ok(HealthRule::RiseFall {
+            rise,
+            fall,
+            initial: initial.unwrap_or(Verdict::Unknown),
+        });
+    }
+    let (Some(window), Some(threshold)) = (window, threshold) else {
+        return Err(KeyError::new(
+            window.map_or("threshold", |_| "window"),
             "window and threshold must be set together",
             "set both window and threshold, or use rise and fall instead",
-        )),
-    }
+        ));
+    };
+    Ok(HealthRule::Window {
+        window,
+        threshold,
+        initial: initial.unwrap_or(Verdict::Unknown),
+    })
 }
 
-/// Converts `number`, whose range has already been validated, to a `u8`.
-fn saturate_to_u8(number: i64) -> u8 {
-    u8::try_from(number).unwrap_or(u8::MAX)
+/// Parses `key` as a number from 1 to `max`.
+fn parse_count(
+    layers: &mut Layers<'_>,
+    key: &'static str,
+    max: u8,
+) -> Result<Option<u8>, KeyError> {
+    Ok(keys::number(layers, key, 1, max.into())?.map(|count| count as u8))
 }
 
 fn parse_duration_key(

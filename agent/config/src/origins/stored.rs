@@ -131,14 +131,11 @@ impl StoredOrigins {
             let line = |group| serde_json::to_string(&group).expect("names are strings") + "\n";
             // The only member of a group is an alias, which no origin of the file defines.
             let aliases = groups.values().filter(|it| it.len() == 1).flatten();
+            let names = groups.keys().chain(aliases);
             Box::new(Groups {
                 lines: Compressed::new(groups.iter().map(line).collect::<String>().as_bytes()),
                 keys: KeyList::of_groups(groups.iter()),
-                names: groups
-                    .keys()
-                    .chain(aliases)
-                    .map(|it| xxh3_64(it.as_bytes()))
-                    .collect(),
+                names: names.map(|name| hash_name(name)).collect(),
             })
         });
         let lists = segments.iter().map(|it| &it.keys);
@@ -216,23 +213,15 @@ impl StoredOrigins {
     /// Returns whether the file defines an origin, a group or an alias called `name`.
     #[must_use]
     pub fn defines(&self, name: &str) -> bool {
-        let (hash, groups) = (
-            xxh3_64(name.as_bytes()),
-            self.groups.iter().map(|it| &it.names),
-        );
+        let (hash, groups) = (hash_name(name), self.groups.iter().map(|it| &it.names));
         let mut names = self.segments.iter().map(|it| &it.names).chain(groups);
         names.any(|it| it.contains(&hash))
     }
 
     /// Returns the XXH3 hash of each origin's name, with its tenant.
     pub fn tenants_of_origins(&self) -> impl Iterator<Item = (u64, &Arc<str>)> {
-        (self.segments.iter()).flat_map(|segment| {
-            segment
-                .names
-                .iter()
-                .copied()
-                .zip(segment.tenants.iter().cycle())
-        })
+        let segments = self.segments.iter();
+        segments.flat_map(|it| it.names.iter().copied().zip(it.tenants.iter().cycle()))
     }
 
     /// Returns the XXH3 hash of each group's name and of each alias, with the tenant of its origins. A
@@ -243,20 +232,17 @@ impl StoredOrigins {
             return Vec::new();
         };
         let origins: HashMap<_, _> = self.tenants_of_origins().collect();
-        let hash = |name: &String| xxh3_64(name.as_bytes());
         let text = groups.lines.decompress();
+        let find = |name: &String| origins.get(&hash_name(name)).copied();
         let tenant_of = |(line, _)| {
             let (name, members) = parse_group(line);
-            if let (Some(&tenant), [alias]) = (origins.get(&hash(&name)), members.as_slice()) {
-                return Some((hash(alias), tenant));
+            if let (Some(tenant), [alias]) = (find(&name), members.as_slice()) {
+                return Some((hash_name(alias), tenant));
             }
-            let mut tenants = members
-                .iter()
-                .filter_map(|member| origins.get(&hash(member)).copied());
+            let mut tenants = members.iter().filter_map(find);
             let first = tenants.next()?;
-            tenants
-                .all(|tenant| tenant == first)
-                .then(|| (hash(&name), first))
+            let is_uniform = tenants.all(|tenant| tenant == first);
+            is_uniform.then(|| (hash_name(&name), first))
         };
         groups.items(&text).filter_map(tenant_of).collect()
     }
@@ -380,10 +366,7 @@ impl StoredOrigins {
             return BTreeMap::new();
         };
         let text = groups.lines.decompress();
-        groups
-            .items(&text)
-            .map(|(line, _)| parse_group(line))
-            .collect()
+        groups.items(&text).map(|it| parse_group(it.0)).collect()
     }
 
     /// Returns the name and the other keys of at least the origins called `names`.
@@ -391,7 +374,7 @@ impl StoredOrigins {
         &self,
         names: I,
     ) -> impl Iterator<Item = (String, Table)> + use<'_, I> {
-        let hashes: HashSet<_> = names.map(|name| xxh3_64(name.as_bytes())).collect();
+        let hashes: HashSet<_> = names.map(hash_name).collect();
         let segments = self.segments.iter();
         let segments = segments.filter(move |it| it.names.iter().any(|name| hashes.contains(name)));
         let lists = segments.filter_map(|segment| {
@@ -414,6 +397,10 @@ impl Groups {
     }
 }
 
+fn hash_name(name: &str) -> u64 {
+    xxh3_64(name.as_bytes())
+}
+
 /// Returns the name and the members of the group in `line`, which is one of [`Groups::lines`].
 fn parse_group(line: &[u8]) -> (String, Vec<String>) {
     serde_json::from_slice(line).expect("`from_segments` wrote it")
@@ -426,7 +413,7 @@ impl Segment {
         lines_before: usize,
         includes: impl Fn(&[u32]) -> bool,
     ) -> impl Iterator<Item = FileOrigin> {
-        let all = self.origins.unpack().origins.into_iter();
+        let all = self.origins.unpack().into_iter();
         let selected = all.zip(self.keys.items()).filter(move |it| includes(it.1));
         selected.map(move |(origin, _)| FileOrigin {
             line: origin.line + lines_before,
@@ -453,10 +440,7 @@ impl Segment {
             text: Compressed::new(text),
             lines: memchr::memchr_iter(b'\n', text).count(),
             keys: KeyList::of_origins(&origins),
-            names: origins
-                .iter()
-                .map(|it| xxh3_64(it.name.as_bytes()))
-                .collect(),
+            names: origins.iter().map(|it| hash_name(&it.name)).collect(),
             tenants: tenants.cloned().collect(),
             has_references: origins.iter().any(|it| it.is_reference),
             size: Size {
@@ -465,14 +449,7 @@ impl Segment {
                 hosts: specs.filter(|it| it.name.is_some()).count(),
                 expanded_bytes,
             },
-            origins: PackedOrigins::new(
-                &FileOrigins {
-                    path: PathBuf::new(),
-                    origins,
-                    annotations: Annotations::default(),
-                },
-                packer,
-            ),
+            origins: PackedOrigins::new(&origins, packer),
         })
     }
 }
@@ -516,10 +493,7 @@ pub(super) fn parse_segments(
         }
         segments.push(segment);
     }
-    let mut names: Vec<_> = segments
-        .iter()
-        .flat_map(|it| it.names.iter().copied())
-        .collect();
+    let mut names = Vec::from_iter(segments.iter().flat_map(|it| &it.names).copied());
     names.sort_unstable();
     if names.array_windows().any(|[a, b]| a == b) {
         return None;

@@ -68,7 +68,7 @@ pub(super) fn flags_of(spec: &CheckSpec, layers: &Layers<'_>) -> WarningFlags {
     u8::from(has_new_timeout) * HAS_NEW_TIMEOUT
         + u8::from(ignores_reuse) * IGNORES_REUSE
         + u8::from(spec.fast_interval.is_some_and(falls_fast)) * RECOVERS_SLOWLY
-        + u8::from(spec.name.is_some() && !layers.is_owned_by_operator()) * HAS_FOREIGN_OWNER
+        + u8::from(spec.name.is_some() && !layers.source.is_owned_by_operator()) * HAS_FOREIGN_OWNER
 }
 
 /// Returns one warning for each cause that applies to an origin of `file`.
@@ -107,11 +107,8 @@ pub(super) fn of_file(file: &FileOrigins) -> impl Iterator<Item = ConfigWarning>
         ),
         "set down_interval = \"500ms\" beside fast_interval",
     );
-    let uid = file
-        .origins
-        .first()
-        .and_then(FileOrigin::tenant_uid)
-        .map_or(0, NonZeroU32::get);
+    let uid = file.origins.first().and_then(FileOrigin::tenant_uid);
+    let uid = uid.map_or(0, NonZeroU32::get);
     let owner = warning(
         HAS_FOREIGN_OWNER,
         FOREIGN_OWNER,

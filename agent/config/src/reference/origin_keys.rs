@@ -64,7 +64,7 @@ fn parse_file(directory: &Path, text: String) -> Result<Parsed, String> {
     let source = Source::from_text(&directory.join("origins.toml"), text);
     let file = crate::parse(&source, &OriginDefaults::default());
     let origin = file.map_err(|it| it[0].to_string())?.origins.remove(0);
-    let checks = origin.checks().clone();
+    let checks = origin.checks;
     Ok((checks, origin.tenant.to_string(), origin.name.to_string()))
 }
 
@@ -106,7 +106,7 @@ fn accepting_kinds(directory: &Path, entry: &Entry) -> Vec<&'static str> {
 fn every_key_of_the_parser_is_documented() {
     assert_eq!(
         sorted_keys(&documented_keys()),
-        crate::known_keys::all_keys()
+        crate::known_keys::origin_keys()
     );
     let error = parse_file(Path::new(""), "no_such_key = 1\n".to_owned()).unwrap_err();
     let tables = Entry::parse_struct_docs("origins/file.rs", "File");

@@ -4,7 +4,7 @@
 //! addresses for `missing_after`, because a negative answer may be a transient error too.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ pub struct Cache {
     counters: QueryCounters,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct NameState {
     tenant: Arc<str>,
     demand: NameDemand,
@@ -134,13 +134,8 @@ impl Cache {
         }
         for (name, tenant) in wanted {
             let state = self.names.entry(name.clone()).or_insert_with(|| NameState {
-                tenant: Arc::clone(tenant),
-                demand: NameDemand::Idle,
-                family: AddressFamily::Any,
                 known: initial(name),
-                questions: Vec::new(),
-                ttl: Duration::ZERO,
-                unresolved_since: None,
+                ..NameState::default()
             });
             state.tenant = Arc::clone(tenant);
         }
@@ -148,10 +143,8 @@ impl Cache {
 
     /// Omits the queries for `name` whose answers `family` would ignore.
     pub fn set_family(&mut self, now: Time, name: &HostName, family: AddressFamily) {
-        if self
-            .names
-            .get_mut(name)
-            .is_some_and(|state| std::mem::replace(&mut state.family, family) != family)
+        if let Some(state) = self.names.get_mut(name)
+            && std::mem::replace(&mut state.family, family) != family
         {
             self.reevaluate_name(now, name);
         }
@@ -159,13 +152,8 @@ impl Cache {
 
     /// Forgets the `failing` addresses that the recent answers of a rotating server have lacked. The
     /// rollback of a deployment resembles a rotation, and its retired addresses must not stay Down.
-    pub fn forget_withdrawn(
-        &mut self,
-        now: Time,
-        failing: &std::collections::BTreeSet<std::net::IpAddr>,
-    ) {
-        let is_failing = |record: &super::AnswerData| matches!(record, super::AnswerData::Address(ip) if failing.contains(ip));
-        for name in self.questions.forget_withdrawn(now, &is_failing) {
+    pub fn forget_withdrawn(&mut self, now: Time, failing: &BTreeSet<IpAddr>) {
+        for name in self.questions.forget_withdrawn(now, failing) {
             self.reevaluate_name(now, &name);
         }
     }
@@ -208,16 +196,12 @@ impl Cache {
 
     /// Applies `answer` to `question`, and updates the names that depend on that question.
     pub fn handle_answer(&mut self, now: Time, question: &DnsQuestion, answer: DnsAnswer) {
-        self.counters.failed += u64::from(matches!(
-            answer,
-            DnsAnswer::Error(_) | DnsAnswer::NoResponse(_)
-        ));
+        let has_failed = matches!(answer, DnsAnswer::Error(_) | DnsAnswer::NoResponse(_));
+        self.counters.failed += u64::from(has_failed);
         // Cache a negative answer, such as "no AAAA record", at least as long as the name's other
         // records.
-        let first_user = self
-            .questions
-            .get(question)
-            .and_then(|it| self.names.get(it.users.first()?));
+        let state = self.questions.get(question);
+        let first_user = state.and_then(|it| self.names.get(it.users.first()?));
         let healthy_user = first_user.filter(|state| state.unresolved_since.is_none());
         let negative_ttl_min = healthy_user.map_or(Duration::ZERO, |state| state.ttl);
         let is_negative = match &answer {
@@ -286,24 +270,13 @@ impl Cache {
             hosts: is_local.then_some(&self.hosts),
         };
         let mut lookup = evaluate_name(name, inputs);
-        state.set_dependencies(
-            now,
-            name,
-            std::mem::take(&mut lookup.questions),
-            &mut self.questions,
-        );
+        let needed = std::mem::take(&mut lookup.questions);
+        state.set_dependencies(now, name, needed, &mut self.questions);
         state.ttl = lookup.ttl.unwrap_or(state.ttl);
 
         let before = state.known.clone();
-        let is_service = name.service_of().is_some();
         let times = self.config.times;
-        let has_result = update_resolution(
-            &mut state.known,
-            now,
-            lookup,
-            is_service,
-            times.missing_after,
-        );
+        let has_result = update_resolution(&mut state.known, now, name, lookup, times);
         let known = &state.known;
         if has_result && (*known != before || before == Resolution::default()) {
             let has_moved = known.addresses != before.addresses
@@ -378,9 +351,9 @@ impl NameState {
 fn update_resolution(
     known: &mut Resolution,
     now: Time,
+    name: &HostName,
     mut lookup: NameLookup,
-    is_service: bool,
-    missing_after: Duration,
+    times: ResolveConfig,
 ) -> bool {
     let is_v6 = |address: &SocketAddr| usize::from(address.is_ipv6());
     let has_family = |of: &SocketAddr| lookup.addresses.iter().any(|it| is_v6(it) == is_v6(of));
@@ -395,7 +368,8 @@ fn update_resolution(
     if lookup.addresses.is_empty() {
         if known.failing.is_none() {
             let since = *known.missing.get_or_insert(now);
-            let has_expired = was_idle || now.saturating_duration_since(since) >= missing_after;
+            let has_expired =
+                was_idle || now.saturating_duration_since(since) >= times.missing_after;
             if has_expired && !known.addresses.is_empty() {
                 (known.addresses, known.backups) = Default::default();
                 (known.since, known.source) = (now, None);
@@ -403,11 +377,9 @@ fn update_resolution(
         }
         return true;
     }
-    if !is_service {
-        let retained = known
-            .addresses
-            .iter()
-            .filter(|it| lookup.unanswered[is_v6(it)]);
+    if name.service_of().is_none() {
+        let is_unanswered = |address: &&SocketAddr| lookup.unanswered[is_v6(address)];
+        let retained = known.addresses.iter().filter(is_unanswered);
         lookup.addresses.extend(retained);
     }
     let (addresses, left_out) = keep_lowest_addresses(lookup.addresses);

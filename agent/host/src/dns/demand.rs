@@ -36,9 +36,10 @@ const WAITING_PROBES: usize = 4_096;
 
 /// How urgently this member needs a host name resolved. The variants are in ascending order of
 /// urgency.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NameDemand {
     /// This member does not need the host name, and sends no queries for it.
+    #[default]
     Idle,
     /// The highest-ranked members cannot probe the check, so this member may have to. The name is
     /// refreshed, with backoff if lookups fail.
@@ -126,22 +127,17 @@ impl NameDemands {
     /// call.
     pub(crate) fn poll_changes(&mut self, now: Time, node: &Node) -> Vec<(CheckId, NameDemand)> {
         // A node that has not joined yet ranks first for everything.
-        if self.checks.is_empty() || !node.is_ready() {
-            return self.take_changes();
+        if !self.checks.is_empty() && node.is_ready() {
+            let pause = match self.cursor {
+                Some(_) => STEP_PAUSE,
+                None if now < self.busy_until || !node.all_members_have_same_checks() => BUSY_PAUSE,
+                None => QUIET_PAUSE,
+            };
+            if self.last_step.is_none_or(|at| now >= at + pause) {
+                self.last_step = Some(now);
+                self.scan_next_batch(now, node);
+            }
         }
-        let pause = match self.cursor {
-            Some(_) => STEP_PAUSE,
-            None if now < self.busy_until || !node.all_members_have_same_checks() => BUSY_PAUSE,
-            None => QUIET_PAUSE,
-        };
-        if self.last_step.is_none_or(|at| now >= at + pause) {
-            self.last_step = Some(now);
-            self.scan_next_batch(now, node);
-        }
-        self.take_changes()
-    }
-
-    fn take_changes(&mut self) -> Vec<(CheckId, NameDemand)> {
         std::mem::take(&mut self.changes).into_iter().collect()
     }
 

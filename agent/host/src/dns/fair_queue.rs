@@ -7,9 +7,6 @@ use std::sync::Arc;
 use watchfire_wire::Time;
 use watchfire_wire::timing::Deadlines;
 
-/// The default limit on concurrent DNS queries. At the limit, further queries wait for answers.
-pub(crate) const IN_FLIGHT: usize = 64;
-
 /// Limits each tenant's concurrency when there are several tenants. A tenant may start a query only
 /// while it has fewer queries in flight than this factor times the number of free concurrency
 /// slots.
@@ -36,12 +33,6 @@ struct Queue<K> {
     scheduled: Deadlines<K>,
     in_flight: usize,
     last_turn: u64,
-}
-
-impl<K: Clone + Ord> Default for QuestionQueue<K> {
-    fn default() -> Self {
-        Self::with_limit(IN_FLIGHT)
-    }
 }
 
 impl<K: Clone + Ord> QuestionQueue<K> {
@@ -147,6 +138,8 @@ mod tests {
 
     use super::*;
 
+    const IN_FLIGHT: usize = 64;
+
     fn host_name(text: &str) -> HostName {
         HostName::parse(text).unwrap()
     }
@@ -156,7 +149,7 @@ mod tests {
     #[test]
     fn a_tenant_does_not_wait_for_the_backlog_of_another() {
         let (much, little): (Arc<str>, Arc<str>) = ("much".into(), "little".into());
-        let mut queue = QuestionQueue::default();
+        let mut queue = QuestionQueue::with_limit(IN_FLIGHT);
         for n in 0..1_000 {
             queue.schedule(&much, Time::ZERO, host_name(&format!("a{n}.example")));
         }

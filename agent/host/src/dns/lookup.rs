@@ -144,12 +144,8 @@ impl NameLookup {
             }
         }
         found.sort_unstable();
-        let best = found
-            .first()
-            .map(|it| it.0)
-            .into_iter()
-            .chain(best_pending)
-            .min();
+        let best_found = found.first().map(|it| it.0);
+        let best = best_found.into_iter().chain(best_pending).min();
         for (preference, address) in found {
             if Some(preference) == best {
                 self.addresses.push(address);
@@ -185,13 +181,11 @@ impl NameLookup {
             self.unresolved_target.get_or_insert_with(text);
             self.unanswered[0] |= answers.failure.is_some();
         }
-        let ips = answers
-            .records
-            .iter()
-            .filter_map(|(record, is_backup)| match record {
-                AnswerData::Address(ip) => Some((*ip, *is_backup)),
-                AnswerData::Service { .. } => None,
-            });
+        let records = answers.records.iter();
+        let ips = records.filter_map(|(record, is_backup)| match record {
+            AnswerData::Address(ip) => Some((*ip, *is_backup)),
+            AnswerData::Service { .. } => None,
+        });
         (ips.collect(), answers.is_pending)
     }
 }

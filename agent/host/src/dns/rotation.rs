@@ -5,6 +5,8 @@
 //! displaces another one, the server is rotating. Absent records then stay valid until they have
 //! been missing from too many answers for that to be chance.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use watchfire_wire::Time;
@@ -97,16 +99,12 @@ impl RecordSet {
         self.absent.drain(..excess);
     }
 
-    /// Forgets the failing records that have been absent for long. Returns whether there were any.
-    pub(super) fn forget_withdrawn(
-        &mut self,
-        now: Time,
-        is_failing: &dyn Fn(&AnswerData) -> bool,
-    ) -> bool {
+    /// Forgets the `failing` addresses that have been absent for long. Returns whether there were any.
+    pub(super) fn forget_withdrawn(&mut self, now: Time, failing: &BTreeSet<IpAddr>) -> bool {
         let before = self.absent.len();
         self.absent.retain(|absent| {
             now.saturating_duration_since(absent.since) < FAILING_ABSENCE_MAX
-                || !is_failing(&absent.record)
+                || !matches!(&absent.record, AnswerData::Address(ip) if failing.contains(ip))
         });
         self.absent.len() < before
     }

@@ -1,6 +1,7 @@
 //! The state of each question, and the order and rate in which queries are sent.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ const SAMPLE_DELAY: Duration = Duration::from_millis(20);
 const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
 
 /// The cached answer and the query schedule of one DNS question.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct QuestionState {
     /// The records of the last successful query.
     pub(super) records: RecordSet,
@@ -98,15 +99,10 @@ impl Questions {
             return;
         }
         let state = QuestionState {
-            records: RecordSet::default(),
-            ttl: None,
-            is_nxdomain: false,
-            failure: None,
             is_pending: true,
             users: SmallVec::from([user.clone()]),
-            failures: 0,
             tenant: Arc::clone(tenant),
-            queued: None,
+            ..QuestionState::default()
         };
         self.states.insert(question.clone(), state);
         self.schedule_query(question, due);
@@ -162,11 +158,7 @@ impl Questions {
         if let Some(state) = self.states.get_mut(&question) {
             state.queued = None;
         }
-        let earliest = Time::ZERO
-            + now
-                .saturating_duration_since(Time::ZERO)
-                .saturating_sub(BURST);
-        self.next_query = self.next_query.max(earliest) + self.pace;
+        self.next_query = self.next_query.max(now - BURST) + self.pace;
         Some(question)
     }
 
@@ -185,13 +177,8 @@ impl Questions {
         negative_ttl_min: Duration,
     ) -> bool {
         // `any` stops at the lane that has the query in flight.
-        let _ = self
-            .lanes
-            .iter_mut()
-            .any(|lane| lane.finish_query(question));
-        let ResolveConfig {
-            ttl_min, ttl_max, ..
-        } = self.times;
+        _ = self.lanes.iter_mut().any(|it| it.finish_query(question));
+        let (ttl_min, ttl_max) = (self.times.ttl_min, self.times.ttl_max);
         let Some(state) = self.states.get_mut(question) else {
             return false;
         };
@@ -235,13 +222,11 @@ impl Questions {
     pub(super) fn forget_withdrawn(
         &mut self,
         now: Time,
-        is_failing: &dyn Fn(&super::AnswerData) -> bool,
+        failing: &BTreeSet<IpAddr>,
     ) -> Vec<HostName> {
         let changed = self.states.values_mut().filter_map(|state| {
-            state
-                .records
-                .forget_withdrawn(now, is_failing)
-                .then(|| state.users.clone())
+            let has_changed = state.records.forget_withdrawn(now, failing);
+            has_changed.then(|| state.users.clone())
         });
         changed.flatten().collect()
     }

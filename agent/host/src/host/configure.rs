@@ -15,8 +15,9 @@ use super::Host;
 use crate::limits::CHANGES_PER_TURN;
 use crate::origins::addresses::AnnouncedCheck;
 use crate::origins::catalogue;
-use crate::origins::change::{OriginChange, Refusal};
+use crate::origins::change::OriginChange;
 use crate::origins::declared::{DeclaredPool, Effects};
+use crate::origins::per_address::is_template;
 use crate::view::trigger_quota::TriggerQuota;
 
 impl<H: Storage> Host<H> {
@@ -69,7 +70,7 @@ impl<H: Storage> Host<H> {
         let before = std::mem::replace(&mut catalogue.departed, departed);
         for &check in before.symmetric_difference(&catalogue.departed.clone()) {
             let is_unlisted = catalogue.is_unlisted(check);
-            if catalogue.expansion_mut().is_announced_template(check) {
+            if catalogue.expansion.announced.contains_key(&check) {
                 self.node.set_announced_template(now, check, !is_unlisted);
             } else {
                 self.node.set_announced(now, check, is_unlisted);
@@ -87,7 +88,7 @@ impl<H: Storage> Host<H> {
         let remembered = &mut self.publisher.catalogue.declared.remembered;
         let expired = remembered.take_expired(now, CHANGES_PER_TURN);
         for name in &expired {
-            self.publisher.forget_declared(name);
+            self.publisher.remove_entry(name);
         }
         let mut change = self.catalogue().empty_change();
         let declared = (self.publisher.catalogue).add_declarations(now, &[], &expired, &mut change);
@@ -103,7 +104,7 @@ impl<H: Storage> Host<H> {
         change: &OriginChange,
         declared: &Effects,
     ) -> Vec<CheckId> {
-        let updates = self.publisher.catalogue.expansion_mut().take_updates();
+        let updates = std::mem::take(&mut self.publisher.catalogue.expansion.updates);
         let affected = || updates.keys().chain(&declared.checks).copied();
         for check in affected() {
             if self.catalogue().is_unlisted(check) {
@@ -139,12 +140,7 @@ impl<H: Storage> Host<H> {
     fn apply_expanded_change(&mut self, now: Time, change: &OriginChange, declared: &Effects) {
         let wall_ms = self.wall_ms(now);
         let catalogue = self.catalogue();
-        let accepts_verdicts = |id: &CheckId| {
-            catalogue
-                .refusal(*id)
-                .is_none_or(Refusal::accepts_peer_verdicts)
-        };
-        let is_in_core = |id: &CheckId| catalogue.is_probeable(*id) && accepts_verdicts(id);
+        let is_in_core = |id: &CheckId| catalogue.belongs_in_core(*id);
         let refused = change.refused.iter().map(|(id, _)| id);
         let leaving = change.checks_removed.iter().chain(refused);
         // A check that is no longer refused is removed and added again, to reset its state.
@@ -153,10 +149,7 @@ impl<H: Storage> Host<H> {
         // An adopted verdict may predate the first address of its host name.
         let view = &self.publisher.view;
         let moved = change.retargeted.iter().map(|(id, _)| *id);
-        let moved = moved.filter(|id| {
-            view.local_check(*id)
-                .is_some_and(|local| !local.is_adopted())
-        });
+        let moved = moved.filter(|id| view.local_check(*id).is_some_and(|local| !local.is_adopted));
         for check in Vec::from_iter(remove.iter().copied().chain(moved)) {
             self.cancel_local_check(now, check);
         }
@@ -174,20 +167,17 @@ impl<H: Storage> Host<H> {
                 let meta = self.node.check_meta(*id)?;
                 (meta.unresolved == spec.has_address()).then_some(id)
             }))
-            .filter(|id| self.catalogue().is_probeable(**id))
+            .filter(|id| self.catalogue().belongs_in_core(**id))
             .filter_map(|id| {
                 let spec = &self.catalogue().unpack_spec(*id)?;
-                let refusal = self.catalogue().refusal(*id);
-                let able = refusal.is_none();
+                let able = self.catalogue().refusal(*id).is_none();
                 let carried = self.publisher.oldest_carried_verdict(*id);
                 let reference = change.references.contains(id);
                 let meta = CheckMeta {
                     interval: self.probe_interval(*id, spec),
                     ..catalogue::build_check_meta(spec, carried, reference, able)
                 };
-                refusal
-                    .is_none_or(Refusal::accepts_peer_verdicts)
-                    .then_some((*id, meta))
+                Some((*id, meta))
             })
             .collect();
         for (check, meta) in &add {
@@ -211,11 +201,7 @@ impl<H: Storage> Host<H> {
         let retargeted = change.retargeted.iter().map(|(check, _)| *check);
         let alternates = change.alternates.iter().map(|(check, _)| *check);
         let refused = change.refused.iter().map(|(check, _)| *check);
-        for check in retargeted
-            .chain(alternates)
-            .chain(refused)
-            .collect::<BTreeSet<_>>()
-        {
+        for check in BTreeSet::from_iter(retargeted.chain(alternates).chain(refused)) {
             self.retarget_probes(now, check);
         }
         self.emit_publisher_outputs();
@@ -225,45 +211,41 @@ impl<H: Storage> Host<H> {
     /// updates the failover addresses of each check.
     fn update_name_tracking(&mut self, now: Time, change: &OriginChange) {
         // Every member resolves the name of a template, regardless of demand.
-        for (check, spec) in change.added_probeable_checks() {
-            if spec.name.is_some() {
+        for (check, spec) in &change.checks_added {
+            if spec.name.is_some() && !is_template(spec) {
                 self.demands.track_check(now, *check);
             }
         }
+        let failovers = &mut self.probes.failovers;
         for (check, alternates) in &change.alternates {
-            self.probes
-                .failovers
-                .set_alternates(*check, Arc::clone(alternates));
+            failovers.set_alternates(*check, Arc::clone(alternates));
         }
         for check in &change.checks_removed {
             self.demands.untrack_check(*check);
-            self.probes.failovers.set_alternates(*check, Arc::default());
+            failovers.set_alternates(*check, Arc::default());
         }
     }
 
-    /// Removes the checks that `change` affects from the [`OwnAddresses`](super::OwnAddresses).
+    /// Removes the checks that `change` affects from `own_addresses`.
     fn unlist_own_addresses(&mut self, now: Time, change: &OriginChange) {
         let refused = change.refused.iter().map(|(check, _)| check);
-        for check in refused
-            .chain(&change.checks_removed)
-            .chain(&change.accepted)
-        {
-            if self.own_addresses.listed.remove(check) {
+        let leaving = refused.chain(&change.checks_removed);
+        for check in leaving.chain(&change.accepted) {
+            if self.own_addresses.remove(check) {
                 self.node.set_listed(now, *check, false);
             }
         }
     }
 
-    /// Adds the checks that the applied `change` refuses to the [`OwnAddresses`](super::OwnAddresses), if they belong there.
+    /// Adds the checks that the applied `change` refuses to `own_addresses`, if they belong there.
     fn list_own_addresses(&mut self, now: Time, change: &OriginChange) {
         for &(check, _) in &change.refused {
             let record = self.catalogue().check_record(check);
-            let permission =
-                record.map(|record| self.own_addresses.policy.verify(record.spec().target()));
+            let permission = record.map(|record| self.policy.verify(record.spec().target()));
             if let Some(Err(Denial::Member(_))) = permission
                 && !self.catalogue().is_unlisted(check)
             {
-                self.own_addresses.listed.insert(check);
+                self.own_addresses.insert(check);
                 self.node.set_listed(now, check, true);
             }
         }

@@ -15,7 +15,7 @@ use super::addresses::Expansion;
 use super::addresses::per_address::is_template;
 use super::change::{OriginChange, Refusal};
 use super::check_record::CheckRecord;
-use super::combine::{CombinedChecks, CombinedVerdict, OriginChecks, combine_verdicts};
+use super::combine::{CombinedChecks, Decided, OriginChecks, combine_verdicts};
 use super::declared::{Declarations, DeclaredPool, Effects};
 use super::group;
 use super::per_address::split_entry_name;
@@ -29,9 +29,9 @@ pub struct Catalogue {
     tenants: Interner<Arc<str>>,
     /// The last reported verdict of each origin that has several checks.
     reported_verdicts: BTreeMap<Arc<str>, Verdict>,
-    references: BTreeSet<CheckId>,
+    pub(crate) references: BTreeSet<CheckId>,
     followed_pools: Arc<BTreeSet<String>>,
-    expansion: Expansion,
+    pub(crate) expansion: Expansion,
     pub(crate) declared: Declarations,
     /// The checks and the templates that only origins have which have left a polled list.
     pub(crate) departed: BTreeSet<CheckId>,
@@ -55,6 +55,11 @@ impl Catalogue {
         self.records.checks_of(name)
     }
 
+    /// Returns the IDs of the checks of the origin `name`, or none if it is not configured.
+    pub(crate) fn check_ids_of(&self, name: &str) -> &[CheckId] {
+        self.checks_of(name).map_or(&[], OriginChecks::ids)
+    }
+
     /// Returns the full definition of the check `id`. Definitions are stored packed, so this
     /// usually allocates.
     #[must_use]
@@ -62,9 +67,10 @@ impl Catalogue {
         Some(self.records.get(id)?.spec().unpack())
     }
 
-    /// Returns whether `id` is a known check that can be probed, which excludes templates.
-    pub(crate) fn is_probeable(&self, id: CheckId) -> bool {
+    /// Returns whether the POP core receives the check `id`, which excludes templates and denied checks.
+    pub(crate) fn belongs_in_core(&self, id: CheckId) -> bool {
         self.check_settings(id).is_some_and(|it| !is_template(it))
+            && self.refusal(id).is_none_or(Refusal::accepts_peer_verdicts)
     }
 
     /// Returns whether `id` is a template, which stands for its host name while that has no address.
@@ -89,12 +95,7 @@ impl Catalogue {
     /// checks.
     pub fn origins_using_check(&self, id: CheckId) -> impl Iterator<Item = &Arc<str>> {
         let record = self.records.get(id).into_iter();
-        record.flat_map(|record| {
-            record
-                .single_check_origins()
-                .iter()
-                .chain(record.multi_check_origins())
-        })
+        record.flat_map(|it| it.names.as_slice().iter().chain(it.multi_check_origins()))
     }
 
     /// Returns the reason why this agent does not probe the check `id`, if there is one.
@@ -139,17 +140,9 @@ impl Catalogue {
         });
         let rates = permitted.map(|record| {
             let spec = record.spec().template();
-            let is_down = |_: &_| {
-                record
-                    .published
-                    .is_some_and(|published| published.verdict == Verdict::Down)
-            };
-            3_600.0
-                / spec
-                    .down_interval
-                    .filter(is_down)
-                    .unwrap_or(spec.interval)
-                    .as_secs_f64()
+            let is_down = record.published.map(|it| it.verdict) == Some(Verdict::Down);
+            let interval = spec.down_interval.filter(|_| is_down);
+            3_600.0 / interval.unwrap_or(spec.interval).as_secs_f64()
         });
         rates.sum::<f64>().round() as u64
     }
@@ -225,8 +218,7 @@ impl Catalogue {
             let port = only_value(ports).filter(|port| *port != 0);
             return ProbedAddress::PerAddress { port };
         }
-        let ids = self.checks_of(name).map_or(&[][..], OriginChecks::ids);
-        let targets = ids.iter().map(|id| {
+        let targets = self.check_ids_of(name).iter().map(|id| {
             let spec = self.records.get(*id)?.spec();
             spec.template().name.is_none().then(|| spec.target())
         });
@@ -276,10 +268,8 @@ impl Catalogue {
 
     /// Returns the origins in the group `name`, each followed by its per-address table entries.
     pub(crate) fn group_members_and_entries(&self, name: &str) -> Vec<Arc<str>> {
-        let members = self
-            .group_checks(name)
-            .into_iter()
-            .flat_map(group::members_with_checks);
+        let group = self.group_checks(name).into_iter();
+        let members = group.flat_map(group::members_with_checks);
         let names =
             members.flat_map(|(it, _)| std::iter::once(it).chain(self.address_entries_of(it)));
         names.cloned().collect()
@@ -341,16 +331,7 @@ impl Catalogue {
         let names = names.flat_map(|name| self.address_entries_of(name).chain([name]));
         let checks = names.flat_map(|name| [self.checks_of(name), self.templates_of(name)]);
         let ids = checks.flatten().flat_map(OriginChecks::ids).copied();
-        BTreeSet::from_iter(ids.filter(|id| {
-            self.check_record(*id).is_none_or(|record| {
-                let names = record.single_check_origins().iter();
-                names.chain(record.multi_check_origins()).all(is_included)
-            })
-        }))
-    }
-
-    pub(crate) const fn expansion_mut(&mut self) -> &mut Expansion {
-        &mut self.expansion
+        BTreeSet::from_iter(ids.filter(|id| self.origins_using_check(*id).all(is_included)))
     }
 
     /// Returns the IP addresses of the address entries that are Down.
@@ -394,7 +375,7 @@ impl Catalogue {
     pub(crate) fn set_spec(&mut self, id: CheckId, spec: &Arc<CheckSpec>) {
         let spec = self.pack_spec(spec);
         if let Some(record) = self.records.get_mut(id) {
-            record.set_spec(spec);
+            record.spec = spec;
         }
     }
 
@@ -410,10 +391,6 @@ impl Catalogue {
         if let Some(record) = self.records.get_mut(id) {
             record.tenant = Some(self.tenants.intern(Arc::clone(tenant)));
         }
-    }
-
-    pub(crate) fn set_references(&mut self, references: &BTreeSet<CheckId>) {
-        self.references.clone_from(references);
     }
 
     pub(crate) fn remove_check(&mut self, id: CheckId) {
@@ -467,10 +444,7 @@ impl Catalogue {
     /// Returns each origin that has several checks, together with those checks.
     pub(crate) fn multi_check_origins(&self) -> impl Iterator<Item = (&Arc<str>, &CombinedChecks)> {
         let names = self.reported_verdicts.keys();
-        names.filter_map(|name| match self.records.checks_of(name)? {
-            OriginChecks::Several(several) => Some((name, &**several)),
-            OriginChecks::One(_) => None,
-        })
+        names.filter_map(|name| Some((name, self.checks_of(name)?.several()?)))
     }
 
     /// Combines the verdicts of `several`, the checks of the origin `name`. A refused check without
@@ -480,7 +454,7 @@ impl Catalogue {
         name: &str,
         several: &CombinedChecks,
         from: Viewpoint<'_>,
-    ) -> CombinedVerdict {
+    ) -> Decided {
         if group::is_group(name, several) {
             return self.combine_member_verdicts(several, from);
         }
@@ -489,43 +463,23 @@ impl Catalogue {
             return self.combine_check_verdicts(several, from);
         };
         // Each address combines its own checks first. `several` lists them address by address.
-        let of_entries = entries.iter().map(|(_, checks)| match checks {
-            OriginChecks::Several(checks) => match self.combine_check_verdicts(checks, from) {
-                CombinedVerdict::Decided(index, published) => (index, Some(published)),
-                CombinedVerdict::Pending => (0, None),
-            },
-            OriginChecks::One(_) => (0, None),
-        });
+        let combine = |checks: &OriginChecks| self.combine_check_verdicts(checks.several()?, from);
+        let of_entries = entries.iter().map(|(_, checks)| combine(checks).unzip());
         let (indices, verdicts): (Vec<_>, Vec<_>) = of_entries.unzip();
-        match combine_verdicts(several.combine, &verdicts) {
-            CombinedVerdict::Decided(entry, published) => {
-                CombinedVerdict::Decided(entry * first.checks.len() + indices[entry], published)
-            }
-            CombinedVerdict::Pending => CombinedVerdict::Pending,
-        }
+        let (entry, published) = combine_verdicts(several.combine, &verdicts)?;
+        Some((entry * first.checks.len() + indices[entry]?, published))
     }
 
     /// Combines the verdicts of the origins in `group` into the group's verdict. An origin with
     /// several checks contributes its own combined verdict.
-    fn combine_member_verdicts(
-        &self,
-        group: &CombinedChecks,
-        from: Viewpoint<'_>,
-    ) -> CombinedVerdict {
+    fn combine_member_verdicts(&self, group: &CombinedChecks, from: Viewpoint<'_>) -> Decided {
         let verdict = |member: &str, ids: &[CheckId]| {
             if let [id] = ids {
                 return Some((0, self.verdict_of(*id, from)?));
             }
             // During a reload, a member and its group can change in different steps.
-            match self.checks_of(member).filter(|it| it.ids() == ids)? {
-                OriginChecks::Several(checks) => {
-                    match self.combined_verdict(member, checks, from) {
-                        CombinedVerdict::Decided(index, published) => Some((index, published)),
-                        CombinedVerdict::Pending => None,
-                    }
-                }
-                OriginChecks::One(_) => None,
-            }
+            let checks = self.checks_of(member).filter(|it| it.ids() == ids)?;
+            self.combined_verdict(member, checks.several()?, from)
         };
         let (mut indices, mut verdicts, mut offset) = (Vec::new(), Vec::new(), 0);
         for (member, ids) in group::members_with_checks(group) {
@@ -534,19 +488,11 @@ impl Catalogue {
             verdicts.push(published);
             offset += ids.len();
         }
-        match combine_verdicts(group.combine, &verdicts) {
-            CombinedVerdict::Decided(member, published) => {
-                CombinedVerdict::Decided(indices[member], published)
-            }
-            CombinedVerdict::Pending => CombinedVerdict::Pending,
-        }
+        let (member, published) = combine_verdicts(group.combine, &verdicts)?;
+        Some((indices[member], published))
     }
 
-    fn combine_check_verdicts(
-        &self,
-        several: &CombinedChecks,
-        from: Viewpoint<'_>,
-    ) -> CombinedVerdict {
+    fn combine_check_verdicts(&self, several: &CombinedChecks, from: Viewpoint<'_>) -> Decided {
         let verdicts = |&id| self.verdict_of(id, from);
         let verdicts: Vec<_> = several.checks.iter().map(verdicts).collect();
         combine_verdicts(several.combine, &verdicts)

@@ -45,6 +45,12 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// Creates a refusal from its `reason` code and the explanation `because`.
+    pub fn new(reason: Unmeasured, because: impl Into<Arc<str>>) -> Self {
+        let because = because.into();
+        Self { reason, because }
+    }
+
     /// Returns whether this agent shows other members' verdicts for the check that it does not
     /// probe. The result is `true` if this server is merely unable to probe the check, and `false`
     /// if the address policy denies the check.
@@ -216,10 +222,8 @@ impl OriginChange {
             steps.reserve_step(0);
             steps.steps[0].followed_pools = self.followed_pools;
         }
-        if let Some((_, earlier)) = steps.steps.split_last_mut() {
-            for step in earlier {
-                step.more = true;
-            }
+        for step in steps.steps.iter_mut().rev().skip(1) {
+            step.more = true;
         }
         steps.steps
     }

@@ -15,9 +15,9 @@ use super::combine::OriginChecks;
 pub(crate) struct CheckRecord {
     /// The check's ID, stored as `OriginChecks` so that the catalogue can return a reference to it
     /// for each origin in `names`.
-    checks: OriginChecks,
-    spec: PackedCheck,
-    names: Names,
+    pub(super) checks: OriginChecks,
+    pub(super) spec: PackedCheck,
+    pub(super) names: Names,
     /// The POP's current verdict on the check, if there is one.
     pub(crate) published: Option<Published>,
     pub(super) tenant: Option<Arc<Arc<str>>>,
@@ -26,7 +26,7 @@ pub(crate) struct CheckRecord {
 
 /// The names of origins, in the order in which they were added.
 #[derive(Debug)]
-enum Names {
+pub(super) enum Names {
     One(Arc<str>),
     #[expect(clippy::box_collection, reason = "keeps the enum at two words")]
     Other(Option<Box<Vec<Arc<str>>>>),
@@ -39,7 +39,7 @@ impl Default for Names {
 }
 
 impl Names {
-    fn as_slice(&self) -> &[Arc<str>] {
+    pub(super) fn as_slice(&self) -> &[Arc<str>] {
         match self {
             Self::One(name) => std::slice::from_ref(name),
             Self::Other(Some(names)) => names,
@@ -47,7 +47,7 @@ impl Names {
         }
     }
 
-    fn push(&mut self, name: Arc<str>) {
+    pub(super) fn push(&mut self, name: Arc<str>) {
         match self {
             Self::Other(None) => *self = Self::One(name),
             Self::Other(Some(names)) => names.push(name),
@@ -55,7 +55,7 @@ impl Names {
         }
     }
 
-    fn remove(&mut self, name: &str) {
+    pub(super) fn remove(&mut self, name: &str) {
         match self {
             Self::One(only) if **only == *name => *self = Self::default(),
             Self::Other(Some(names)) => names.retain(|other| **other != *name),
@@ -87,29 +87,13 @@ impl CheckRecord {
         self.checks.ids()[0]
     }
 
-    pub(super) const fn as_checks(&self) -> &OriginChecks {
-        &self.checks
-    }
-
     pub(crate) const fn spec(&self) -> &PackedCheck {
         &self.spec
-    }
-
-    pub(super) fn set_spec(&mut self, spec: PackedCheck) {
-        self.spec = spec;
     }
 
     /// Returns the names of the origins that use only this check.
     pub(crate) fn single_check_origins(&self) -> &[Arc<str>] {
         self.names.as_slice()
-    }
-
-    pub(super) fn push_name(&mut self, name: Arc<str>) {
-        self.names.push(name);
-    }
-
-    pub(super) fn remove_name(&mut self, name: &str) {
-        self.names.remove(name);
     }
 
     /// Returns the names of the origins that use this check together with other checks.

@@ -79,6 +79,14 @@ impl OriginChecks {
         }
     }
 
+    /// Returns the combined checks, or `None` for a single check.
+    pub(crate) fn several(&self) -> Option<&CombinedChecks> {
+        match self {
+            Self::One(_) => None,
+            Self::Several(several) => Some(several),
+        }
+    }
+
     /// Returns the IDs of the origin's checks.
     #[must_use]
     pub fn ids(&self) -> &[CheckId] {
@@ -107,14 +115,13 @@ pub enum CombinedVerdict {
     Pending,
 }
 
+/// The content of [`CombinedVerdict::Decided`], or `None` while the result is pending.
+pub(crate) type Decided = Option<(usize, Published)>;
+
 /// Combines `verdicts`, the POP's verdicts on an origin's checks, according to `combine`. The
 /// result depends on nothing else, so servers with the same replicated state reach the same
 /// verdict.
-#[must_use]
-pub(crate) fn combine_verdicts(
-    combine: Combine,
-    verdicts: &[Option<Published>],
-) -> CombinedVerdict {
+pub(crate) fn combine_verdicts(combine: Combine, verdicts: &[Option<Published>]) -> Decided {
     let needed = combine.required_passes(verdicts.len());
     let (mut up, mut down, mut unmeasurable) = (Vec::new(), Vec::new(), Vec::new());
     for (index, published) in verdicts.iter().enumerate() {
@@ -133,18 +140,15 @@ pub(crate) fn combine_verdicts(
     // then older verdicts.
     let decides = |mut sort_keys: Vec<(bool, u64, usize)>, enough: usize| {
         sort_keys.sort_unstable();
-        let index = sort_keys.get(enough.max(1) - 1).map(|(.., index)| *index);
-        let published = index.and_then(|index| Some((index, verdicts[index]?)));
-        published.map_or(CombinedVerdict::Pending, |(index, published)| {
-            CombinedVerdict::Decided(index, published)
-        })
+        let (.., index) = *sort_keys.get(enough.max(1) - 1)?;
+        Some((index, verdicts[index]?))
     };
     if up.len() >= needed {
         decides(up, needed)
     } else if verdicts.len() - down.len() < needed {
         decides(down, verdicts.len() - needed + 1)
     } else if pending > 0 {
-        CombinedVerdict::Pending
+        None
     } else if down.is_empty() && !up.is_empty() {
         let all = up.len();
         decides(up, all)
@@ -231,8 +235,8 @@ mod tests {
             ("gxu", AtLeast(2), "degraded 0"),
         ] {
             let got = match combine_verdicts(combine, &parse_verdicts(symbols)) {
-                CombinedVerdict::Pending => "not yet".to_owned(),
-                CombinedVerdict::Decided(index, published) => {
+                None => "not yet".to_owned(),
+                Some((index, published)) => {
                     assert_eq!(published.since_ms, 100 + index as u64);
                     let degraded = published.reason == Reason::Degraded.cause();
                     let verdict = if degraded {
@@ -256,11 +260,9 @@ mod tests {
                 let symbols = [case % 5, case / 5 % 5, case / 25].map(|it| b"udx.~"[it]);
                 let symbols = String::from_utf8(symbols.to_vec()).unwrap();
                 let best = symbols.replace(['x', '.', '~'], "u");
-                let verdict_of =
-                    |symbols: &str| match combine_verdicts(combine, &parse_verdicts(symbols)) {
-                        CombinedVerdict::Decided(_, published) => Some(published.verdict),
-                        CombinedVerdict::Pending => None,
-                    };
+                let verdict_of = |symbols: &str| {
+                    combine_verdicts(combine, &parse_verdicts(symbols)).map(|it| it.1.verdict)
+                };
                 let is_down = verdict_of(&symbols) == Some(Verdict::Down);
                 assert_eq!(
                     is_down,

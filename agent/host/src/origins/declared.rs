@@ -190,14 +190,10 @@ impl Declarations {
             change,
             effects: Effects::default(),
         };
-        let names = step
-            .owners
-            .keys()
-            .filter_map(|name| EntryName::parse(&**name));
+        let names = step.owners.keys().chain(expired);
+        let names = names.filter_map(|name| EntryName::parse(&**name));
         let affected = names.filter_map(|name| Some(self.pools.get_key_value(name.origin)?.0));
-        let expired = expired.iter().filter_map(|name| EntryName::parse(&**name));
-        let waiting = expired.filter_map(|name| Some(self.pools.get_key_value(name.origin)?.0));
-        for name in BTreeSet::from_iter(affected.chain(waiting).cloned()) {
+        for name in BTreeSet::from_iter(affected.cloned()) {
             let servers = self.pools[&name].clone();
             self.replace_servers(&name, servers.into(), &mut step);
         }
@@ -289,10 +285,8 @@ impl Declarations {
             self.assign_entries(pool, versions, plain, step);
         }
         let list_entries = |servers: &[Server]| -> BTreeMap<_, _> {
-            let named = servers
-                .iter()
-                .map(|it| Some((it.name(pool)?, it.checks.clone())));
-            named.flatten().collect()
+            let entry = |server: &Server| Some((server.name(pool)?, server.checks.clone()));
+            servers.iter().filter_map(entry).collect()
         };
         let (old, new) = (list_entries(&before), list_entries(&servers));
         let is_configured = |name| step.owners.get(name).is_some_and(Option::is_some);
@@ -411,14 +405,8 @@ impl Declarations {
         let wanted = match &definition.configured {
             configured if definition.entries == 0 => configured.as_ref(),
             // A tenant's file is denied addresses that a declaration may use.
-            Some(configured)
-                if configured
-                    .as_deref()
-                    .is_none_or(Refusal::accepts_peer_verdicts) =>
-            {
-                Some(configured)
-            }
-            _ => Some(&definition.refusal),
+            Some(Some(refusal)) if !refusal.accepts_peer_verdicts() => Some(&definition.refusal),
+            configured => configured.as_ref().or(Some(&definition.refusal)),
         };
         let record = records.get(id);
         let before = record.and_then(|record| record.refusal());

@@ -53,13 +53,14 @@ impl Origins {
                     .or_insert_with(|| Tenant::from_name(name))
             });
             let interval = shortest_interval(spec);
+            let demand = |addr| Demand {
+                addr,
+                tenant,
+                interval,
+            };
             if let Some(entries) = entries {
                 // Every member knows these addresses, so they are not extrapolated.
-                demands.extend(entries.iter().map(|address| Demand {
-                    addr: address.ip(),
-                    tenant,
-                    interval,
-                }));
+                demands.extend(entries.iter().map(|address| demand(address.ip())));
                 continue;
             }
             for addr in probed_ips(spec) {
@@ -73,12 +74,7 @@ impl Origins {
                         .or_insert(1.0);
                     (copies, *owed) = (*owed as usize, owed.fract());
                 }
-                let demand = Demand {
-                    addr,
-                    tenant,
-                    interval,
-                };
-                demands.extend(std::iter::repeat_n(demand, copies));
+                demands.extend(std::iter::repeat_n(demand(addr), copies));
             }
         }
         demands
@@ -111,11 +107,8 @@ fn probed_ips(spec: &CheckSpec) -> impl Iterator<Item = IpAddr> + '_ {
 /// origin at any of them indefinitely.
 #[must_use]
 pub fn shortest_interval(spec: &CheckSpec) -> Duration {
-    let others = [spec.fast_interval, spec.down_interval];
-    others
-        .into_iter()
-        .flatten()
-        .fold(spec.interval, Duration::min)
+    let others = spec.fast_interval.into_iter().chain(spec.down_interval);
+    others.fold(spec.interval, Duration::min)
 }
 
 /// Returns the probe interval of `spec`, lengthened as far as the destination rate limits in

@@ -32,19 +32,14 @@ pub fn build_group_checks<'a>(
 
 /// Returns whether the origin `name`, whose checks are `several`, is a group of other origins.
 pub(crate) fn is_group(name: &str, several: &CombinedChecks) -> bool {
-    let suffix = several
-        .check_names
-        .first()
-        .and_then(|it| it.strip_prefix(name));
+    let label = several.check_names.first();
+    let suffix = label.and_then(|it| it.strip_prefix(name));
     several.combine == Combine::Any && suffix.is_some_and(|it| it.starts_with('/'))
 }
 
 /// Returns `checks` as combined checks if the origin `name` is a group of other origins.
 pub(crate) fn as_group<'a>(name: &str, checks: &'a OriginChecks) -> Option<&'a CombinedChecks> {
-    match checks {
-        OriginChecks::Several(several) if is_group(name, several) => Some(several),
-        _ => None,
-    }
+    checks.several().filter(|several| is_group(name, several))
 }
 
 /// Returns the name and the checks of each origin in `group`.

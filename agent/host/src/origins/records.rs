@@ -79,11 +79,9 @@ impl Records {
 
     pub(super) fn checks_of(&self, name: &str) -> Option<&OriginChecks> {
         let is_match = |&row: &u32| **first_name(&self.rows, row) == *name;
-        match self
-            .by_first_name
-            .find(self.name_hasher.hash(name), is_match)
-        {
-            Some(&row) => Some(record_at(&self.rows, row).as_checks()),
+        let hash = self.name_hasher.hash(name);
+        match self.by_first_name.find(hash, is_match) {
+            Some(&row) => Some(&record_at(&self.rows, row).checks),
             None => self.other_names.get(name),
         }
     }
@@ -102,10 +100,7 @@ impl Records {
     /// Removes the record of the check `id`, but does not remove the origins that refer to it.
     pub(super) fn remove(&mut self, id: CheckId) {
         let Some(row) = self.row_of(id) else { return };
-        if let Some(name) = record_at(&self.rows, row)
-            .single_check_origins()
-            .first()
-            .cloned()
+        if let Some(name) = record_at(&self.rows, row).names.as_slice().first().cloned()
             && self.remove_from_name_index(&name)
         {
             self.other_names.insert(name, id.into());
@@ -122,7 +117,7 @@ impl Records {
                 if let Some(row) = self.row_of(*id)
                     && let Some(record) = &mut self.rows[row as usize]
                 {
-                    record.push_name(Arc::clone(&name));
+                    record.names.push(Arc::clone(&name));
                     if record.single_check_origins().len() == 1 {
                         let hash = |&row: &u32| self.name_hasher.hash(first_name(&self.rows, row));
                         self.by_first_name.insert_unique(hash(&row), row, hash);
@@ -151,10 +146,8 @@ impl Records {
         for id in checks.ids() {
             match (self.get_mut(*id), &checks) {
                 (None, _) => {}
-                (Some(record), OriginChecks::One(_)) => record.remove_name(name),
-                (Some(record), OriginChecks::Several(_)) => {
-                    record.remove_multi_check_origin(name);
-                }
+                (Some(record), OriginChecks::One(_)) => record.names.remove(name),
+                (Some(record), OriginChecks::Several(_)) => record.remove_multi_check_origin(name),
             }
         }
     }

@@ -32,11 +32,8 @@ pub(super) const fn measured_verdict(shown: TableVerdict) -> Verdict {
 /// the entry shows why this agent does not probe the check, or else the check's configured initial
 /// verdict.
 pub(super) fn entry_for_check(me: NodeId, record: &CheckRecord, wall_ms: u64) -> Entry {
-    match record.published {
-        Some(published) if published.verdict == record.verdict() => {
-            return published_to_entry(published, false);
-        }
-        _ => {}
+    if let Some(published) = record.published.filter(|it| it.verdict == record.verdict()) {
+        return published_to_entry(published, false);
     }
     let refused = record.refusal().map(|refusal| refusal.reason);
     Entry {

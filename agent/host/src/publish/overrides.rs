@@ -17,14 +17,14 @@ use watchfire_wire::{Cause, Unmeasured};
 #[derive(Debug, Default)]
 pub(crate) struct ActiveOverrides {
     /// The active override of each origin. The origin need not be configured.
-    pub(super) forced: BTreeMap<Arc<str>, Arc<Override>>,
-    frozen: Option<Arc<Override>>,
+    pub(crate) forced: BTreeMap<Arc<str>, Arc<Override>>,
+    pub(crate) freeze: Option<Arc<Override>>,
     /// Whether the POP core has delivered all active overrides since startup. Until then, table
     /// entries that a previous run flagged as forced or frozen are left unchanged.
     pub(super) is_loaded: bool,
     /// The probe-based entry of each origin for which the table shows an override or a frozen
     /// verdict instead.
-    masked: HashMap<Arc<str>, Entry>,
+    pub(super) masked: HashMap<Arc<str>, Entry>,
     /// The entry to restore for each overridden origin if its override ends during a freeze. This
     /// is the entry from the start of the freeze, or from just before the override.
     at_freeze_start: HashMap<Arc<str>, Entry>,
@@ -36,7 +36,7 @@ impl ActiveOverrides {
     /// and that none has just ended.
     pub(crate) fn is_unaffected(&self, name: &str) -> bool {
         self.is_loaded
-            && self.frozen.is_none()
+            && self.freeze.is_none()
             && !self.forced.contains_key(name)
             && !self.masked.contains_key(name)
     }
@@ -53,7 +53,7 @@ impl ActiveOverrides {
         let has = |flag| current.is_some_and(|entry| entry.flags.contains(flag));
         let was_forced = has(Flags::FORCED);
         if let Some(record) = self.forced.get(name) {
-            if let Some(current) = current.filter(|_| self.frozen.is_some() && !was_forced) {
+            if let Some(current) = current.filter(|_| self.freeze.is_some() && !was_forced) {
                 self.at_freeze_start.insert(Arc::clone(name), current);
             }
             self.masked.insert(Arc::clone(name), measured);
@@ -67,7 +67,7 @@ impl ActiveOverrides {
             self.masked.insert(Arc::clone(name), measured);
             return None;
         }
-        let Some(freeze) = &self.frozen else {
+        let Some(freeze) = &self.freeze else {
             self.masked.remove(name);
             return Some(measured);
         };
@@ -95,7 +95,7 @@ impl ActiveOverrides {
         if let Some(current) = current.filter(|it| is_pending && it.is_down_while_draining()) {
             return current.reason;
         }
-        let frozen = self.frozen.as_ref().map(|freeze| {
+        let frozen = self.freeze.as_ref().map(|freeze| {
             let before = self.at_freeze_start.get(name).copied();
             let before = before.filter(|it| it.verdict != TableVerdict::Unknown);
             before.unwrap_or_else(|| entry_at_freeze_start(freeze, measured))
@@ -126,7 +126,7 @@ impl ActiveOverrides {
 
     /// Starts or replaces the freeze, or ends it if `record` is `None`.
     pub(crate) fn set_freeze(&mut self, record: Option<Arc<Override>>) {
-        match (&self.frozen, &record) {
+        match (&self.freeze, &record) {
             (None, Some(freeze)) => {
                 let covered = self.forced.keys().filter_map(|name| {
                     let masked = self.masked.get(name)?;
@@ -137,28 +137,13 @@ impl ActiveOverrides {
             (_, None) => self.at_freeze_start.clear(),
             _ => {}
         }
-        self.frozen = record;
-    }
-
-    /// Returns the origins whose probe-based entry is hidden by an override or the freeze.
-    pub(crate) fn masked_origins(&self) -> Vec<Arc<str>> {
-        self.masked.keys().cloned().collect()
+        self.freeze = record;
     }
 
     /// Drops the stored entries of the removed origin `name`. Its override remains.
     pub(crate) fn forget_origin(&mut self, name: &str) {
         self.masked.remove(name);
         self.at_freeze_start.remove(name);
-    }
-
-    /// Returns the active override of the origin `name`, if any.
-    pub(crate) fn override_for(&self, name: &str) -> Option<&Arc<Override>> {
-        self.forced.get(name)
-    }
-
-    /// Returns the active freeze, if any.
-    pub(crate) const fn active_freeze(&self) -> Option<&Arc<Override>> {
-        self.frozen.as_ref()
     }
 }
 
@@ -309,7 +294,7 @@ pub(super) mod tests {
         ] {
             let mut overrides = ActiveOverrides {
                 is_loaded,
-                frozen: is_frozen.then(|| override_with_op(Op::Freeze)),
+                freeze: is_frozen.then(|| override_with_op(Op::Freeze)),
                 ..ActiveOverrides::default()
             };
             let name: Arc<str> = "shop".into();

@@ -21,7 +21,6 @@ use watchfire_wire::{CheckId, NodeId, Unmeasured, Verdict};
 
 use super::entries::{entry_for_check, entry_to_published, measured_verdict, unknown_entry};
 use super::table_writer::TableWriter;
-use super::verdict_counts::VerdictCounts;
 use crate::origins::catalogue::{Catalogue, Viewpoint};
 use crate::origins::change::{OriginChange, Refusal};
 use crate::origins::check_record::CheckRecord;
@@ -38,7 +37,7 @@ pub struct Publisher<H: Storage> {
     pub(crate) writer: TableWriter<H>,
     pub(crate) view: LocalView,
     pub(crate) catalogue: Catalogue,
-    me: NodeId,
+    pub(super) me: NodeId,
     /// The changes of origin verdicts that no `Output::Published` reports.
     pub(crate) transitions: Vec<OriginTransition>,
     /// The names that currently inherit an override: per-address entries from their origin, and
@@ -80,7 +79,7 @@ impl<H: Storage> Publisher<H> {
         for (id, tenant) in &change.tenants {
             self.catalogue.set_tenant(*id, tenant);
         }
-        self.catalogue.set_references(&change.references);
+        self.catalogue.references.clone_from(&change.references);
         if let Some(pools) = &change.followed_pools {
             for name in self.catalogue.set_followed_pools(pools) {
                 (self.writer).set_probed_address(&name, self.catalogue.probed_address(&name));
@@ -96,10 +95,7 @@ impl<H: Storage> Publisher<H> {
         for name in &change.names_removed {
             members.extend(self.catalogue.group_members_and_entries(name));
             self.catalogue.remove_origin(name);
-            self.writer.remove_origin(name);
-            if self.inheriting.remove(name) {
-                self.writer.overrides.set_override(name, None);
-            }
+            self.remove_entry(name);
             self.rewrite_unprobed(name, wall_ms);
         }
         for (name, checks) in &change.names_set {
@@ -137,6 +133,14 @@ impl<H: Storage> Publisher<H> {
         }
     }
 
+    /// Removes the entry `name`, which has no check, and any override that it inherits.
+    pub(crate) fn remove_entry(&mut self, name: &Arc<str>) {
+        self.writer.remove_origin(name);
+        if self.inheriting.remove(name) {
+            self.writer.overrides.set_override(name, None);
+        }
+    }
+
     /// Loads the table entries that `outputs` are about to update into the CPU cache; see
     /// [`prefetch`].
     pub(crate) fn prefetch_entries<'a>(&self, outputs: impl Iterator<Item = &'a Output>) {
@@ -163,10 +167,7 @@ impl<H: Storage> Publisher<H> {
         let Some(record) = self.catalogue.check_record_mut(id) else {
             return;
         };
-        if record
-            .refusal()
-            .is_some_and(|refusal| !refusal.accepts_peer_verdicts())
-        {
+        if !record.refusal().is_none_or(Refusal::accepts_peer_verdicts) {
             return;
         }
         let before = std::mem::replace(&mut record.published, published);
@@ -236,9 +237,8 @@ impl<H: Storage> Publisher<H> {
         published.verdict == Verdict::Unknown
             && published.reason == Unmeasured::Late.cause()
             && self.catalogue.check_record(id).is_some_and(|record| {
-                let names = record.single_check_origins().iter();
                 record.published.is_none_or(|it| it.is_undecided())
-                    && names.chain(record.multi_check_origins()).any(is_carried)
+                    && self.catalogue.origins_using_check(id).any(is_carried)
             })
     }
 
@@ -251,9 +251,8 @@ impl<H: Storage> Publisher<H> {
         let record = self.catalogue.check_record(id)?;
         let refusal = record.refusal().filter(|it| it.lacks_address())?;
         let carried = || {
-            let entry = self
-                .writer
-                .entry_with_verdict(record.single_check_origins().first()?)?;
+            let name = record.single_check_origins().first()?;
+            let entry = self.writer.entry_with_verdict(name)?;
             Some(entry_to_published(entry, entry.owner.unwrap_or(self.me)))
         };
         match record.published {
@@ -299,13 +298,11 @@ impl<H: Storage> Publisher<H> {
     /// Applies the override of the group or origin that contains `name`, unless `name` has an
     /// override of its own. Returns `true` if `name` inherits an override, or did before.
     fn inherit_override(&mut self, name: &Arc<str>) -> bool {
-        let overrides = &self.writer.overrides;
+        let forced = &self.writer.overrides.forced;
         let inherited_before = self.inheriting.remove(name);
         let origin = self.catalogue.override_parent_of(name);
-        let inherited = origin
-            .and_then(|origin| overrides.override_for(origin))
-            .cloned();
-        if !inherited_before && (inherited.is_none() || overrides.override_for(name).is_some()) {
+        let inherited = origin.and_then(|origin| forced.get(origin)).cloned();
+        if !inherited_before && (inherited.is_none() || forced.contains_key(name)) {
             return false;
         }
         if inherited.is_some() {
@@ -326,22 +323,10 @@ impl<H: Storage> Publisher<H> {
     /// held back until then.
     pub(crate) fn mark_overrides_loaded(&mut self, wall_ms: u64) {
         self.writer.overrides.is_loaded = true;
-        let masked = self.writer.overrides.masked_origins();
+        let masked = Vec::from_iter(self.writer.overrides.masked.keys().cloned());
         for name in masked.into_iter().chain(self.unprobed.clone()) {
             self.rewrite_entry(&name, wall_ms);
         }
-    }
-
-    /// Counts the configured origins by verdict.
-    #[must_use]
-    pub fn verdict_counts(&self) -> VerdictCounts {
-        VerdictCounts::count_origins(&self.catalogue, &self.writer, self.me)
-    }
-
-    /// Counts the configured origins that are called `names` by verdict.
-    #[must_use]
-    pub fn verdict_counts_of<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> VerdictCounts {
-        VerdictCounts::count_named(&self.catalogue, &self.writer, self.me, names)
     }
 
     /// Returns the entry that the origin `name` carries over from a previous run or check
@@ -361,14 +346,12 @@ impl<H: Storage> Publisher<H> {
     /// has several checks.
     #[must_use]
     pub fn combined_verdict(&self, name: &str) -> Option<CombinedVerdict> {
-        match self.catalogue.checks_of(name)? {
-            OriginChecks::Several(several) => Some(self.catalogue.combined_verdict(
-                name,
-                several,
-                Viewpoint::Pop(self.me),
-            )),
-            OriginChecks::One(_) => None,
-        }
+        let several = self.catalogue.checks_of(name)?.several()?;
+        let from = Viewpoint::Pop(self.me);
+        Some(match self.catalogue.combined_verdict(name, several, from) {
+            Some((index, published)) => CombinedVerdict::Decided(index, published),
+            None => CombinedVerdict::Pending,
+        })
     }
 
     /// Writes the combined verdict of the multi-check origin `name` to the table, and queues a
@@ -378,18 +361,14 @@ impl<H: Storage> Publisher<H> {
             return;
         };
         let from = Viewpoint::Pop(self.me);
-        let CombinedVerdict::Decided(index, published) =
-            self.catalogue.combined_verdict(name, &several, from)
-        else {
+        let Some((index, published)) = self.catalogue.combined_verdict(name, &several, from) else {
             let not_yet = unknown_entry(self.me, Unmeasured::NotYet, wall_ms);
             let retained = self.writer.entry_with_verdict(name);
             return self.write_entry(name, retained.unwrap_or(not_yet));
         };
         self.write_entry(name, published_to_entry(published, false));
-        if let Some(from) = self
-            .catalogue
-            .replace_reported_verdict(name, published.verdict)
-        {
+        let verdict = published.verdict;
+        if let Some(from) = self.catalogue.replace_reported_verdict(name, verdict) {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
                 check: several.checks[index],
@@ -438,9 +417,7 @@ impl<H: Storage> Publisher<H> {
         };
         let carried =
             carried.filter(|entry| record.is_none_or(|it| waits(it) || stays_down(entry, it)));
-        let known_verdict = record
-            .and_then(|it| it.published)
-            .filter(|published| published.verdict != Verdict::Unknown);
+        let known = record.and_then(|it| it.published);
         let entry = carried.unwrap_or_else(|| match record {
             Some(record) => entry_for_check(self.me, record, wall_ms),
             None => unknown_entry(self.me, Unmeasured::NotYet, wall_ms),
@@ -452,7 +429,7 @@ impl<H: Storage> Publisher<H> {
         self.write_entry(name, entry);
         // If a new origin shares a check that already has a verdict, the core publishes nothing, so
         // the origin's first transition is queued here.
-        let known = known_verdict.filter(|_| is_new);
+        let known = known.filter(|published| is_new && published.verdict != Verdict::Unknown);
         if let (Some(published), OriginChecks::One(check)) = (known, checks) {
             self.transitions.push(OriginTransition {
                 origin: Arc::clone(name),
@@ -463,9 +440,8 @@ impl<H: Storage> Publisher<H> {
         }
         if matches!(checks, OriginChecks::Several(_)) {
             // Start from the verdict in the entry, so that it is not reported as a transition.
-            let _ = self
-                .catalogue
-                .replace_reported_verdict(name, measured_verdict(entry.verdict));
+            let verdict = measured_verdict(entry.verdict);
+            self.catalogue.replace_reported_verdict(name, verdict);
             self.write_combined_verdict(name, wall_ms);
         }
     }
@@ -473,40 +449,23 @@ impl<H: Storage> Publisher<H> {
     /// Returns whether the origin `name`, which now probes `address`, has left the address of its
     /// table entry. `before` has its previous checks, unless the entry is from an earlier run.
     fn has_moved(&self, name: &str, before: Option<&OriginChecks>, address: ProbedAddress) -> bool {
-        let specs = |ids: &[CheckId]| -> Vec<_> {
-            ids.iter()
-                .filter_map(|id| self.catalogue.unpack_spec(*id))
-                .collect()
-        };
+        let (catalogue, table) = (&self.catalogue, &self.writer.table);
         let has_name = |id: &CheckId| {
-            self.catalogue
+            catalogue
                 .check_settings(*id)
                 .is_some_and(|it| it.name.is_some())
         };
-        let after = self
-            .catalogue
-            .checks_of(name)
-            .map_or(&[][..], OriginChecks::ids);
-        match before.map(OriginChecks::ids) {
-            // The table does not record host names.
-            Some(before) if before.iter().chain(after).any(has_name) => {
-                if before
-                    .iter()
-                    .chain(after)
-                    .any(|id| self.catalogue.awaits_expansion(*id))
-                {
-                    return false;
-                }
-                let (before, after) = (specs(before), specs(after));
-                !after
-                    .iter()
-                    .any(|new| before.iter().any(|old| old.authority() == new.authority()))
-            }
-            _ => self
-                .writer
-                .table
-                .has_other_address(name.as_bytes(), address),
+        let old = before.map_or(&[][..], OriginChecks::ids);
+        let new = catalogue.check_ids_of(name);
+        // The table does not record host names.
+        if before.is_none() || !old.iter().chain(new).any(has_name) {
+            return table.has_other_address(name.as_bytes(), address);
         }
+        let authority = |id: &CheckId| Some(catalogue.unpack_spec(*id)?.authority());
+        let known = Vec::from_iter(old.iter().filter_map(authority));
+        let mut authorities = new.iter().filter_map(authority);
+        !(old.iter().chain(new)).any(|id| catalogue.awaits_expansion(*id))
+            && !authorities.any(|it| known.contains(&it))
     }
 
     /// Sets or clears the reason why this agent does not probe the check `id`. If
@@ -653,17 +612,8 @@ impl<H: Storage> Publisher<H> {
         true
     }
 
-    /// Replaces the set of origins for which the proxy may have loaded another check.
-    pub(crate) fn set_unconfirmed(&mut self, origins: BTreeSet<Arc<str>>) {
-        self.replace_origins(|view| &mut view.unconfirmed, origins);
-    }
-
-    /// Replaces the set of origins for which the operator has replaced a guessed check.
-    pub(crate) fn set_adjusted(&mut self, origins: BTreeSet<Arc<str>>) {
-        self.replace_origins(|view| &mut view.adjusted, origins);
-    }
-
-    fn replace_origins(
+    /// Replaces a `set` of origins in the view, and updates the marks of those that enter or leave it.
+    pub(crate) fn replace_origins(
         &mut self,
         set: fn(&mut LocalView) -> &mut BTreeSet<Arc<str>>,
         origins: BTreeSet<Arc<str>>,
@@ -750,7 +700,7 @@ impl<H: Storage> Publisher<H> {
         {
             return;
         }
-        if self.writer.overrides.override_for(name).is_some() {
+        if self.writer.overrides.forced.contains_key(name) {
             let unknown = unknown_entry(self.me, Unmeasured::Nobody, wall_ms);
             self.writer.write_measured_entry(name, unknown);
         } else {

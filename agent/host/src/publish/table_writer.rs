@@ -111,7 +111,7 @@ impl<H: Storage> TableWriter<H> {
     /// Sets whether this server reaches no origin. The table does not show that during a freeze.
     pub(crate) fn set_unreachable(&mut self, families: [bool; 2]) {
         self.unreachable = families;
-        let is_frozen = self.overrides.active_freeze().is_some();
+        let is_frozen = self.overrides.freeze.is_some();
         (self.table).set_unreachable_families(families.map(|it| it && !is_frozen));
     }
 
@@ -186,14 +186,12 @@ impl<H: Storage> TableWriter<H> {
     /// Removes every entry whose name fails `is_configured`, such as those left by a previous run.
     /// The second argument is whether the entry shows an override.
     pub(crate) fn remove_unconfigured(&mut self, is_configured: impl Fn(&str, bool) -> bool) {
-        let mut names = self.table.names();
-        names.retain(|name| {
-            let entry = self.table.get(name);
+        for name in self.table.names() {
+            let entry = self.table.get(&name);
             let is_forced = entry.is_some_and(|entry| entry.flags.contains(Flags::FORCED));
-            !std::str::from_utf8(name).is_ok_and(|name| is_configured(name, is_forced))
-        });
-        for name in names {
-            self.table.remove(&name);
+            if !str::from_utf8(&name).is_ok_and(|name| is_configured(name, is_forced)) {
+                self.table.remove(&name);
+            }
         }
     }
 
@@ -202,7 +200,7 @@ impl<H: Storage> TableWriter<H> {
     pub(crate) fn set_braked_since(&mut self, since_ms: Option<u64>) {
         self.braked_ms = since_ms;
         // A freeze takes precedence over the brake, and the two may start and end in any order.
-        let (condition, since_ms) = match (self.overrides.active_freeze(), since_ms) {
+        let (condition, since_ms) = match (&self.overrides.freeze, since_ms) {
             (Some(freeze), _) => (Condition::Frozen, freeze.at_ms),
             (None, Some(since_ms)) => (Condition::Braked, since_ms),
             (None, None) => (Condition::Normal, 0),

@@ -1,13 +1,12 @@
 //! Counts origins by verdict.
 
 use watchfire_table::{Storage, TableVerdict};
-use watchfire_wire::NodeId;
 
 use super::overrides::forced_verdict;
-use super::table_writer::TableWriter;
-use crate::origins::catalogue::{Catalogue, Viewpoint};
+use super::publisher::Publisher;
+use crate::origins::catalogue::Viewpoint;
 use crate::origins::check_record::CheckRecord;
-use crate::origins::combine::{CombinedVerdict, OriginChecks};
+use crate::origins::combine::OriginChecks;
 
 /// The number of configured origins with each verdict.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,82 +27,11 @@ pub struct VerdictCounts {
 }
 
 impl VerdictCounts {
-    /// Counts the origins in `catalogue` by verdict, taking the overrides and the freeze in
-    /// `writer` into account.
-    pub(crate) fn count_origins<H: Storage>(
-        catalogue: &Catalogue,
-        writer: &TableWriter<H>,
-        me: NodeId,
-    ) -> Self {
-        let counted = |name: &str| verdict_without_override(catalogue, writer, me, name);
-        let mut counts = Self::default();
-        let is_frozen = writer.overrides.active_freeze().is_some();
-        if is_frozen {
-            // The table's entries ignore new measurements, and already include the overrides.
-            for name in catalogue.origin_names() {
-                let current = writer.table.get(name.as_bytes());
-                let shown = current.map_or(TableVerdict::Unknown, |entry| entry.verdict);
-                *counts.counter_mut(shown) += 1;
-            }
-        } else {
-            for record in catalogue.check_records() {
-                let names = record.single_check_origins();
-                if record
-                    .published
-                    .is_some_and(|published| !published.is_undecided())
-                {
-                    *counts.counter_mut(record.verdict().into()) += names.len();
-                } else {
-                    for name in names {
-                        *counts.counter_mut(counted(name)) += 1;
-                    }
-                }
-            }
-            for (name, _) in catalogue.multi_check_origins() {
-                *counts.counter_mut(counted(name)) += 1;
-            }
-        }
-        for (name, record) in &writer.overrides.forced {
-            if !catalogue.contains_origin(name) {
-                continue;
-            }
-            let (counted, shown) = (counted(name), forced_verdict(record.op));
-            if !is_frozen {
-                *counts.counter_mut(counted) -= 1;
-                *counts.counter_mut(shown) += 1;
-            }
-            counts.forced += 1;
-            let hides = counted == TableVerdict::Down && shown == TableVerdict::Up;
-            counts.forced_over_down += usize::from(hides);
-        }
-        counts
-    }
-
-    /// Counts like [`count_origins`](Self::count_origins), but only the origins called `names`.
-    pub(crate) fn count_named<'a, H: Storage>(
-        catalogue: &Catalogue,
-        writer: &TableWriter<H>,
-        me: NodeId,
-        names: impl IntoIterator<Item = &'a str>,
-    ) -> Self {
-        let mut counts = Self::default();
-        let is_frozen = writer.overrides.active_freeze().is_some();
-        for name in names {
-            let counted = verdict_without_override(catalogue, writer, me, name);
-            let record = writer.overrides.forced.get(name);
-            let forced = record.map(|record| forced_verdict(record.op));
-            let shown = if is_frozen {
-                let current = writer.table.get(name.as_bytes());
-                current.map_or(TableVerdict::Unknown, |entry| entry.verdict)
-            } else {
-                forced.unwrap_or(counted)
-            };
-            *counts.counter_mut(shown) += 1;
-            counts.forced += usize::from(forced.is_some());
-            let hides = counted == TableVerdict::Down && forced == Some(TableVerdict::Up);
-            counts.forced_over_down += usize::from(hides);
-        }
-        counts
+    /// Counts an override that shows the verdict `forced` in place of `measured`.
+    fn count_override(&mut self, forced: TableVerdict, measured: TableVerdict) {
+        self.forced += 1;
+        let hides = measured == TableVerdict::Down && forced == TableVerdict::Up;
+        self.forced_over_down += usize::from(hides);
     }
 
     const fn counter_mut(&mut self, verdict: TableVerdict) -> &mut usize {
@@ -116,28 +44,77 @@ impl VerdictCounts {
     }
 }
 
-/// Returns the verdict of the origin `name`, ignoring overrides. A verdict that the table still
-/// carries from before a reload or restart takes precedence over the verdict of the checks.
-fn verdict_without_override<H: Storage>(
-    catalogue: &Catalogue,
-    writer: &TableWriter<H>,
-    me: NodeId,
-    name: &str,
-) -> TableVerdict {
-    if let Some(carried) = writer.carried_entry(name) {
-        return carried.verdict;
-    }
-    match catalogue.checks_of(name) {
-        Some(OriginChecks::One(check)) => {
-            let record = catalogue.check_record(*check);
-            record.map(CheckRecord::verdict).unwrap_or_default().into()
+impl<H: Storage> Publisher<H> {
+    /// Counts the configured origins by verdict.
+    #[must_use]
+    pub fn verdict_counts(&self) -> VerdictCounts {
+        if self.writer.overrides.freeze.is_some() {
+            return self.verdict_counts_of(self.catalogue.origin_names().map(|name| &**name));
         }
-        Some(OriginChecks::Several(several)) => {
-            match catalogue.combined_verdict(name, several, Viewpoint::Pop(me)) {
-                CombinedVerdict::Decided(_, published) => published.verdict.into(),
-                CombinedVerdict::Pending => TableVerdict::Unknown,
+        let mut counts = VerdictCounts::default();
+        for record in self.catalogue.check_records() {
+            let names = record.single_check_origins();
+            if record.published.is_some_and(|it| !it.is_undecided()) {
+                *counts.counter_mut(record.verdict().into()) += names.len();
+            } else {
+                for name in names {
+                    *counts.counter_mut(self.verdict_without_override(name)) += 1;
+                }
             }
         }
-        None => TableVerdict::Unknown,
+        for (name, _) in self.catalogue.multi_check_origins() {
+            *counts.counter_mut(self.verdict_without_override(name)) += 1;
+        }
+        for (name, record) in &self.writer.overrides.forced {
+            if self.catalogue.contains_origin(name) {
+                let measured = self.verdict_without_override(name);
+                let forced = forced_verdict(record.op);
+                *counts.counter_mut(measured) -= 1;
+                *counts.counter_mut(forced) += 1;
+                counts.count_override(forced, measured);
+            }
+        }
+        counts
+    }
+
+    /// Counts the configured origins that are called `names` by verdict.
+    #[must_use]
+    pub fn verdict_counts_of<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> VerdictCounts {
+        let (mut counts, overrides) = (VerdictCounts::default(), &self.writer.overrides);
+        for name in names {
+            let forced = overrides.forced.get(name).map(|it| forced_verdict(it.op));
+            let shown = if overrides.freeze.is_some() {
+                // The table's entries ignore new measurements, and already include the overrides.
+                let current = self.writer.table.get(name.as_bytes());
+                current.map_or(TableVerdict::Unknown, |entry| entry.verdict)
+            } else {
+                forced.unwrap_or_else(|| self.verdict_without_override(name))
+            };
+            *counts.counter_mut(shown) += 1;
+            if let Some(forced) = forced {
+                counts.count_override(forced, self.verdict_without_override(name));
+            }
+        }
+        counts
+    }
+
+    /// Returns the verdict of the origin `name`, ignoring overrides. A verdict that the table still
+    /// carries from before a reload or restart takes precedence over the verdict of the checks.
+    fn verdict_without_override(&self, name: &str) -> TableVerdict {
+        if let Some(carried) = self.writer.carried_entry(name) {
+            return carried.verdict;
+        }
+        let verdict = self
+            .catalogue
+            .checks_of(name)
+            .and_then(|checks| match checks {
+                OriginChecks::One(id) => self.catalogue.check_record(*id).map(CheckRecord::verdict),
+                OriginChecks::Several(several) => {
+                    let from = Viewpoint::Pop(self.me);
+                    let (_, published) = self.catalogue.combined_verdict(name, several, from)?;
+                    Some(published.verdict)
+                }
+            });
+        verdict.unwrap_or_default().into()
     }
 }

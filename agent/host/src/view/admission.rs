@@ -34,14 +34,6 @@ pub(crate) enum Purpose {
     PathTest(IpAddr),
 }
 
-/// The circumstances of a request. Each member gets an equal share of a POP-wide limit.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Request<'a> {
-    pub(crate) tenant: Tenant,
-    pub(crate) members: usize,
-    pub(crate) destination_limits: &'a Limits,
-}
-
 /// The quotas of all purposes.
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -68,12 +60,17 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// Charges `request` to the quotas of `purpose`, and returns whether they all allow it.
-    pub(crate) fn admit(&mut self, now: Time, purpose: Purpose, request: Request<'_>) -> bool {
-        let mut charge_tenant = || {
-            self.tenants
-                .try_acquire(now, request.tenant, request.members)
-        };
+    /// Charges a probe of `tenant` to the quotas of `purpose`, and returns whether they all allow it. Each of the
+    /// `members` gets an equal share of a POP-wide limit, such as the `limits` per destination.
+    pub(crate) fn admit(
+        &mut self,
+        now: Time,
+        purpose: Purpose,
+        tenant: Tenant,
+        members: usize,
+        limits: &Limits,
+    ) -> bool {
+        let mut charge_tenant = || self.tenants.try_acquire(now, tenant, members);
         match purpose {
             Purpose::EarlyProbe => charge_tenant(),
             Purpose::ErrorResponse => self.error_responses.try_acquire(now),
@@ -81,12 +78,10 @@ impl Admission {
             Purpose::ConnectionTest => charge_tenant() && self.local_probes.try_acquire(now),
             Purpose::Confirmation => charge_tenant() && self.confirmations.try_acquire(now),
             Purpose::Retry => charge_tenant() && self.retries.try_acquire(now),
-            Purpose::PathTest(address) => self.destinations.try_acquire(
-                now,
-                address.to_canonical(),
-                request.destination_limits,
-                request.members,
-            ),
+            Purpose::PathTest(address) => {
+                let ip = address.to_canonical();
+                self.destinations.try_acquire(now, ip, limits, members)
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ use watchfire_wire::{CheckId, NodeId, Reason, Verdict};
 
 use super::LocalView;
 use crate::origins::catalogue::{Catalogue, Viewpoint};
-use crate::origins::combine::{CombinedVerdict, OriginChecks};
+use crate::origins::combine::OriginChecks;
 use crate::origins::group;
 
 /// The state of an origin as this server's proxies should see it.
@@ -50,16 +50,13 @@ pub(crate) fn derive_entry(
     let local = match checks {
         Some(OriginChecks::One(id)) => find_local(*id),
         Some(OriginChecks::Several(several)) if ids.iter().any(|&id| find_local(id).is_some()) => {
-            match catalogue.combined_verdict(name, several, Viewpoint::Local(me, &find_local)) {
-                CombinedVerdict::Decided(_, combined)
-                    if combined.verdict == Verdict::Down
-                        || combined.reason == Reason::Degraded.cause()
-                            && !shared.flags.contains(Flags::DEGRADED) =>
-                {
-                    Some(combined)
-                }
-                _ => None,
-            }
+            let from = Viewpoint::Local(me, &find_local);
+            let combined = catalogue.combined_verdict(name, several, from);
+            combined.map(|(_, combined)| combined).filter(|combined| {
+                combined.verdict == Verdict::Down
+                    || combined.reason == Reason::Degraded.cause()
+                        && !shared.flags.contains(Flags::DEGRADED)
+            })
         }
         _ => None,
     };
@@ -116,11 +113,7 @@ pub(crate) fn derive_entry(
         entry,
         local,
         // A carried verdict can cease to be current, but only a probe renews it.
-        is_current: if is_current && is_carried {
-            None
-        } else {
-            Some(is_current)
-        },
+        is_current: (!is_current || !is_carried).then_some(is_current),
         is_avoided,
         has_guessed_check,
     }
@@ -154,10 +147,8 @@ fn has_guessed_path(kind: &Kind) -> bool {
     let Kind::Http(http) = kind else {
         return false;
     };
-    let extra = http
-        .extra
-        .as_ref()
-        .filter(|extra| extra.degraded_after.is_none() && extra.degraded.headers.is_empty());
+    let extra = http.extra.as_ref();
+    let extra = extra.filter(|it| it.degraded_after.is_none() && it.degraded.headers.is_empty());
     let statuses = extra.and_then(|extra| extra.degraded.status.as_ref());
     statuses.is_some_and(|set| (100..600).all(|status| set.contains(status) == (status / 100 == 4)))
 }

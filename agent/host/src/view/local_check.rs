@@ -147,12 +147,12 @@ pub(crate) struct LocalCheck {
     /// The delays for error responses and for failed connections.
     delays: [ReportDelay; 2],
     /// Whether a limit or this agent's delay has denied the check a result since it was last idle.
-    is_throttled: bool,
+    pub(crate) is_throttled: bool,
     streak: Option<Streak>,
     /// The cause of the probe that has decided the last Down, if it had no route.
     deciding_route: Option<Unmeasured>,
     /// Whether the local verdict is from the agent's previous run, and no probe has confirmed it yet.
-    is_adopted: bool,
+    pub(crate) is_adopted: bool,
     /// The end of the last degradation's [hold](DEGRADED_HOLD).
     degraded_until: Option<Time>,
     mutations: Mutations,
@@ -175,20 +175,6 @@ struct Streak {
     cause: Unmeasured,
     since: Time,
     is_repeated: bool,
-}
-
-impl Streak {
-    /// Returns the streak that follows `before` and a probe with `outcome`.
-    fn extend(before: Option<Self>, now: Time, outcome: Outcome) -> Option<Self> {
-        let Outcome::NotMeasured(cause) = outcome else {
-            return None;
-        };
-        Some(Self {
-            cause,
-            since: before.map_or(now, |before| before.since),
-            is_repeated: before.is_some(),
-        })
-    }
 }
 
 impl LocalCheck {
@@ -217,10 +203,6 @@ impl LocalCheck {
     pub(crate) fn adopt(&mut self, reason: Reason) {
         (self.state, self.due) = (State::Suspended(reason), self.expires_at());
         self.is_adopted = true;
-    }
-
-    pub(crate) const fn is_adopted(&self) -> bool {
-        self.is_adopted
     }
 
     /// Returns the probes that got no response, while the check is on its way to a Down.
@@ -254,10 +236,6 @@ impl LocalCheck {
     /// Returns whether the next failure would make the check Down.
     pub(crate) const fn is_deciding(&self) -> bool {
         matches!(self.state, State::Deciding(_))
-    }
-
-    pub(crate) const fn is_throttled(&self) -> bool {
-        self.is_throttled
     }
 
     /// Schedules a probe for a proxy's report, unless the check is backing off or is being probed already.
@@ -298,14 +276,20 @@ impl LocalCheck {
     /// Records that other members reach the origin, which has failed `fall` times here.
     pub(crate) fn on_overruled(&mut self, now: Time, symptom: Symptom) {
         if self.is_idle() {
-            self.state = State::Deciding(Decision {
-                at: now,
-                tests_at: now,
-                refusal_delay: Duration::ZERO,
-                failures: Some(Failures::extend(None, now, symptom)),
-            });
-            (self.due, self.measured_at) = (now, now);
+            self.decide_now(now, Some(Failures::extend(None, now, symptom)));
+            self.measured_at = now;
         }
+    }
+
+    /// Makes the deciding probe due at once, after these `failures`.
+    fn decide_now(&mut self, now: Time, failures: Option<Failures>) {
+        self.state = State::Deciding(Decision {
+            at: now,
+            tests_at: now,
+            refusal_delay: Duration::ZERO,
+            failures,
+        });
+        self.due = now;
     }
 
     /// Returns the check after a shared verdict. Any verdict but Up ends it. A local Down returns with the
@@ -449,7 +433,14 @@ impl LocalCheck {
         let Some(started_at) = self.started_at.take() else {
             return Some(self);
         };
-        self.streak = Streak::extend(self.streak, now, outcome);
+        self.streak = match outcome {
+            Outcome::NotMeasured(cause) => Some(Streak {
+                cause,
+                since: self.streak.map_or(now, |before| before.since),
+                is_repeated: self.streak.is_some(),
+            }),
+            _ => None,
+        };
         let failure = classify_failure(outcome);
         if failure.is_some() || outcome == Outcome::Pass {
             self.measured_at = now;
@@ -601,15 +592,13 @@ impl LocalCheck {
             };
             let at = now + (gap + SPREAD / 2).max(SPREAD.saturating_sub(took));
             let tests_at = at + took.saturating_sub(RETRY);
-            (self.state, self.due) = (
-                State::Deciding(Decision {
-                    at,
-                    tests_at,
-                    refusal_delay,
-                    failures,
-                }),
+            self.state = State::Deciding(Decision {
                 at,
-            );
+                tests_at,
+                refusal_delay,
+                failures,
+            });
+            self.due = at;
         }
     }
 }
@@ -660,13 +649,7 @@ impl LocalCheck {
             && matches!(self.state, State::Failing(1, _) | State::Deciding(_))
             && up_for <= self.pace.down.max(SPREAD)
         {
-            self.state = State::Deciding(Decision {
-                at: now,
-                tests_at: now,
-                refusal_delay: Duration::ZERO,
-                failures: self.failures(),
-            });
-            self.due = now;
+            self.decide_now(now, self.failures());
         }
     }
 

@@ -10,13 +10,12 @@
 
 pub(crate) mod admission;
 pub(crate) mod entry;
-pub(crate) mod history;
 pub(crate) mod local_check;
 mod path_budget;
 pub(crate) mod suspect;
 pub(crate) mod trigger_quota;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,10 +24,10 @@ use watchfire_wire::timing::Deadlines;
 use watchfire_wire::{CheckId, Finding, ProbePurpose, ProbeTag, Time, Unmeasured};
 
 use self::admission::{Admission, Purpose};
-use self::history::AvoidanceHistory;
 use self::local_check::LocalCheck;
 use self::suspect::{Scope, Suspect};
 use crate::limits::LOCAL_CHECKS_FAILING;
+use crate::output::AvoidanceRecord;
 
 /// The interval at which backoffs end, and at which the state of the path applies to avoided origins.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -131,7 +130,8 @@ pub(crate) struct LocalView {
     /// Whether the last probe of the path had no route, for IPv4 and for IPv6.
     pub(crate) lacks_route: [bool; 2],
     pub(crate) admission: Admission,
-    pub(crate) history: AvoidanceHistory,
+    /// The last avoidances in this server's table, oldest first, for `watchfire why`.
+    pub(crate) history: VecDeque<AvoidanceRecord>,
     pub(crate) counters: LocalCounters,
     /// Whether the operator has forbidden this server to act on its own probes alone.
     pub(crate) is_disabled: bool,
@@ -188,11 +188,9 @@ impl LocalView {
     }
 
     /// Returns whether there are fewer than `capacity` local checks, and counts the rejection otherwise.
-    pub(crate) const fn admit_local_check(&mut self, capacity: usize) -> bool {
+    pub(crate) fn admit_local_check(&mut self, capacity: usize) -> bool {
         let has_room = self.counts.local_checks < capacity;
-        if !has_room {
-            self.counters.limited += 1;
-        }
+        self.counters.limited += u64::from(!has_room);
         has_room
     }
 
@@ -210,20 +208,15 @@ impl LocalView {
         self.timers.reschedule(Timer::LocalCheck(check), old, new);
         let [was_failing, fails] = states.map(|state| state.is_some_and(LocalCheck::is_failing));
         adjust_count(&mut self.counts.failing, was_failing, fails);
-        adjust_count(
-            &mut self.counts.local_checks,
-            before.is_some(),
-            after.is_some(),
-        );
+        let [existed, exists] = states.map(|state| state.is_some());
+        adjust_count(&mut self.counts.local_checks, existed, exists);
         before
     }
 
     /// Returns whether `local` may count a failure, and counts the rejection otherwise.
     pub(crate) fn admit_failure(&mut self, local: &LocalCheck) -> bool {
         let has_room = local.is_failing() || self.counts.failing < LOCAL_CHECKS_FAILING;
-        if !has_room {
-            self.counters.limited += 1;
-        }
+        self.counters.limited += u64::from(!has_room);
         has_room
     }
 
@@ -258,14 +251,14 @@ impl LocalView {
         change: impl FnOnce(&mut Suspect) -> T,
     ) -> Option<T> {
         let suspect = self.records.get_mut(&check)?.suspect.as_deref_mut()?;
-        let deadline = suspect.deadline();
+        let deadline = suspect.deadline;
         let was_avoided = suspect.scope().is_some();
         let result = change(suspect);
         if !was_avoided && suspect.scope().is_some() {
             self.counters.avoidances += 1;
         }
         self.timers
-            .reschedule(Timer::Suspect(check), deadline, suspect.deadline());
+            .reschedule(Timer::Suspect(check), deadline, suspect.deadline);
         Some(result)
     }
 
@@ -306,10 +299,8 @@ impl LocalView {
     /// Returns whether a review is due, and clears its timer if so. A review may be early, so that
     /// it seldom needs a wake-up of its own.
     pub(crate) fn take_review(&mut self, now: Time) -> bool {
-        let Some(at) = self
-            .review_at
-            .take_if(|at| *at <= now + REVIEW_INTERVAL / 2)
-        else {
+        let horizon = now + REVIEW_INTERVAL / 2;
+        let Some(at) = self.review_at.take_if(|at| *at <= horizon) else {
             return false;
         };
         self.timers.reschedule(Timer::Review, at, Time::NEVER);

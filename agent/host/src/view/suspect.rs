@@ -201,7 +201,7 @@ pub(crate) struct Suspect {
     pub(crate) vote_request: u64,
     interval: Duration,
     state: State,
-    deadline: Time,
+    pub(crate) deadline: Time,
     /// The time until which the last report shows that requests fail.
     reported_until: Time,
     history: History,
@@ -226,10 +226,6 @@ impl Suspect {
         }
     }
 
-    pub(crate) const fn deadline(&self) -> Time {
-        self.deadline
-    }
-
     pub(crate) fn scope(&self) -> Option<Scope> {
         Some(self.state.avoidance()?.scope)
     }
@@ -237,10 +233,8 @@ impl Suspect {
     /// Returns the result of an avoided origin's last bad probe, and whether requests have failed too.
     pub(crate) fn evidence(&self) -> Option<(AvoidanceCause, bool)> {
         let avoidance = self.state.avoidance()?;
-        Some((
-            avoidance.episode.cause,
-            self.is_reported_from(avoidance.since),
-        ))
+        let is_reported = self.is_reported_from(avoidance.since);
+        Some((avoidance.episode.cause, is_reported))
     }
 
     pub(crate) fn is_forgotten(&self, now: Time) -> bool {
@@ -260,10 +254,8 @@ impl Suspect {
                 self.wait_in(State::Probing(Source::Regular), now + self.limit);
             }
             (Event::LocalProbeStarted, State::Unconfirmed(episode)) => {
-                self.wait_in(
-                    State::Refreshing(episode, Source::Regular),
-                    now + self.limit,
-                );
+                let state = State::Refreshing(episode, Source::Regular);
+                self.wait_in(state, now + self.limit);
             }
 
             (Event::Timer, State::Voting(..) | State::Widening(..)) => {

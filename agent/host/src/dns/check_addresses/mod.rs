@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use watchfire_probe_core::{CheckSpec, HostName};
 use watchfire_wire::{CheckId, Time, Unmeasured};
 
-use self::selection::{new_refusal, select_permitted};
+use self::selection::select_permitted;
 use super::AddressFamily;
 use super::demand::NameDemand;
 use super::resolve::{NameChange, NameTenants, Resolution};
@@ -56,6 +56,9 @@ pub struct CheckAddresses {
 /// may probe it.
 pub type ProbePolicy<'a> = &'a dyn Fn(&CheckSpec) -> Option<Refusal>;
 
+/// The configuration change that new addresses or refusals cause, if any, and the lines to log.
+type Reassignment = (Option<OriginChange>, Vec<String>);
+
 /// The resolved addresses of a check's host name that the agent is permitted to probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AddressSelection {
@@ -95,9 +98,9 @@ impl AddressSource {
         };
         let selection = select_permitted(spec, [self.announced.as_ref()?, &[]], &policy);
         Some(selection.and_then(|selection| {
-            let because = || "the proxy has no address for this name".to_owned();
+            let because = "the proxy has no address for this name";
             let mut selection =
-                selection.ok_or_else(|| new_refusal(Unmeasured::NameNotFound, because()))?;
+                selection.ok_or_else(|| Refusal::new(Unmeasured::NameNotFound, because))?;
             selection.alternates.sort_unstable();
             Ok(selection)
         }))
@@ -242,14 +245,13 @@ impl CheckAddresses {
         (wanted.collect(), left_out.collect())
     }
 
-    /// Applies the resolver's `changes` to the checks in `origins`. Returns the resulting
-    /// configuration change, if any, and the lines to log.
+    /// Applies the resolver's `changes` to the checks in `origins`.
     pub fn apply_name_changes(
         &mut self,
         changes: Vec<NameChange>,
         origins: &mut Origins,
         policy: ProbePolicy<'_>,
-    ) -> (Option<OriginChange>, Vec<String>) {
+    ) -> Reassignment {
         let mut lines = Vec::new();
         let mut ids = Vec::new();
         for NameChange { name, known } in changes {
@@ -299,29 +301,28 @@ impl CheckAddresses {
                 ));
             }
         }
-        let change = self.assign_addresses_and_diff(&ids, origins, policy, &mut lines);
+        let (change, more_lines) = self.assign_addresses_and_diff(&ids, origins, policy);
+        lines.extend(more_lines);
         (change, lines)
     }
 
     /// Applies `policy` again to the checks that have both a host name and egress settings, because
-    /// this server may have gained or lost their source address or interface. Returns the resulting
-    /// configuration change, if any, and the lines to log.
+    /// this server may have gained or lost their source address or interface.
     pub fn reevaluate_egress_checks(
         &mut self,
         origins: &mut Origins,
         policy: ProbePolicy<'_>,
-    ) -> (Option<OriginChange>, Vec<String>) {
+    ) -> Reassignment {
         self.reevaluate_checks(origins, policy, |spec| spec.egress.is_some())
     }
 
     /// Applies `policy` again to all checks with a host name, because this server may have gained
-    /// or lost IPv4 or IPv6 connectivity. Returns the resulting change, if any, and the lines to
-    /// log.
+    /// or lost IPv4 or IPv6 connectivity.
     pub fn reevaluate_all_checks(
         &mut self,
         origins: &mut Origins,
         policy: ProbePolicy<'_>,
-    ) -> (Option<OriginChange>, Vec<String>) {
+    ) -> Reassignment {
         self.reevaluate_checks(origins, policy, |_| true)
     }
 
@@ -330,15 +331,10 @@ impl CheckAddresses {
         origins: &mut Origins,
         policy: ProbePolicy<'_>,
         is_affected: impl Fn(&CheckSpec) -> bool,
-    ) -> (Option<OriginChange>, Vec<String>) {
-        let ids = self.checks.values().flatten();
-        let ids: Vec<_> = ids
-            .filter(|id| is_affected(&origins.checks[*id]))
-            .copied()
-            .collect();
-        let mut lines = Vec::new();
-        let change = self.assign_addresses_and_diff(&ids, origins, policy, &mut lines);
-        (change, lines)
+    ) -> Reassignment {
+        let ids = self.checks.values().flatten().copied();
+        let ids = Vec::from_iter(ids.filter(|id| is_affected(&origins.checks[id])));
+        self.assign_addresses_and_diff(&ids, origins, policy)
     }
 
     fn assign_addresses_and_diff(
@@ -346,8 +342,8 @@ impl CheckAddresses {
         ids: &[CheckId],
         origins: &mut Origins,
         policy: ProbePolicy<'_>,
-        lines: &mut Vec<String>,
-    ) -> Option<OriginChange> {
+    ) -> Reassignment {
+        let mut lines = Vec::new();
         let mut change = OriginChange {
             references: origins.references.clone(),
             ..OriginChange::default()
@@ -372,11 +368,8 @@ impl CheckAddresses {
             }
             match now {
                 Some(refusal) => {
-                    lines.push(format!(
-                        "{}: not probed: {}",
-                        spec.authority(),
-                        refusal.because
-                    ));
+                    let (authority, cause) = (spec.authority(), &refusal.because);
+                    lines.push(format!("{authority}: not probed: {cause}"));
                     change.refused.push((id, refusal.clone()));
                 }
                 None => {
@@ -387,7 +380,7 @@ impl CheckAddresses {
                 }
             }
         }
-        (!change.is_empty()).then_some(change)
+        ((!change.is_empty()).then_some(change), lines)
     }
 
     /// Returns a warning to log if the check `id` uses `addresses = "each"` and its host name
@@ -413,36 +406,24 @@ impl CheckAddresses {
         };
         let Some(name) = &spec.name else { return };
         let source = self.sources.get(&id);
-        let found = if let Some(selection) =
-            source.and_then(|source| source.select_announced(spec, policy))
-        {
-            selection
-        } else if self.left_out.contains(name) {
-            Err(Refusal {
-                reason: Unmeasured::Unsupported,
-                because: format!(
-                    "{name} is not resolved because this agent has reached its limit of \
-                     {NAMES} host names"
-                )
-                .into(),
-            })
-        } else {
-            // A check with neither an address nor a refusal waits for its name, and keeps its rank.
-            match self.known.get(name).filter(|known| !known.is_idle) {
-                Some(known) => match select_addresses(
-                    spec,
-                    &source
-                        .map(|source| source.family)
-                        .unwrap_or_default()
-                        .restrict(known),
-                    policy,
-                ) {
-                    Err(_) if known.is_pending => Ok(AddressSelection::default()),
-                    selection => selection,
-                },
-                None => Ok(AddressSelection::default()),
+        let announced = source.and_then(|source| source.select_announced(spec, policy));
+        let found = announced.unwrap_or_else(|| {
+            if self.left_out.contains(name) {
+                let because = format!(
+                    "{name} is not resolved because this agent has reached its limit of {NAMES} host names"
+                );
+                return Err(Refusal::new(Unmeasured::Unsupported, because));
             }
-        };
+            // A check with neither an address nor a refusal waits for its name, and keeps its rank.
+            let Some(known) = self.known.get(name).filter(|known| !known.is_idle) else {
+                return Ok(AddressSelection::default());
+            };
+            let family = source.map(|source| source.family).unwrap_or_default();
+            match select_addresses(spec, &family.restrict(known), policy) {
+                Err(_) if known.is_pending => Ok(AddressSelection::default()),
+                selection => selection,
+            }
+        });
         let (selection, refusal) = match found {
             Ok(selection) => (selection, None),
             Err(refusal) => (AddressSelection::default(), Some(refusal)),
@@ -506,25 +487,20 @@ impl CheckAddresses {
         self.sources.get(&template)
     }
 
-    /// Applies the sources of `templates`, which must be in `origins`. Returns the resulting change, if
-    /// any, and the lines to log.
+    /// Applies the sources of `templates`, which must be in `origins`.
     pub fn reassign(
         &mut self,
         templates: &[CheckId],
         origins: &mut Origins,
         policy: ProbePolicy<'_>,
-    ) -> (Option<OriginChange>, Vec<String>) {
+    ) -> Reassignment {
         for name in templates.iter().flat_map(|id| &origins.checks[id].name) {
             if self.is_announced(name) {
                 self.known.remove(name);
                 self.failing.remove(name);
             }
         }
-        let mut lines = Vec::new();
-        (
-            self.assign_addresses_and_diff(templates, origins, policy, &mut lines),
-            lines,
-        )
+        self.assign_addresses_and_diff(templates, origins, policy)
     }
 
     /// Returns whether all checks of `name` have announced addresses.
@@ -550,11 +526,8 @@ impl CheckAddresses {
     }
 
     fn sources_of(&self, name: &HostName) -> impl Iterator<Item = Option<&AddressSource>> {
-        self.checks
-            .get(name)
-            .into_iter()
-            .flatten()
-            .map(|id| self.sources.get(id))
+        let ids = self.checks.get(name).into_iter().flatten();
+        ids.map(|id| self.sources.get(id))
     }
 }
 
@@ -572,11 +545,11 @@ pub fn select_addresses(
     let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
     let selection = select_permitted(spec, [&known.addresses, &known.backups], policy)?;
     selection.ok_or_else(|| match (&known.failing, known.missing) {
-        (Some(reason), None) => new_refusal(
+        (Some(reason), None) => Refusal::new(
             Unmeasured::NameUnresolved,
             format!("{name} has never resolved successfully: {reason}"),
         ),
-        _ => new_refusal(
+        _ => Refusal::new(
             Unmeasured::NameNotFound,
             not_found_message(spec, name, known),
         ),
@@ -598,11 +571,7 @@ fn not_found_message(spec: &CheckSpec, name: &str, known: &Resolution) -> String
 
 /// Formats the first four `addresses` for a log line, followed by the number of the remaining ones.
 fn format_address_list(addresses: &[SocketAddr]) -> String {
-    let shown: Vec<_> = addresses
-        .iter()
-        .take(4)
-        .map(|it| format_address(*it))
-        .collect();
+    let shown = Vec::from_iter(addresses.iter().take(4).copied().map(format_address));
     match addresses.len().checked_sub(4) {
         _ if addresses.is_empty() => "no address".to_owned(),
         None | Some(0) => shown.join(", "),

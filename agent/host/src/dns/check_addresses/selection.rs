@@ -20,23 +20,18 @@ pub(crate) fn select_permitted(
     let name = spec.name.as_ref().map(HostName::as_str).unwrap_or_default();
     let mut first_refusal = None;
     let mut is_permitted = |address: &SocketAddr| {
+        let deny = |because: &str| Some(Refusal::new(Unmeasured::Denied, because));
         let refused = match spec.with_target(*address).build() {
             // A check with a host name accepts 0.0.0.0, which stands for "no address".
             Ok(candidate) if candidate.has_address() => policy(&candidate),
-            Ok(_) => Some(new_refusal(
-                Unmeasured::Denied,
-                "the address is not a unicast address".to_owned(),
-            )),
-            Err(error) => Some(new_refusal(Unmeasured::Denied, error.to_string())),
+            Ok(_) => deny("the address is not a unicast address"),
+            Err(error) => deny(&error.to_string()),
         };
         let Some(refused) = refused else { return true };
         first_refusal.get_or_insert_with(|| {
-            let because = format!(
-                "{name} resolves to {}: {}",
-                format_address(*address),
-                refused.because
-            );
-            new_refusal(refused.reason, because)
+            let address = format_address(*address);
+            let because = format!("{name} resolves to {address}: {}", refused.because);
+            Refusal::new(refused.reason, because)
         });
         false
     };
@@ -50,29 +45,19 @@ pub(crate) fn select_permitted(
     if active.is_empty() {
         return first_refusal.map_or(Ok(None), Err);
     }
+    let with_port = |address: SocketAddr| spec.with_target(address).target;
     if is_template(spec) {
         let all = active.into_iter().chain(backups).take(ENTRIES);
         return Ok(Some(AddressSelection {
             active: Vec::new(),
-            alternates: all.map(|it| spec.with_target(it).target).collect(),
+            alternates: all.map(with_port).collect(),
         }));
     }
     let limit = spec.addresses.several().map_or(1, |_| PROBED_ADDRESSES);
     let rest = active.split_off(limit.min(active.len()));
     let alternates = match spec.addresses {
         Addresses::All(_) => Vec::new(),
-        _ => rest
-            .into_iter()
-            .chain(backups)
-            .map(|it| spec.with_target(it).target)
-            .collect(),
+        _ => rest.into_iter().chain(backups).map(with_port).collect(),
     };
     Ok(Some(AddressSelection { active, alternates }))
-}
-
-pub(crate) fn new_refusal(reason: Unmeasured, because: String) -> Refusal {
-    Refusal {
-        reason,
-        because: because.into(),
-    }
 }

@@ -39,12 +39,11 @@ pub(crate) struct Expansion {
     entry_limit: Option<usize>,
     /// The origins that lack entries because of the limit, and those that are not yet reported.
     truncated: BTreeSet<Arc<str>>,
-    newly_truncated: Vec<Arc<str>>,
-    /// The templates whose addresses a proxy may announce, and the unroutable addresses of those that have any.
-    announced: BTreeSet<CheckId>,
-    unroutable: BTreeMap<CheckId, Box<[IpAddr]>>,
+    pub(crate) newly_truncated: Vec<Arc<str>>,
+    /// The templates whose addresses a proxy may announce, each with its unroutable addresses.
+    pub(crate) announced: BTreeMap<CheckId, Box<[IpAddr]>>,
     /// The derived checks whose state has changed, until the host takes them.
-    updates: BTreeMap<CheckId, AnnouncedCheck>,
+    pub(crate) updates: BTreeMap<CheckId, AnnouncedCheck>,
 }
 
 /// The state of a derived check with respect to announcements.
@@ -93,13 +92,8 @@ impl Derived {
             (before, _) if before == state => return None,
             (_, AnnouncedCheck::Unroutable) => {
                 let because = "this server has no route to the address; add one, or restrict the proxy's address family";
-                out.refused.push((
-                    id,
-                    Refusal {
-                        reason: Unmeasured::NetUnreachable,
-                        because: because.into(),
-                    },
-                ));
+                let refusal = Refusal::new(Unmeasured::NetUnreachable, because);
+                out.refused.push((id, refusal));
             }
             (AnnouncedCheck::Unroutable, _) => out.accepted.push(id),
             _ => {}
@@ -109,25 +103,6 @@ impl Derived {
 }
 
 impl Expansion {
-    pub(crate) fn set_announced(&mut self, template: CheckId, unroutable: Option<Box<[IpAddr]>>) {
-        match unroutable {
-            Some(_) => self.announced.insert(template),
-            None => self.announced.remove(&template),
-        };
-        match unroutable.filter(|addresses| !addresses.is_empty()) {
-            Some(addresses) => self.unroutable.insert(template, addresses),
-            None => self.unroutable.remove(&template),
-        };
-    }
-
-    pub(crate) fn is_announced_template(&self, template: CheckId) -> bool {
-        self.announced.contains(&template)
-    }
-
-    pub(crate) fn take_updates(&mut self) -> BTreeMap<CheckId, AnnouncedCheck> {
-        std::mem::take(&mut self.updates)
-    }
-
     /// Returns whether `id` is the check of an announced address.
     pub(crate) fn is_announced(&self, id: CheckId) -> bool {
         let derived = self.derived.get(&id);
@@ -217,17 +192,14 @@ impl Expansion {
         }
         let mut stale = BTreeSet::new();
         out.names_set.retain(|(name, checks)| {
+            let is_template = |id: &CheckId| self.templates.contains_key(id);
             if let Some(group) = group::as_group(name, checks)
-                && (group.checks.iter()).any(|id| self.templates.contains_key(id))
+                && group.checks.iter().any(is_template)
             {
                 self.groups.insert(Arc::clone(name), group.clone());
                 return false;
             }
-            if !checks
-                .ids()
-                .iter()
-                .all(|id| self.templates.contains_key(id))
-            {
+            if !checks.ids().iter().all(is_template) {
                 return true;
             }
             for id in checks.ids() {
@@ -284,8 +256,7 @@ impl Expansion {
         let ids = expanded.templates.ids().iter();
         let templates: Vec<_> = ids.filter_map(|id| self.templates.get(id)).collect();
         let inputs = templates.iter().map(|it| (&*it.spec, &*it.addresses));
-        let is_announced = self.announced.contains(&expanded.templates.ids()[0]);
-        let unroutable = self.unroutable.get(&expanded.templates.ids()[0]);
+        let unroutable = self.announced.get(&expanded.templates.ids()[0]);
         let mut wanted = expand_templates(&inputs.collect::<Vec<_>>());
         let mut entries = Vec::with_capacity(wanted.len());
         let mut addresses = Vec::new();
@@ -310,14 +281,13 @@ impl Expansion {
                         out.checks_added.push((id, Arc::new(spec)));
                     }
                     Derived {
-                        entries: 0,
                         is_configured,
                         ..Derived::default()
                     }
                 });
                 derived.entries += 1;
                 derived.requested = match unroutable {
-                    _ if !is_announced => AnnouncedCheck::No,
+                    None => AnnouncedCheck::No,
                     Some(ips) if ips.contains(&address.ip()) => AnnouncedCheck::Unroutable,
                     _ => AnnouncedCheck::Routable,
                 };
@@ -397,11 +367,6 @@ impl Expansion {
 
     fn room(&self) -> usize {
         (self.entry_limit.unwrap_or(ENTRIES_PER_AGENT)).saturating_sub(self.entry_count)
-    }
-
-    /// Removes and returns the origins that have begun to lack entries because of the limit.
-    pub(crate) fn take_newly_truncated(&mut self) -> Vec<Arc<str>> {
-        std::mem::take(&mut self.newly_truncated)
     }
 
     /// Returns the template checks from which the per-address checks of `origin` are derived, or

@@ -22,7 +22,7 @@ use watchfire_wire::{
     Cause, CheckId, FirstProbe, NodeId, ProbeTag, Reason, Time, Unmeasured, Verdict, Vote,
 };
 
-use crate::origins::combine::{Combine, CombinedVerdict, combine_verdicts};
+use crate::origins::combine::{Combine, Decided, combine_verdicts};
 use crate::output::ProbeCommand;
 
 /// The maximum number of one-off probe requests that wait for results. At the limit, the oldest
@@ -72,16 +72,6 @@ struct PendingRequest {
     parts: Vec<(CheckId, Option<(Outcome, Phases)>)>,
 }
 
-/// The parameters with which probing starts at the new addresses of a check.
-struct StartParams {
-    /// The current verdict of the multi-address check, which its new addresses inherit.
-    known: Option<Published>,
-    first: FirstProbe,
-    /// Whether the addresses that are already being probed must also restart with the new
-    /// generation. This is `true` when the check as a whole starts.
-    restart_all: bool,
-}
-
 impl MultiAddressChecks {
     /// Appends `command` to `out`, split into one command per address if its check has several
     /// addresses. Returns a report if the command itself changes the check's verdict.
@@ -109,13 +99,7 @@ impl MultiAddressChecks {
                 self.checks.insert(check, state);
                 let known =
                     inherited.map(|it| new_published(it.verdict, Reason::Passed.cause(), 0, 0));
-                let params = StartParams {
-                    known,
-                    first,
-                    restart_all: true,
-                };
-                self.sync_addresses(check, &spec, tenant, params, &mut out);
-                None
+                self.sync_addresses(check, &spec, tenant, known, Some(first), &mut out);
             }
             ProbeCommand::Retarget {
                 check,
@@ -125,19 +109,11 @@ impl MultiAddressChecks {
                 let combined = |all: &Self| Some(all.checks.get(&check)?.combined_verdict()?.1);
                 let before = combined(self);
                 let known = before.filter(|published| published.verdict != Verdict::Unknown);
-                let params = StartParams {
-                    known,
-                    first: FirstProbe::PHASE,
-                    restart_all: false,
-                };
-                self.sync_addresses(check, &spec, tenant, params, &mut out);
+                self.sync_addresses(check, &spec, tenant, known, None, &mut out);
                 // A removed address may have been the one that determined the verdict.
-                let verdict =
-                    |published: Option<Published>| published.map(|published| published.verdict);
-                let has_changed = verdict(before) != verdict(combined(self));
-                has_changed
-                    .then(|| self.combined_report(check, None))
-                    .flatten()
+                if before.map(|it| it.verdict) != combined(self).map(|it| it.verdict) {
+                    return self.combined_report(check, None);
+                }
             }
             ProbeCommand::Stop(check) if self.checks.contains_key(&check) => {
                 let state = self.checks.remove(&check)?;
@@ -145,13 +121,14 @@ impl MultiAddressChecks {
                     self.parents.remove(&part.id);
                     out(ProbeCommand::Stop(part.id));
                 }
-                None
             }
-            ProbeCommand::ReportNextOutcome(check) => {
-                self.send_per_address(check, ProbeCommand::ReportNextOutcome, out)
+            ProbeCommand::ReportNextOutcome(check) if let Some(state) = self.checks.get(&check) => {
+                let ids = state.parts.iter().map(|part| part.id);
+                ids.map(ProbeCommand::ReportNextOutcome).for_each(out);
             }
-            ProbeCommand::Expedite(check) => {
-                self.send_per_address(check, ProbeCommand::Expedite, out)
+            ProbeCommand::Expedite(check) if let Some(state) = self.checks.get(&check) => {
+                let ids = state.parts.iter().map(|part| part.id);
+                ids.map(ProbeCommand::Expedite).for_each(out);
             }
             ProbeCommand::ProbeOnce {
                 check,
@@ -160,25 +137,8 @@ impl MultiAddressChecks {
                 tag,
             } if spec.addresses.several().is_some() => {
                 self.start_one_off_probes(check, &spec, tenant, tag, &mut out);
-                None
             }
-            other => {
-                out(other);
-                None
-            }
-        }
-    }
-
-    /// Issues `command` for each address of `check`, or for `check` itself if it has only one.
-    fn send_per_address(
-        &self,
-        check: CheckId,
-        command: fn(CheckId) -> ProbeCommand,
-        mut out: impl FnMut(ProbeCommand),
-    ) -> Option<Report> {
-        match self.checks.get(&check) {
-            Some(state) => state.parts.iter().for_each(|part| out(command(part.id))),
-            None => out(command(check)),
+            other => out(other),
         }
         None
     }
@@ -218,13 +178,15 @@ impl MultiAddressChecks {
     }
 
     /// Starts probing `check` at the new addresses in `spec`, and stops probing it at addresses
-    /// that `spec` no longer has.
+    /// that `spec` no longer has. The new addresses inherit the verdict `known`. If the check as a whole
+    /// starts, `restart` has its first probe, and the running addresses restart with the new generation.
     fn sync_addresses(
         &mut self,
         check: CheckId,
         spec: &CheckSpec,
         tenant: Tenant,
-        params: StartParams,
+        known: Option<Published>,
+        restart: Option<FirstProbe>,
         out: &mut impl FnMut(ProbeCommand),
     ) {
         let Some(state) = self.checks.get_mut(&check) else {
@@ -242,11 +204,10 @@ impl MultiAddressChecks {
         let mut removed = removed.into_iter().peekable();
         for (id, spec) in wanted {
             let is_running = state.parts.iter().any(|part| part.id == id);
-            if is_running && !params.restart_all {
+            if is_running && restart.is_none() {
                 continue;
             }
-            let added =
-                AddressState::for_new_address(removed.next_if(|_| !is_running), id, params.known);
+            let added = AddressState::for_new_address(removed.next_if(|_| !is_running), id, known);
             let inherited = added.inherited_state();
             if !is_running {
                 self.parents.insert(id, check);
@@ -258,7 +219,7 @@ impl MultiAddressChecks {
                 tenant,
                 generation: state.generation,
                 inherited,
-                first: params.first,
+                first: restart.unwrap_or(FirstProbe::PHASE),
             });
         }
     }
@@ -409,37 +370,22 @@ impl MultiAddressChecks {
                 *result = Some(found);
             }
         }
-        if request.parts.iter().any(|(_, result)| result.is_none()) {
-            return None;
-        }
+        let results = request.parts.iter().map(|(_, result)| *result);
+        let results = results.collect::<Option<Vec<_>>>()?;
         let request = self.pending.remove(index)?;
-        let held: Vec<_> = request
-            .parts
-            .iter()
-            .filter_map(|(_, result)| *result)
-            .map(|(outcome, phases)| {
-                let verdict = match outcome {
-                    Outcome::Pass => Verdict::Up,
-                    Outcome::Fail(_) => Verdict::Down,
-                    Outcome::NotMeasured(_) => Verdict::Unknown,
-                };
-                // The duration is the sort key, so the slowest of the required passes is reported.
-                Some(new_published(
-                    verdict,
-                    outcome.cause(),
-                    phases.total_us.into(),
-                    0,
-                ))
-            })
-            .collect();
-        let CombinedVerdict::Decided(index, _) = combine_verdicts(request.combine, &held) else {
-            return None;
-        };
-        let (outcome, phases) = request.parts[index].1?;
-        let measured = |result: &Option<(Outcome, Phases)>| {
-            result.is_some_and(|(outcome, _)| !matches!(outcome, Outcome::NotMeasured(_)))
-        };
-        let saw_all = request.parts.iter().all(|(_, result)| measured(result));
+        let held = results.iter().map(|&(outcome, phases)| {
+            let verdict = match outcome {
+                Outcome::Pass => Verdict::Up,
+                Outcome::Fail(_) => Verdict::Down,
+                Outcome::NotMeasured(_) => Verdict::Unknown,
+            };
+            // The duration is the sort key, so the slowest of the required passes is reported.
+            let sort_key = phases.total_us.into();
+            Some(new_published(verdict, outcome.cause(), sort_key, 0))
+        });
+        let (index, _) = combine_verdicts(request.combine, &Vec::from_iter(held))?;
+        let (outcome, phases) = results[index];
+        let saw_all = (results.iter()).all(|it| !matches!(it.0, Outcome::NotMeasured(_)));
         let answer = match outcome {
             // An unmeasured address may be the one that failed for the owner, so do not vote Pass.
             Outcome::Pass if request.combine == Combine::All && !saw_all => Vote::Abstain,
@@ -463,11 +409,7 @@ impl MultiAddressChecks {
 impl AddressState {
     /// Creates the state of the new address `id`, which starts with the check's verdict `known` and
     /// inherits the outcome counts of the `removed` address.
-    fn for_new_address(
-        removed: Option<AddressState>,
-        id: CheckId,
-        known: Option<Published>,
-    ) -> Self {
+    fn for_new_address(removed: Option<Self>, id: CheckId, known: Option<Published>) -> Self {
         let verdict = |held: Option<Published>| held.map_or(Verdict::Unknown, |it| it.verdict);
         // Inherit nothing from an address whose verdict differed from the check's.
         let removed = removed.filter(|removed| verdict(removed.held) == verdict(known));
@@ -475,9 +417,7 @@ impl AddressState {
             id,
             held: known,
             contrary: removed.as_ref().map_or(0, |removed| removed.contrary),
-            undecided: removed
-                .as_ref()
-                .map_or((0, false), |removed| removed.undecided),
+            undecided: removed.map_or((0, false), |removed| removed.undecided),
             unmeasured: None,
             not_after_s: None,
         }
@@ -505,21 +445,14 @@ impl AddressState {
 impl MultiAddressCheck {
     /// Combines the verdicts of all addresses. Returns the index and verdict of the deciding
     /// address, or `None` while the result waits for an address.
-    fn combined_verdict(&self) -> Option<(usize, Published)> {
-        let held: Vec<_> = self
-            .parts
-            .iter()
-            .map(|part| match part.unmeasured {
-                Some((reason, in_a_row)) if in_a_row >= NEUTRAL_AFTER || part.held.is_none() => {
-                    Some(new_published(Verdict::Unknown, reason.cause(), 0, 0))
-                }
-                _ => part.held,
-            })
-            .collect();
-        match combine_verdicts(self.combine, &held) {
-            CombinedVerdict::Decided(index, published) => Some((index, published)),
-            CombinedVerdict::Pending => None,
-        }
+    fn combined_verdict(&self) -> Decided {
+        let held = self.parts.iter().map(|part| match part.unmeasured {
+            Some((reason, in_a_row)) if in_a_row >= NEUTRAL_AFTER || part.held.is_none() => {
+                Some(new_published(Verdict::Unknown, reason.cause(), 0, 0))
+            }
+            _ => part.held,
+        });
+        combine_verdicts(self.combine, &Vec::from_iter(held))
     }
 }
 

@@ -87,12 +87,6 @@ pub fn is_template(spec: &CheckSpec) -> bool {
     )
 }
 
-/// Returns the greatest number of checks that `spec` stands for, which is 1 unless it is a template.
-#[must_use]
-pub fn max_check_count(spec: &CheckSpec) -> usize {
-    if is_template(spec) { ENTRIES } else { 1 }
-}
-
 /// Returns whether two checks can belong to one origin: either neither is a template, or both are
 /// expanded to the same addresses.
 #[must_use]
@@ -127,14 +121,6 @@ impl Origins {
 }
 
 impl OriginChange {
-    pub(crate) fn added_probeable_checks(
-        &self,
-    ) -> impl Iterator<Item = &(CheckId, Arc<CheckSpec>)> {
-        self.checks_added
-            .iter()
-            .filter(|(_, spec)| !is_template(spec))
-    }
-
     pub(crate) fn added_templates(&self) -> impl Iterator<Item = &(CheckId, Arc<CheckSpec>)> {
         self.checks_added
             .iter()

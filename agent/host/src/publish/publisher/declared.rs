@@ -44,7 +44,7 @@ impl<H: Storage> Publisher<H> {
                 (self.catalogue.declared.remembered).insert(now, Arc::clone(name));
                 self.write_remembered(name, wall_ms);
             } else {
-                self.forget_declared(name);
+                self.remove_entry(name);
             }
         }
     }
@@ -56,15 +56,7 @@ impl<H: Storage> Publisher<H> {
         }
         for name in &effects.obsolete {
             self.catalogue.declared.remembered.remove(name);
-            self.forget_declared(name);
-        }
-    }
-
-    /// Removes the entry `name`, which has no check.
-    pub(crate) fn forget_declared(&mut self, name: &Arc<str>) {
-        self.writer.remove_origin(name);
-        if self.inheriting.remove(name) {
-            self.writer.overrides.set_override(name, None);
+            self.remove_entry(name);
         }
     }
 

@@ -13,6 +13,7 @@ use crate::origins::change::Origins;
 use crate::origins::combine::{Combine, CombinedChecks};
 use crate::output::TableProblem;
 use crate::publish::overrides::tests::override_with_op;
+use crate::publish::verdict_counts::VerdictCounts;
 
 const OTHER: NodeId = NodeId(2);
 

@@ -139,7 +139,7 @@ fn a_local_down_ends_if_a_quota_prevents_its_probes() {
         step == Some(Step::End)
     });
     assert_eq!(cancelled_s, Some(8 + LOCAL_UNMEASURED_MAX.as_secs()));
-    assert!(subject.check().down_reason().is_some() && subject.check().is_throttled());
+    assert!(subject.check().down_reason().is_some() && subject.check().is_throttled);
 }
 
 /// A local Down returns after a shared recovery, until one local probe passes. Otherwise, a blocked

@@ -43,7 +43,7 @@ impl Owner {
         let mut probes = Vec::new();
         for elapsed in (50..=ms).step_by(50) {
             self.now += Duration::from_millis(50);
-            if self.suspect.deadline() <= self.now && self.send(Event::Timer).is_some() {
+            if self.suspect.deadline <= self.now && self.send(Event::Timer).is_some() {
                 probes.push(elapsed);
                 self.send(result);
             }

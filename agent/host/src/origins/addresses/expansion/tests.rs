@@ -269,7 +269,10 @@ fn a_name_beyond_the_remaining_room_harms_no_other_origin() {
         );
         active = next;
         let counts = ["a", "b", "c"].map(|name| expansion.address_entries_of(name).len());
-        (counts, expansion.take_newly_truncated().join(" "))
+        (
+            counts,
+            std::mem::take(&mut expansion.newly_truncated).join(" "),
+        )
     };
     let (small, large) = (("b", 81, &[1, 2][..]), ("a", 80, &[1, 2, 3, 4][..]));
     assert_eq!(apply(&[small]), ([0, 2, 0], String::new()));

@@ -125,7 +125,7 @@ impl Failovers {
                 tenant,
                 tag,
             } if self.alternates.contains_key(check) => {
-                let all = self.candidate_addresses(*check, spec);
+                let all = list_candidates(spec, self.alternates.get(check));
                 let purpose = Purpose::Opinion(*tag);
                 let subject = (*check, &*spec, *tenant);
                 self.sweeps.start(now, subject, all, purpose, &mut self.out);
@@ -138,14 +138,14 @@ impl Failovers {
 
     fn stop_check(&mut self, check: CheckId) {
         if let Some(sweep) = self.running.remove(&check).and_then(|it| it.sweep) {
-            self.sweeps.cancel(sweep);
+            self.sweeps.remove_sweep(sweep);
         }
     }
 
     /// Makes the addresses in `spec` the preferred ones of `check`. If the check has failed over,
     /// it stays at its failover addresses as long as the host name still resolves to them.
     fn apply_new_addresses(&mut self, check: CheckId, spec: &Arc<CheckSpec>) {
-        let all = self.candidate_addresses(check, spec);
+        let all = list_candidates(spec, self.alternates.get(&check));
         let has_alternates = self.alternates.contains_key(&check);
         let Some(it) = self.running.get_mut(&check) else {
             return;
@@ -231,7 +231,7 @@ impl Failovers {
         it.inconclusive = 0;
         let has_failed = !matches!(reason, Reason::Passed | Reason::Degraded);
         if let Some(sweep) = it.sweep.take_if(|_| was_withheld || !has_failed) {
-            self.sweeps.cancel(sweep);
+            self.sweeps.remove_sweep(sweep);
         }
         if is_new_down && contrary > 0 && was_withheld {
             // An active address has passed, so discard the withheld Down verdict.
@@ -249,11 +249,11 @@ impl Failovers {
     }
 
     fn start_sweep(&mut self, now: Time, check: CheckId) {
-        let Some(it) = self.running.get(&check).filter(|it| it.sweep.is_none()) else {
+        let Some(it) = self.running.get_mut(&check).filter(|it| it.sweep.is_none()) else {
             return;
         };
         let active = target_addresses(it.active_spec());
-        let mut others = self.candidate_addresses(check, &it.preferred);
+        let mut others = list_candidates(&it.preferred, self.alternates.get(&check));
         others.retain(|address| !active.contains(address));
         if others.is_empty() {
             // A substitute can cover all addresses. Sweep them again, so that a verdict still
@@ -265,9 +265,7 @@ impl Failovers {
         }
         let subject = (check, &it.preferred, it.tenant);
         let sweep = (self.sweeps).start(now, subject, others, Purpose::Failover, &mut self.out);
-        self.running
-            .entry(check)
-            .and_modify(|it| it.sweep = Some(sweep));
+        it.sweep = Some(sweep);
     }
 
     fn finish_sweep(&mut self, now: Time, result: &SweepResult) -> Option<Report> {
@@ -275,8 +273,8 @@ impl Failovers {
         if let Purpose::Opinion(tag) = result.purpose {
             return Some(opinion_report(check, tag, result.outcome, result.phases));
         }
-        let all = self.candidate_addresses(check, &self.running.get(&check)?.preferred);
         let it = self.running.get_mut(&check)?;
+        let all = list_candidates(&it.preferred, self.alternates.get(&check));
         it.sweep = None;
         let withheld = it.withheld.take();
         match result.outcome {
@@ -315,14 +313,11 @@ impl Failovers {
     /// Moves the regular probes of the failing `check` to the next addresses of its host name, if
     /// that is due. Also asks the probe threads to report the next outcome.
     fn rotate_addresses(&mut self, now: Time, check: CheckId) {
-        let Some(it) = self.running.get(&check) else {
-            return;
-        };
-        let mut all = self.candidate_addresses(check, &it.preferred);
         let Some(it) = self.running.get_mut(&check) else {
             return;
         };
         if now >= it.next_rotation {
+            let mut all = list_candidates(&it.preferred, self.alternates.get(&check));
             let preferred = target_addresses(&it.preferred).to_vec();
             let last = target_addresses(it.active_spec()).last();
             let done = all.iter().position(|address| Some(address) == last);
@@ -352,12 +347,6 @@ impl Failovers {
             reports.extend(self.finish_sweep(now, &result));
         }
         reports
-    }
-
-    /// Returns the addresses of `spec`, followed by the failover addresses of `check`.
-    fn candidate_addresses(&self, check: CheckId, spec: &CheckSpec) -> Vec<SocketAddr> {
-        let alternates = self.alternates.get(&check).map_or(&[][..], |it| it);
-        [target_addresses(spec), alternates].concat()
     }
 }
 
@@ -423,6 +412,11 @@ pub(crate) const fn opinion_report(
         },
         degraded: false,
     }
+}
+
+/// Returns the addresses of `spec`, followed by its `alternates`.
+fn list_candidates(spec: &CheckSpec, alternates: Option<&Arc<[SocketAddr]>>) -> Vec<SocketAddr> {
+    [target_addresses(spec), alternates.map_or(&[][..], |it| it)].concat()
 }
 
 fn target_addresses(spec: &CheckSpec) -> &[SocketAddr] {

@@ -46,7 +46,7 @@ pub(super) struct SweepResult {
 }
 
 #[derive(Debug)]
-struct Sweep {
+pub(super) struct Sweep {
     spec: Arc<CheckSpec>,
     tenant: Tenant,
     addresses: Vec<SocketAddr>,
@@ -172,11 +172,6 @@ impl Sweeps {
         None
     }
 
-    /// Ends the sweep `id`. The outcomes of its running probes will be ignored.
-    pub(super) fn cancel(&mut self, id: u64) {
-        self.remove_sweep(id);
-    }
-
     pub(super) fn next_timeout(&self) -> Time {
         self.deadlines.next()
     }
@@ -190,7 +185,8 @@ impl Sweeps {
         })
     }
 
-    fn remove_sweep(&mut self, id: u64) -> Option<Sweep> {
+    /// Ends the sweep `id`. The outcomes of its running probes will be ignored.
+    pub(super) fn remove_sweep(&mut self, id: u64) -> Option<Sweep> {
         let sweep = self.running.remove(&id)?;
         self.deadlines.reschedule(id, sweep.deadline, Time::NEVER);
         Some(sweep)
