@@ -40,11 +40,10 @@ pub(super) struct Remove {
 }
 
 pub(super) fn add_origin(options: &Add) -> Result<(), Failure> {
-    let keys: Map<String, Json> = options.keys.iter().cloned().collect();
     let origin = NewOrigin {
         name: options.name.clone(),
         address: options.address.clone(),
-        keys,
+        keys: options.keys.iter().cloned().collect(),
     };
     send_and_print_result(&options.client, &AdminCall::Add(Box::new(origin)))
 }
@@ -55,7 +54,7 @@ pub(super) fn remove_added_origin(options: &Remove) -> Result<(), Failure> {
 }
 
 pub(super) fn list_added_origins(client: &ClientOptions) -> Result<(), Failure> {
-    let answer = client.send_request(&AdminCall::Added)?;
+    let answer: Json = client.fetch(&AdminCall::Added)?;
     if client.format.json {
         return print_json(&serde_json::json!({ "added": answer }));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use http::uri::Authority;
-use serde_json::json;
+use serde_json::{Value, json};
 use watchfire_config::{AgentConfig, ConfigErrors, USER_AGENT, user_agent};
 use watchfire_daemon::credentials::service_user::read_as_agent;
 use watchfire_daemon::sources::all_sources;
@@ -17,14 +17,13 @@ use watchfire_host::per_address::{entry_name, expand_templates, split_entry_name
 use watchfire_host::{Combine, OriginChecks, Origins, Refusal};
 use watchfire_probe::{OnceReport, Options as ProbeOptions, Outcome, Phases, probe_once};
 use watchfire_probe_core::check::Addresses;
-use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::tape::Transcript;
 use watchfire_probe_core::{CheckDraft, CheckSpec, HealthRule};
 use watchfire_wire::{CheckId, Reason};
 
-use super::client::DEFAULT_CONFIG_PATH;
-use super::output::{Failure, Format, print_json};
-use super::target::{KindKeys, Target, parse_check_kind, path_key};
+use super::client::{AgentAddress, DEFAULT_CONFIG_PATH};
+use super::output::{Failure, Format, negative_unless, print_json};
+use super::target::{KindKeys, Target, path_key};
 use super::text::count_with_noun;
 use super::{everywhere, transcript};
 
@@ -125,9 +124,19 @@ impl From<BackendName> for watchfire_probe::Backend {
 
 pub(super) fn run_check_command(options: &Options) -> Result<(), Failure> {
     if options.everywhere {
-        let config = options.config.as_deref();
-        return everywhere::check_from_all_members(&options.target, config, options.format);
+        let (socket, config) = (None, options.config.clone());
+        let agent = AgentAddress { socket, config };
+        return everywhere::check_from_all_members(&options.target, &agent, options.format);
     }
+    let (answer, passed) = probe_target(options)?;
+    if options.format.json {
+        print_json(&answer)?;
+    }
+    negative_unless(passed)
+}
+
+/// Probes the origin or the address in `options`. Returns the JSON result, and whether it passed.
+fn probe_target(options: &Options) -> Result<(Value, bool), Failure> {
     let (name, parsed) = (&options.target, Target::parse(&options.target));
     let default = Path::new(DEFAULT_CONFIG_PATH);
     // A word without a port or a path can only be a name.
@@ -160,12 +169,9 @@ pub(super) fn run_check_command(options: &Options) -> Result<(), Failure> {
         tls_roots: options.roots.clone(),
         ..ProbeOptions::default()
     };
-    let (answer, outcome) =
-        select_deciding_result(probe_until_pass(&specs, &probe, options.format)?)?;
-    if options.format.json {
-        print_json(&answer)?;
-    }
-    result_from_passed(outcome == Outcome::Pass)
+    let results = probe_until_pass(&specs, &probe, options.format)?;
+    let (answer, outcome) = select_deciding_result(results)?;
+    Ok((answer, outcome == Outcome::Pass))
 }
 
 impl Options {
@@ -186,15 +192,10 @@ impl Options {
 fn load_origins(file: &Path) -> Result<(AgentConfig, Origins), ConfigErrors> {
     let config = AgentConfig::load(file)?;
     let mut reader = OriginsFileReader::new(&config, all_sources(&config), None);
-    let read = read_as_agent(
-        &config,
-        || reader.read(&config, ReadMode::Start),
-        |_| Vec::new(),
-    )?;
-    Ok((
-        config,
-        read.map(|it| it.origins.origins).unwrap_or_default(),
-    ))
+    let read_files = || reader.read(&config, ReadMode::Start);
+    let read = read_as_agent(&config, read_files, |_| Vec::new())?;
+    let origins = read.map(|it| it.origins.origins).unwrap_or_default();
+    Ok((config, origins))
 }
 
 fn is_per_address(checks: &OriginChecks, set: &Origins) -> bool {
@@ -222,7 +223,7 @@ fn check_configured_origin(
     set: &Origins,
     config: &AgentConfig,
     format: Format,
-) -> Result<(), Failure> {
+) -> Result<(Value, bool), Failure> {
     let Some((origin, checks, address)) = find_origin(name, set) else {
         return Err(format!(
             "{} defines no origin named \"{name}\"\n  \
@@ -232,14 +233,10 @@ fn check_configured_origin(
         )
         .into());
     };
-    let (answer, passed) = match is_per_address(checks, set) {
-        true => probe_address_entries(origin, checks, address, set, config, format)?,
-        false => probe_origin(checks, set, config, format)?,
-    };
-    if format.json {
-        print_json(&answer)?;
+    match is_per_address(checks, set) {
+        true => probe_address_entries(origin, checks, address, set, config, format),
+        false => probe_origin(checks, set, config, format),
     }
-    result_from_passed(passed)
 }
 
 /// Probes each address of an origin with `addresses = "each"`, or only the address in `only` if
@@ -251,12 +248,10 @@ fn probe_address_entries(
     set: &Origins,
     config: &AgentConfig,
     format: Format,
-) -> Result<(serde_json::Value, bool), Failure> {
+) -> Result<(Value, bool), Failure> {
     let specs: Vec<_> = templates.ids().iter().map(|id| &*set.checks[id]).collect();
-    let host = specs[0]
-        .name
-        .as_ref()
-        .ok_or("the origin has no host name")?;
+    let host = specs[0].name.as_ref();
+    let host = host.ok_or("the origin has no host name")?;
     let known = watchfire_daemon::dns::resolve_once(&config.resolver, host)?;
     let mut permitted = Vec::new();
     for spec in &specs {
@@ -267,10 +262,7 @@ fn probe_address_entries(
             }
         }
     }
-    let inputs: Vec<_> = specs
-        .into_iter()
-        .zip(permitted.iter().map(Vec::as_slice))
-        .collect();
+    let inputs = Vec::from_iter(specs.into_iter().zip(permitted.iter().map(Vec::as_slice)));
     let (mut answers, mut passed) = (Vec::new(), 0);
     for checks in expand_templates(&inputs) {
         let address = checks[0].target;
@@ -278,9 +270,7 @@ fn probe_address_entries(
             continue;
         }
         let name = entry_name(origin, address);
-        if !format.json {
-            outln!("{name}:");
-        }
+        format.print_text(format_args!("{name}:"));
         // Replace each template with the check for this address, under the template's ID.
         let ids = templates.ids().iter().copied();
         let at_address = Origins {
@@ -294,9 +284,7 @@ fn probe_address_entries(
         }
         answers.push(answer);
         passed += usize::from(has_passed);
-        if !format.json {
-            outln!("");
-        }
+        format.print_text("");
     }
     if let Some(address) = only {
         return Err(format!(
@@ -305,12 +293,10 @@ fn probe_address_entries(
         )
         .into());
     }
-    if !format.json {
-        outln!(
-            "addresses that passed: {passed} of {}; 1 must pass",
-            answers.len()
-        );
-    }
+    let count = answers.len();
+    format.print_text(format_args!(
+        "addresses that passed: {passed} of {count}; 1 must pass"
+    ));
     let answer = json!({
         "name": host.to_string(),
         "check": templates.ids()[0].to_string(),
@@ -327,7 +313,7 @@ fn probe_origin(
     set: &Origins,
     config: &AgentConfig,
     format: Format,
-) -> Result<(serde_json::Value, bool), Failure> {
+) -> Result<(Value, bool), Failure> {
     let OriginChecks::Several(several) = checks else {
         let (answer, outcome) = probe_configured_check(checks.ids()[0], set, config, format)?;
         return Ok((answer, outcome == Outcome::Pass));
@@ -335,17 +321,13 @@ fn probe_origin(
     let mut answers = Vec::new();
     let (mut passed, mut failed) = (0, 0);
     for (id, check_name) in several.checks.iter().zip(&several.check_names) {
-        if !format.json {
-            outln!("{check_name}:");
-        }
+        format.print_text(format_args!("{check_name}:"));
         let (mut answer, outcome) = probe_configured_check(*id, set, config, format)?;
         answer["called"] = (**check_name).into();
         answers.push(answer);
         passed += usize::from(outcome == Outcome::Pass);
         failed += usize::from(matches!(outcome, Outcome::Fail(_)));
-        if !format.json {
-            outln!("");
-        }
+        format.print_text("");
     }
     let (count, combine) = (several.checks.len(), several.combine);
     let needed = combine.required_passes(count);
@@ -361,14 +343,6 @@ fn probe_origin(
     Ok((answer, passed >= needed))
 }
 
-const fn result_from_passed(passed: bool) -> Result<(), Failure> {
-    if passed {
-        Ok(())
-    } else {
-        Err(Failure::Negative)
-    }
-}
-
 /// Probes the configured check `id` once, and prints the result unless the format is JSON. Returns
 /// the result as JSON, together with the outcome.
 fn probe_configured_check(
@@ -376,7 +350,7 @@ fn probe_configured_check(
     set: &Origins,
     config: &AgentConfig,
     format: Format,
-) -> Result<(serde_json::Value, Outcome), Failure> {
+) -> Result<(Value, Outcome), Failure> {
     let spec = &mut set.checks[&id].as_ref().clone();
     let mut refused = set.refused.get(&id).cloned();
     let mut alternates = Vec::new();
@@ -395,9 +369,7 @@ fn probe_configured_check(
         }
     }
     let spec = &*spec;
-    if !format.json {
-        outln!("{spec}");
-    }
+    format.print_text(spec);
     if let Some(refusal) = refused {
         return Ok(report_not_measured(spec, &refusal, config, format));
     }
@@ -446,7 +418,7 @@ fn report_not_measured(
     refusal: &Refusal,
     config: &AgentConfig,
     format: Format,
-) -> (serde_json::Value, Outcome) {
+) -> (Value, Outcome) {
     let words = format!("{}: {}", refusal.reason.words(), refusal.because);
     let report = OnceReport {
         outcome: Outcome::NotMeasured(refusal.reason),
@@ -455,9 +427,7 @@ fn report_not_measured(
         fallback: None,
         transcript: Transcript::default(),
     };
-    if !format.json {
-        outln!("not measured: {words}");
-    }
+    format.print_text(format_args!("not measured: {words}"));
     let mut answer = probe_report_to_json(spec, &report);
     answer["because"] = words.into();
     (answer, report.outcome)
@@ -468,7 +438,7 @@ fn probe_until_pass(
     specs: &[CheckSpec],
     probe: &ProbeOptions,
     format: Format,
-) -> Result<Vec<(serde_json::Value, Outcome)>, Failure> {
+) -> Result<Vec<(Value, Outcome)>, Failure> {
     let mut results = Vec::new();
     for spec in specs {
         let report = probe_once(spec.clone(), probe)?;
@@ -485,9 +455,7 @@ fn probe_until_pass(
 
 /// Returns the result that decides the check's outcome: a pass if there is one, otherwise the first
 /// failure. The remaining results are stored in its JSON field `other_addresses`.
-fn select_deciding_result(
-    mut results: Vec<(serde_json::Value, Outcome)>,
-) -> Result<(serde_json::Value, Outcome), Failure> {
+fn select_deciding_result(mut results: Vec<(Value, Outcome)>) -> Result<(Value, Outcome), Failure> {
     let order = |index: &usize| match results[*index].1 {
         Outcome::Pass => 0,
         Outcome::Fail(_) => 1,
@@ -504,38 +472,27 @@ fn build_check_draft(
     target: &Target,
     addr: SocketAddr,
 ) -> Result<CheckDraft, Failure> {
-    let text = |text: &str| KeyValue::Text(text.to_owned());
     let method = match options.method {
         MethodName::Get => "GET",
         MethodName::Head => "HEAD",
     };
-    // The first occurrence of a key wins, so `--key` takes precedence over the keys added below.
-    let mut keys = options.keys.parse_for_kind(target.kind)?;
-    keys.extend([("method", text(method)), ("expect", text(&options.expect))]);
-    keys.extend(path_key(target.kind, &target.path).map(|(key, value)| (key, text(value))));
+    let mut defaults = vec![("method", method), ("expect", options.expect.as_str())];
+    defaults.extend(path_key(target.kind, &target.path));
     // For an IP address, use the same default Host header as the agent, which includes the port.
-    match &options.host {
-        Some(host) => keys.push(("host", text(host))),
-        None if target.is_ip_address() => {}
-        None => keys.push(("host", text(&target.host_header()))),
-    }
-    let host = options.host.as_ref().and_then(|host| host.parse().ok());
-    let name = host
-        .as_ref()
-        .map_or(target.host.trim_end_matches('.'), |host: &Authority| {
-            host.host().trim_matches(['[', ']'])
-        });
-    let (kind, mut tls) = parse_check_kind(target.kind, keys, &addr, Some(name))?;
-    if let Some(tls) = &mut tls {
-        tls.verify &= !options.no_verify;
-    }
+    let header = (!target.is_ip_address()).then(|| target.host_header());
+    let host = options.host.as_deref();
+    defaults.extend(host.or(header.as_deref()).map(|host| ("host", host)));
+    let authority: Option<Authority> = host.and_then(|host| host.parse().ok());
+    let name = match &authority {
+        Some(authority) => authority.host().trim_matches(['[', ']']),
+        None => target.host.trim_end_matches('.'),
+    };
+    let (keys, verify) = (&options.keys, !options.no_verify);
     Ok(CheckDraft {
-        kind,
-        tls,
         interval: options.timeout,
         timeout: options.timeout,
         rule: HealthRule::counts(1, 1),
-        ..CheckDraft::tcp(addr)
+        ..keys.build_draft(target.kind, &defaults, addr, name, verify)?
     })
 }
 
@@ -583,7 +540,7 @@ fn outcome_description(report: &OnceReport) -> &'static str {
     }
 }
 
-fn probe_report_to_json(spec: &CheckSpec, report: &OnceReport) -> serde_json::Value {
+fn probe_report_to_json(spec: &CheckSpec, report: &OnceReport) -> Value {
     let outcome = match report.outcome {
         Outcome::Pass => "pass",
         Outcome::Fail(_) => "fail",

@@ -30,12 +30,7 @@ pub(super) struct ClientOptions {
 }
 
 impl ClientOptions {
-    /// Sends `call` to the selected agent's admin socket, and returns the JSON response.
-    pub(super) fn send_request(&self, call: &AdminCall) -> Result<serde_json::Value, Failure> {
-        self.fetch(call)
-    }
-
-    /// Sends `call` like [`send_request`](Self::send_request), and deserializes the response.
+    /// Sends `call` to the selected agent's admin socket, and deserializes the response.
     pub(super) fn fetch<T: DeserializeOwned>(&self, call: &AdminCall) -> Result<T, Failure> {
         Ok(call_agent(&self.agent.resolve_socket_path()?, call)?)
     }
@@ -54,19 +49,13 @@ pub(super) struct AgentAddress {
 
 impl AgentAddress {
     pub(super) fn resolve_socket_path(&self) -> Result<PathBuf, Failure> {
-        if let Some(socket) = &self.socket {
-            return Ok(socket.clone());
-        }
-        match &self.config {
-            Some(file) => Ok(AgentConfig::load(file)?.admin_socket),
-            None => Ok(default_socket()),
-        }
+        Ok(match (&self.socket, &self.config) {
+            (Some(socket), _) => socket.clone(),
+            (None, Some(file)) => AgentConfig::load(file)?.admin_socket,
+            (None, None) => default_temporary_agent_dir()
+                .map_or_else(|| ADMIN_SOCKET.into(), |it| it.join(SOCKET_FILE)),
+        })
     }
-}
-
-/// Returns the admin socket of the agent that subcommands use if no flag selects one.
-pub(super) fn default_socket() -> PathBuf {
-    default_temporary_agent_dir().map_or_else(|| ADMIN_SOCKET.into(), |it| it.join(SOCKET_FILE))
 }
 
 /// Returns whether this user can connect to the admin socket at its default path.

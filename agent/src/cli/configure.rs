@@ -13,8 +13,8 @@ use watchfire_daemon::runtime::check_config;
 use watchfire_host::per_address::ENTRIES;
 
 use super::client::{ClientOptions, DEFAULT_CONFIG_PATH};
-use super::output::{Failure, Format, print_json};
-use super::text::{count_with_noun, format_columns};
+use super::output::{Failure, Format, negative_unless, print_json};
+use super::text::{count_with_noun, format_table};
 use super::{convert, upgrade};
 
 /// The example agent configuration that `watchfire config example` prints. A test validates it.
@@ -40,7 +40,12 @@ pub(super) enum ConfigCommand {
     ///
     /// The output marks added origins with +, changed origins with ~ and removed origins with -. A
     /// setting that takes effect only after a restart is marked with !.
-    Diff(DiffOptions),
+    #[command(after_help = "Exit status:\n  \
+                            0  the running agent already uses this configuration\n  \
+                            1  the configuration has changed\n  \
+                            2  a reload would reject part of the configuration, or the agent is \
+                            unreachable")]
+    Diff(ClientOptions),
     /// Convert HAProxy, nginx, Envoy or Varnish health checks, or a list of targets, to an origins file.
     ///
     /// The origins file is written to standard output. If a setting cannot be converted exactly, a
@@ -48,17 +53,6 @@ pub(super) enum ConfigCommand {
     Convert(convert::Options),
     /// Print an example agent.toml with comments that explain the settings.
     Example,
-}
-
-#[derive(Args)]
-#[command(after_help = "Exit status:\n  \
-                        0  the running agent already uses this configuration\n  \
-                        1  the configuration has changed\n  \
-                        2  a reload would reject part of the configuration, or the agent is \
-                        unreachable")]
-pub(super) struct DiffOptions {
-    #[command(flatten)]
-    client: ClientOptions,
 }
 
 #[derive(Args)]
@@ -109,7 +103,7 @@ pub(super) struct NewOptions {
 pub(super) fn run_config_command(subcommand: &ConfigCommand) -> Result<(), Failure> {
     match subcommand {
         ConfigCommand::Check(options) => validate_config_file(options),
-        ConfigCommand::Diff(options) => print_config_diff(options),
+        ConfigCommand::Diff(client) => print_config_diff(client),
         ConfigCommand::Convert(options) => convert::run_convert_command(options),
         ConfigCommand::Example => {
             outln!("{}", EXAMPLE.trim_end());
@@ -199,10 +193,8 @@ fn validate_config_file(options: &CheckOptions) -> Result<(), Failure> {
         config.gossip.bind,
     );
     if added > 0 {
-        outln!(
-            "the total includes {} added at run time (see `watchfire origin added`)",
-            count_with_noun(added, "origin")
-        );
+        let added = count_with_noun(added, "origin");
+        outln!("the total includes {added} added at run time (see `watchfire origin added`)");
     }
     if let Some(remote) = &config.remote {
         outln!(
@@ -269,40 +261,34 @@ fn print_probe_cost(cost: &Cost) {
             "FAILURES",
             "WORST-CASE DETECTION TIME",
         ];
-        let mut rows = vec![head.map(str::to_owned).to_vec()];
-        for class in cost.classes.iter().take(CLASSES_SHOWN) {
-            let span = |ms| humantime::format_duration(Duration::from_millis(ms)).to_string();
-            rows.push(vec![
+        let span = |ms| humantime::format_duration(Duration::from_millis(ms)).to_string();
+        let rows = cost.classes.iter().take(CLASSES_SHOWN).map(|class| {
+            vec![
                 class.kind.to_owned(),
                 class.checks.to_string(),
                 span(class.interval_ms),
                 span(class.timeout_ms),
                 class.fails.to_string(),
                 span(class.fault_to_table_ms),
-            ]);
-        }
-        outln!("{}", format_columns(&rows).trim_end());
+            ]
+        });
+        outln!("{}", format_table(&head, rows));
         if let Some(more @ 1..) = cost.classes.len().checked_sub(CLASSES_SHOWN) {
-            outln!(
-                "({} with shorter detection times omitted)",
-                count_with_noun(more, "row")
-            );
+            let more = count_with_noun(more, "row");
+            outln!("({more} with shorter detection times omitted)");
         }
     }
 }
 
-fn print_config_diff(options: &DiffOptions) -> Result<(), Failure> {
-    let answer = options.client.send_request(&AdminCall::Diff)?;
+fn print_config_diff(client: &ClientOptions) -> Result<(), Failure> {
+    let answer: serde_json::Value = client.fetch(&AdminCall::Diff)?;
     let diff: Diff = serde_json::from_value(answer.clone())?;
-    let changes = diff.added.len() + diff.changed.len() + diff.removed.len();
-    if options.client.format.json {
+    let lists = [&diff.added, &diff.changed, &diff.removed];
+    let [added, changed, removed] = lists.map(Vec::len);
+    if client.format.json {
         print_json(&answer)?;
     } else {
-        for (sign, names) in [
-            ("+", &diff.added),
-            ("~", &diff.changed),
-            ("-", &diff.removed),
-        ] {
+        for (sign, names) in ["+", "~", "-"].into_iter().zip(lists) {
             for name in names {
                 outln!("{sign} {name}");
             }
@@ -310,30 +296,19 @@ fn print_config_diff(options: &DiffOptions) -> Result<(), Failure> {
         for key in &diff.after_restart {
             outln!("! {key} takes effect only after a restart");
         }
-        outln!(
-            "{} added, {} changed, {} removed",
-            diff.added.len(),
-            diff.changed.len(),
-            diff.removed.len()
-        );
+        outln!("{added} added, {changed} changed, {removed} removed");
     }
     if !diff.refused.is_empty() {
         return Err(Failure::Error(diff.refused.join("\n")));
     }
-    if changes + diff.after_restart.len() > 0 {
-        return Err(Failure::Negative);
-    }
-    Ok(())
+    negative_unless(added + changed + removed + diff.after_restart.len() == 0)
 }
 
 pub(super) fn generate_gossip_key(subcommand: &KeyCommand) -> Result<(), Failure> {
-    let KeyCommand::New(options) = subcommand;
-    match &options.file {
-        None => outln!(
-            "{}",
-            gossip_key::generate_key_file_text(options.id).trim_end()
-        ),
-        Some(file) => gossip_key::create_key_file(file, options.id).map_err(|error| {
+    let KeyCommand::New(NewOptions { file, id }) = subcommand;
+    match file {
+        None => outln!("{}", gossip_key::generate_key_file_text(*id).trim_end()),
+        Some(file) => gossip_key::create_key_file(file, *id).map_err(|error| {
             format!(
                 "failed to create the key file {}: {error}\n  \
                  help: choose a path that does not exist yet, in a directory that you can write to",

@@ -12,7 +12,7 @@ use watchfire_convert::{ConvertedOrigin, Input, Program, Uncovered};
 use watchfire_daemon::sources::follow::snapshot;
 use watchfire_daemon::sources::remote::list::TargetList;
 
-use super::output::{Failure, Format, print_json};
+use super::output::{Failure, Format, negative_unless, print_json};
 use super::target_list;
 
 #[derive(Args)]
@@ -86,10 +86,9 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
     options.list.reject()?;
     let mut converted = input.convert(program).map_err(|mut error| {
         if TargetList::is_in(&input) {
-            error.message = format!(
-                "the file is a list of targets, and no configuration of {}",
-                program.name()
-            );
+            let name = program.name();
+            error.message =
+                format!("the file is a list of targets, and no configuration of {name}");
             error.hint = "use `watchfire config convert prometheus`".to_owned();
         }
         error
@@ -117,11 +116,7 @@ pub(super) fn run_convert_command(options: &Options) -> Result<(), Failure> {
         print_remarks(input.path(), &converted.findings);
         outln!("{}", toml.trim_end());
     }
-    if converted.severity() > Some(Severity::Assumption) {
-        Err(Failure::Negative)
-    } else {
-        Ok(())
-    }
+    negative_unless(converted.severity() <= Some(Severity::Assumption))
 }
 
 fn convert_target_list(options: &Options, input: &Input) -> Result<(), Failure> {
@@ -153,11 +148,7 @@ fn convert_target_list(options: &Options, input: &Input) -> Result<(), Failure> 
         }
         outln!("{}", toml.trim_end());
     }
-    if warnings.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::Negative)
-    }
+    negative_unless(warnings.is_empty())
 }
 
 /// Prints each distinct remark once to standard error, with the lines of `file` that it concerns.
@@ -174,24 +165,19 @@ pub(super) fn print_remarks(file: &Path, remarks: &[Remark]) {
         distinct[index].1.push(remark.line.to_string());
     }
     for (remark, mut lines) in distinct {
-        let more = lines.len().saturating_sub(LINES_SHOWN);
-        lines.truncate(LINES_SHOWN);
-        let more = if more > 0 {
-            format!(" and {more} more")
-        } else {
-            String::new()
+        let more = match lines.len().saturating_sub(LINES_SHOWN) {
+            0 => String::new(),
+            more => format!(" and {more} more"),
         };
+        lines.truncate(LINES_SHOWN);
         let file = remark.file.as_deref().unwrap_or(file).display();
         let lines = lines.join(",");
         let label = match remark.severity {
             Severity::Note => "note: ",
             _ => "",
         };
-        errln!(
-            "{file}:{lines}{more}: {label}{}\n  help: {}",
-            remark.message,
-            remark.help
-        );
+        let Remark { message, help, .. } = remark;
+        errln!("{file}:{lines}{more}: {label}{message}\n  help: {help}");
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) fn run_drain_command(options: &Options) -> Result<(), Failure> {
     let status = || client.fetch::<Status>(&AdminCall::Status);
     let began = Instant::now();
     let first = status()?.checks_probed;
-    client.send_request(&AdminCall::Drain)?;
+    client.fetch::<serde_json::Value>(&AdminCall::Drain)?;
     let mut last_printed = usize::MAX;
     loop {
         let now = status()?;
@@ -61,10 +61,8 @@ pub(super) fn run_drain_command(options: &Options) -> Result<(), Failure> {
             return Err(drain_timeout_message(&now).into());
         }
         if left != last_printed && !client.format.json {
-            outln!(
-                "waiting for other members to take over {left} of {}",
-                count_with_noun(first, "check")
-            );
+            let checks = count_with_noun(first, "check");
+            outln!("waiting for other members to take over {left} of {checks}");
         }
         last_printed = left;
         std::thread::sleep(POLL_INTERVAL);
@@ -90,10 +88,8 @@ fn print_drain_complete(
         took.as_secs_f64()
     );
     if kept > 0 {
-        outln!(
-            "This agent keeps probing {} that no other member can take.",
-            count_with_noun(kept, "check")
-        );
+        let kept = count_with_noun(kept, "check");
+        outln!("This agent keeps probing {kept} that no other member can take.");
     }
     Ok(())
 }

@@ -27,17 +27,11 @@ pub(super) fn generate_package_files(
     options: &Options,
     mut command: Command,
 ) -> Result<(), Failure> {
-    let (pages, completions) = (
-        options.folder.join("man1"),
-        options.folder.join("completions"),
-    );
+    let [pages, completions] = ["man1", "completions"].map(|name| options.folder.join(name));
     for folder in [&pages, &completions] {
-        fs::create_dir_all(folder).map_err(|error| {
-            format!(
-                "failed to create the directory {}: {error}",
-                folder.display()
-            )
-        })?;
+        let path = folder.display();
+        fs::create_dir_all(folder)
+            .map_err(|error| format!("failed to create the directory {path}: {error}"))?;
     }
     let config = EXAMPLE.replacen(READERS_GROUP_LINES[0], READERS_GROUP_LINES[1], 1);
     fs::write(options.folder.join("agent.toml"), config)?;

@@ -13,7 +13,7 @@ use super::client::ClientOptions;
 use super::output::{Failure, print_json};
 use super::similar_names::warn_if_unmatched;
 use super::span_events::{EventKind, SpanEvent, format_length, list_events};
-use super::text::{count_with_noun, format_columns, stdout_closes_within};
+use super::text::{count_with_noun, format_table, stdout_closes_within};
 use super::time::{PeriodOptions, format_timestamp, parse_end_time_ms, parse_time_ms};
 
 /// The interval at which `watchfire events --follow` polls the agent.
@@ -67,13 +67,6 @@ enum Event {
 }
 
 impl Event {
-    const fn at_ms(&self) -> u64 {
-        match self {
-            Self::Transition(record, _) => record.since_ms,
-            Self::Span(event) => event.at_ms,
-        }
-    }
-
     /// Returns the order in which events are omitted at the limit, the lowest first.
     fn priority(&self) -> u8 {
         match self {
@@ -126,25 +119,21 @@ impl EventReader<'_> {
             (query["after"], query["since_ms"]) = (self.after.into(), self.since_ms.into());
             query["limit"] = options.limit.into();
             let mut answer = fetch_route(&socket, "/v1/events", &query)?;
-            let EventsAnswer {
-                events: records,
-                last,
-            } = EventsAnswer::deserialize(&answer)?;
-            if last < self.after {
+            let page = EventsAnswer::deserialize(&answer)?;
+            if page.last < self.after {
                 self.resume_after_restart();
                 continue;
             }
-            self.after = last;
-            self.newest_ms = records.last().map_or(self.newest_ms, |it| it.at_ms);
-            let to_event =
-                |(index, record)| Event::Transition(record, answer["events"][index].take());
-            events.extend(records.into_iter().enumerate().map(to_event));
+            self.after = page.last;
+            self.newest_ms = page.events.last().map_or(self.newest_ms, |it| it.at_ms);
+            for (index, record) in page.events.into_iter().enumerate() {
+                events.push(Event::Transition(record, answer["events"][index].take()));
+            }
             break;
         }
         events.extend(self.select_span_events(history, &events));
-        self.spans_since_ms = self
-            .spans_since_ms
-            .max(began_ms.saturating_sub(FOLLOW_OVERLAP_MS));
+        let overlap_start_ms = began_ms.saturating_sub(FOLLOW_OVERLAP_MS);
+        self.spans_since_ms = self.spans_since_ms.max(overlap_start_ms);
         Ok(events)
     }
 
@@ -159,16 +148,14 @@ impl EventReader<'_> {
         // A Down outlasts its transitions in the history, and then stands in for them.
         let is_following = self.is_following;
         let is_redundant = |event: &SpanEvent| {
+            let oldest_ms = oldest_ms.get(event.origin());
             event.kind() == EventKind::Down
                 && options.includes(EventKind::Transition)
-                && (is_following
-                    || oldest_ms
-                        .get(event.origin())
-                        .is_some_and(|it| *it <= event.at_ms))
+                && (is_following || oldest_ms.is_some_and(|it| *it <= event.at_ms))
         };
         let period = self.spans_since_ms..=options.period.until.unwrap_or(u64::MAX);
-        let mut events =
-            Vec::from_iter(list_events(history).filter(|it| period.contains(&it.at_ms)));
+        let mut events = list_events(history);
+        events.retain(|it| period.contains(&it.at_ms));
         let seen = std::mem::replace(&mut self.seen, events.iter().map(SpanEvent::key).collect());
         events.retain(|it| {
             options.includes(it.kind()) && !is_redundant(it) && !seen.contains(&it.key())
@@ -182,15 +169,14 @@ impl EventReader<'_> {
 fn print_events(options: &EventsOptions, events: Vec<Event>) -> Result<(), Failure> {
     // The transitions keep their order, even if their owners' clocks differ.
     let mut latest_ms = 0;
-    let mut events = Vec::from_iter(events.into_iter().enumerate().map(
-        |(index, event)| match event {
-            Event::Transition(..) => {
-                latest_ms = event.at_ms().max(latest_ms);
-                ((latest_ms, index), event)
-            }
-            Event::Span(_) => ((event.at_ms(), index), event),
-        },
-    ));
+    let with_position = |(index, event): (usize, Event)| match &event {
+        Event::Transition(record, _) => {
+            latest_ms = record.since_ms.max(latest_ms);
+            ((latest_ms, index), event)
+        }
+        Event::Span(span) => ((span.at_ms, index), event),
+    };
+    let mut events = Vec::from_iter(events.into_iter().enumerate().map(with_position));
     events.sort_by_key(|(position, event)| (event.priority(), *position));
     events.drain(..events.len().saturating_sub(options.limit.into()));
     events.sort_by_key(|it| it.0);
@@ -273,11 +259,8 @@ pub(super) fn run_flapping_command(options: &FlappingOptions) -> Result<(), Fail
     let (since, until) = (Some(options.since), options.until);
     let (since_ms, until_ms) = PeriodOptions { since, until }.validate()?;
     let query = json!({ "since_ms": since_ms, "until_ms": until_ms });
-    let answer = fetch_route(
-        &options.client.agent.resolve_socket_path()?,
-        "/v1/flapping",
-        &query,
-    )?;
+    let socket = options.client.agent.resolve_socket_path()?;
+    let answer = fetch_route(&socket, "/v1/flapping", &query)?;
     if options.client.format.json {
         return print_json(&answer);
     }
@@ -290,24 +273,17 @@ pub(super) fn run_flapping_command(options: &FlappingOptions) -> Result<(), Fail
         );
         return Ok(());
     }
-    let mut rows = vec![["ORIGIN", "TRANSITIONS"].map(str::to_owned).to_vec()];
-    rows.extend(
-        origins
-            .into_iter()
-            .map(|it| vec![it.origin, it.transitions.to_string()]),
-    );
-    outln!("{}", format_columns(&rows).trim_end());
+    let rows = origins.into_iter();
+    let rows = rows.map(|it| vec![it.origin, it.transitions.to_string()]);
+    outln!("{}", format_table(&["ORIGIN", "TRANSITIONS"], rows));
     Ok(())
 }
 
 /// Formats the transition `event` and its `detail` as one line of text. Includes the origin's name if
 /// `with_name` is set.
 pub(super) fn format_transition(event: &Record, detail: Option<&str>, with_name: bool) -> String {
-    let name = if with_name {
-        format!("{}  ", event.origin)
-    } else {
-        String::new()
-    };
+    let name = with_name.then(|| format!("{}  ", event.origin));
+    let name = name.unwrap_or_default();
     let detail = detail.map_or_else(String::new, |it| format!(" ({it})"));
     let mut text = format!(
         "{}  {name}{} -> {}  {}{detail}  by {}",

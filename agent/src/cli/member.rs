@@ -1,6 +1,6 @@
 //! `watchfire member`: lists, evicts and forgets members of the POP.
 
-use std::collections::BTreeSet;
+use std::slice::from_ref;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -8,16 +8,14 @@ use serde_json::json;
 use watchfire_api::{AdminCall, OverrideStatus, Status};
 
 use super::client::ClientOptions;
-use super::origin::{
-    Attribution, format_expiry_time, format_override_expiry, print_override_warnings, send_override,
-};
+use super::origin::{Attribution, format_override_cells, send_override};
 use super::output::{Failure, print_json};
-use super::text::{format_age, format_columns};
+use super::text::{format_expiry_suffix, format_table};
 
 #[derive(Subcommand)]
 pub(super) enum MemberCommand {
     /// List the members of the POP, including evicted members.
-    List(ListMembers),
+    List(ClientOptions),
     /// Evict a faulty member from the POP.
     ///
     /// The other members ignore the evicted member's messages and discard the results that it
@@ -35,12 +33,6 @@ pub(super) enum MemberCommand {
     /// agents ignore the member for ten seconds, after which it can join the POP as a new member. A
     /// member that is alive in the POP cannot be forgotten.
     Forget(Forget),
-}
-
-#[derive(Args)]
-pub(super) struct ListMembers {
-    #[command(flatten)]
-    client: ClientOptions,
 }
 
 #[derive(Args)]
@@ -73,94 +65,55 @@ pub(super) struct Forget {
 
 pub(super) fn run_member_command(subcommand: &MemberCommand) -> Result<(), Failure> {
     match subcommand {
-        MemberCommand::List(options) => list_members(options),
+        MemberCommand::List(client) => list_members(client),
         MemberCommand::Evict(options) => evict_member(options),
         MemberCommand::Forget(options) => forget_member(options),
     }
 }
 
-fn list_members(options: &ListMembers) -> Result<(), Failure> {
-    let status: Status = options.client.fetch(&AdminCall::Status)?;
-    let evictions = options.client.send_request(&AdminCall::Evictions)?;
-    if options.client.format.json {
-        let members = serde_json::to_value(&status.members)?;
-        return print_json(&json!({ "members": members, "evictions": evictions }));
+fn list_members(client: &ClientOptions) -> Result<(), Failure> {
+    let status: Status = client.fetch(&AdminCall::Status)?;
+    let evictions: serde_json::Value = client.fetch(&AdminCall::Evictions)?;
+    if client.format.json {
+        return print_json(&json!({ "members": status.members, "evictions": evictions }));
     }
     let evictions: Vec<OverrideStatus> = serde_json::from_value(evictions)?;
+    let members = status.members.iter().map(|it| {
+        let cells: [&str; 6] = [&it.name, &it.addr, &it.state, "-", "-", "-"];
+        cells.map(str::to_owned).to_vec()
+    });
+    let evictions = evictions.into_iter().map(|it| {
+        let member = vec![it.name.clone(), "-".to_owned(), "evicted".to_owned()];
+        [member, format_override_cells(it)].concat()
+    });
     let head = ["MEMBER", "ADDRESS", "STATE", "SINCE", "UNTIL", "BY", "WHY"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for it in status.members {
-        let dash = || "-".to_owned();
-        rows.push(vec![
-            it.name,
-            it.addr,
-            it.state,
-            dash(),
-            dash(),
-            dash(),
-            String::new(),
-        ]);
-    }
-    for it in evictions {
-        let since = format!("{} ago", format_age(it.at_ms));
-        let until = it
-            .until_ms
-            .map_or_else(|| "-".to_owned(), format_expiry_time);
-        let state = "evicted".to_owned();
-        rows.push(vec![
-            it.name,
-            "-".to_owned(),
-            state,
-            since,
-            until,
-            it.author,
-            it.reason,
-        ]);
-    }
-    outln!("{}", format_columns(&rows).trim_end());
+    outln!("{}", format_table(&head, members.chain(evictions)));
     Ok(())
 }
 
 fn evict_member(options: &Evict) -> Result<(), Failure> {
-    let names = [options.name.clone()];
-    let client = &options.attribution.client;
-    let status: Status = client.fetch(&AdminCall::Status)?;
-    let known: BTreeSet<String> = status.members.into_iter().map(|it| it.name).collect();
-    let done = send_override(&options.attribution, "evict", &names, options.lasts)?;
-    if options.attribution.client.format.json {
-        return print_json(&done);
-    }
-    outln!("{}: evicted{}", options.name, format_override_expiry(&done));
-    if !known.contains(&options.name) {
-        errln!(
-            "warning: the eviction was saved, but this agent knows no member with that \
-             name"
-        );
-    }
-    print_override_warnings(&done);
-    Ok(())
+    let (name, attribution) = (&options.name, &options.attribution);
+    let status: Status = attribution.client.fetch(&AdminCall::Status)?;
+    let done = send_override(attribution, "evict", from_ref(name), options.lasts)?;
+    attribution.print_response(&done, || {
+        outln!("{name}: evicted{}", format_expiry_suffix(done.until_ms));
+        if status.members.iter().all(|it| it.name != *name) {
+            errln!(
+                "warning: the eviction was saved, but this agent knows no member with that name"
+            );
+        }
+    })
 }
 
-fn forget_member(options: &Forget) -> Result<(), Failure> {
-    let names = [options.name.clone()];
-    let client = &options.attribution.client;
-    let status: Status = client.fetch(&AdminCall::Status)?;
-    let evictions: Vec<OverrideStatus> = client.fetch(&AdminCall::Evictions)?;
-    let members = status.members.into_iter().map(|it| it.name);
-    let known: BTreeSet<String> = members
-        .chain(evictions.into_iter().map(|it| it.name))
-        .collect();
-    let done = send_override(&options.attribution, "forget", &names, None)?;
-    if options.attribution.client.format.json {
-        return print_json(&done);
-    }
-    outln!(
-        "{}: forgotten; the member can rejoin in 10 seconds",
-        options.name
-    );
-    if !known.contains(&options.name) {
-        errln!("warning: this agent had no record of a member with that name");
-    }
-    print_override_warnings(&done);
-    Ok(())
+fn forget_member(Forget { name, attribution }: &Forget) -> Result<(), Failure> {
+    let status: Status = attribution.client.fetch(&AdminCall::Status)?;
+    let evictions: Vec<OverrideStatus> = attribution.client.fetch(&AdminCall::Evictions)?;
+    let done = send_override(attribution, "forget", from_ref(name), None)?;
+    attribution.print_response(&done, || {
+        outln!("{name}: forgotten; the member can rejoin in 10 seconds");
+        let is_member = status.members.iter().any(|it| it.name == *name);
+        if !is_member && evictions.iter().all(|it| it.name != *name) {
+            errln!("warning: this agent had no record of a member with that name");
+        }
+    })
 }

@@ -110,7 +110,7 @@ enum CliCommand {
     /// figures in the report come from the test origins' request log and from the agents'
     /// shared-memory tables.
     #[cfg(feature = "demo")]
-    Demo(demo::Options),
+    Demo(demo::DemoOptions),
     /// Probe a target once and print the result.
     ///
     /// This subcommand uses the same probing code as the agent, and it needs no running agent
@@ -179,7 +179,7 @@ enum CliCommand {
     /// unfreeze` or the duration given with --for has passed.
     Freeze(origin::Freeze),
     /// End a freeze, so that probe results can change verdicts again.
-    Unfreeze(origin::Unfreeze),
+    Unfreeze(origin::Attribution),
     /// Diagnose problems on this server or in the POP, and suggest remedies.
     ///
     /// `watchfire doctor` examines the kernel, resource limits, the clock, the configuration, the
@@ -208,7 +208,9 @@ enum CliCommand {
     /// the agent is not running.
     #[command(subcommand)]
     Table(table::TableCommand),
-    Sync(sync::Options),
+    /// Apply the table's verdicts to a running proxy.
+    #[command(subcommand)]
+    Sync(sync::SyncCommand),
     Serve(serve::Options),
     /// Validate, compare or convert a configuration, or print an example.
     #[command(subcommand)]
@@ -251,7 +253,7 @@ pub(crate) fn main() -> ExitCode {
             request::send_and_print_result(&options, &watchfire_api::AdminCall::Undrain)
         }
         CliCommand::Table(subcommand) => table::run_table_command(&subcommand),
-        CliCommand::Sync(options) => sync::run_sync_command(&options),
+        CliCommand::Sync(subcommand) => sync::run_sync_command(&subcommand),
         CliCommand::Serve(options) => serve::run_serve_command(&options),
         CliCommand::Config(subcommand) => configure::run_config_command(&subcommand),
         CliCommand::Key(subcommand) => configure::generate_gossip_key(&subcommand),

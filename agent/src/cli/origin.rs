@@ -14,7 +14,7 @@ use watchfire_daemon::explanation::op_display_name;
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
-use super::text::{count_with_noun, format_age, format_columns};
+use super::text::{count_with_noun, format_age, format_expiry_suffix, format_table};
 use super::{added_origins, report};
 
 #[derive(Subcommand)]
@@ -67,6 +67,23 @@ pub(super) struct Attribution {
     why: String,
     #[command(flatten)]
     pub(super) client: ClientOptions,
+}
+
+impl Attribution {
+    /// Prints the agent's response `done` as JSON, or else calls `print_text` and prints the
+    /// warnings in `done`.
+    pub(super) fn print_response(
+        &self,
+        done: &OverrideResponse,
+        print_text: impl FnOnce(),
+    ) -> Result<(), Failure> {
+        if self.client.format.json {
+            return print_json(done);
+        }
+        print_text();
+        print_override_warnings(done);
+        Ok(())
+    }
 }
 
 /// The options that preview or confirm an override of origins.
@@ -140,29 +157,15 @@ pub(super) struct Freeze {
     attribution: Attribution,
 }
 
-#[derive(Args)]
-pub(super) struct Unfreeze {
-    #[command(flatten)]
-    attribution: Attribution,
-}
-
 /// The maximum number of origin names that are listed before the confirmation prompt.
 const MAX_PROMPT_NAMES: usize = 100;
 
 pub(super) fn run_origin_command(subcommand: &OriginCommand) -> Result<(), Failure> {
     match subcommand {
-        OriginCommand::Down(options) => {
-            override_origins("down", &options.names, options.lasts, &options.decision)
-        }
-        OriginCommand::Up(options) => {
-            override_origins("up", &options.names, options.lasts, &options.decision)
-        }
-        OriginCommand::Drain(options) => {
-            override_origins("drain", &options.names, options.lasts, &options.decision)
-        }
-        OriginCommand::Auto(options) => {
-            override_origins("auto", &options.names, None, &options.decision)
-        }
+        OriginCommand::Down(it) => override_origins("down", &it.names, it.lasts, &it.decision),
+        OriginCommand::Up(it) => override_origins("up", &it.names, it.lasts, &it.decision),
+        OriginCommand::Drain(it) => override_origins("drain", &it.names, it.lasts, &it.decision),
+        OriginCommand::Auto(it) => override_origins("auto", &it.names, None, &it.decision),
         OriginCommand::List(options) => list_overrides(options),
         OriginCommand::Add(options) => added_origins::add_origin(options),
         OriginCommand::Remove(options) => added_origins::remove_added_origin(options),
@@ -171,24 +174,15 @@ pub(super) fn run_origin_command(subcommand: &OriginCommand) -> Result<(), Failu
     }
 }
 
-pub(super) fn run_freeze_command(options: &Freeze) -> Result<(), Failure> {
-    let done = send_override(&options.attribution, "freeze", &[], options.lasts)?;
-    if options.attribution.client.format.json {
-        return print_json(&done);
-    }
-    outln!("the POP is frozen{}", format_override_expiry(&done));
-    print_override_warnings(&done);
-    Ok(())
+pub(super) fn run_freeze_command(Freeze { lasts, attribution }: &Freeze) -> Result<(), Failure> {
+    let done = send_override(attribution, "freeze", &[], *lasts)?;
+    let expiry = format_expiry_suffix(done.until_ms);
+    attribution.print_response(&done, || outln!("the POP is frozen{expiry}"))
 }
 
-pub(super) fn run_unfreeze_command(options: &Unfreeze) -> Result<(), Failure> {
-    let done = send_override(&options.attribution, "auto", &[], None)?;
-    if options.attribution.client.format.json {
-        return print_json(&done);
-    }
-    outln!("the POP is no longer frozen");
-    print_override_warnings(&done);
-    Ok(())
+pub(super) fn run_unfreeze_command(attribution: &Attribution) -> Result<(), Failure> {
+    let done = send_override(attribution, "auto", &[], None)?;
+    attribution.print_response(&done, || outln!("the POP is no longer frozen"))
 }
 
 fn override_origins(
@@ -213,10 +207,9 @@ fn override_origins(
     }
     let mut done: Vec<OverrideResponse> = Vec::new();
     for part in names.chunks(NAMES_PER_OVERRIDE) {
-        let part = send_override(&decision.attribution, op, part, lasts);
-        let part =
-            part.map_err(|error| add_partial_success_note(error, done.len() * NAMES_PER_OVERRIDE));
-        done.push(part?);
+        let applied = done.len() * NAMES_PER_OVERRIDE;
+        let response = send_override(&decision.attribution, op, part, lasts);
+        done.push(response.map_err(|error| add_partial_success_note(error, applied))?);
     }
     if json {
         return print_json(&json!({ "op": op, "names": names, "decisions": done }));
@@ -234,17 +227,12 @@ fn override_origins(
         [name] => name.clone(),
         names => count_with_noun(names.len(), "origin"),
     };
+    let expiry = format_expiry_suffix(first.until_ms);
     match op {
         "auto" => outln!("{subject}: override removed"),
-        op => outln!(
-            "{subject}: marked as {}{}",
-            op_display_name(op),
-            format_override_expiry(first)
-        ),
+        op => outln!("{subject}: marked as {}{expiry}", op_display_name(op)),
     }
-    for done in &done {
-        print_override_warnings(done);
-    }
+    done.iter().for_each(print_override_warnings);
     Ok(())
 }
 
@@ -272,12 +260,10 @@ fn add_partial_success_note(error: Failure, decided: usize) -> Failure {
     }
 }
 
-fn list_overrides(options: &ListOverrides) -> Result<(), Failure> {
-    let ended = options.ended;
-    let answer = options
-        .client
-        .send_request(&AdminCall::Overrides(OverridesQuery { ended }))?;
-    if options.client.format.json {
+fn list_overrides(ListOverrides { ended, client }: &ListOverrides) -> Result<(), Failure> {
+    let call = AdminCall::Overrides(OverridesQuery { ended: *ended });
+    let answer: serde_json::Value = client.fetch(&call)?;
+    if client.format.json {
         return print_json(&json!({ "overrides": answer }));
     }
     let all: Vec<OverrideStatus> = serde_json::from_value(answer)?;
@@ -286,9 +272,8 @@ fn list_overrides(options: &ListOverrides) -> Result<(), Failure> {
         return Ok(());
     }
     let head = ["ORIGIN", "OVERRIDE", "SINCE", "UNTIL", "BY", "WHY"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for it in all {
-        let mut op = it.op;
+    let rows = all.into_iter().map(|it| {
+        let mut op = it.op.clone();
         if !it.in_force && op != "auto" {
             op += " (ended)";
         }
@@ -297,14 +282,18 @@ fn list_overrides(options: &ListOverrides) -> Result<(), Failure> {
             name if it.known_here => name.to_owned(),
             name => format!("{name} (not configured on this agent)"),
         };
-        let since = format!("{} ago", format_age(it.at_ms));
-        let until = it
-            .until_ms
-            .map_or_else(|| "-".to_owned(), format_expiry_time);
-        rows.push(vec![name, op, since, until, it.author, it.reason]);
-    }
-    outln!("{}", format_columns(&rows).trim_end());
+        [vec![name, op], format_override_cells(it)].concat()
+    });
+    outln!("{}", format_table(&head, rows));
     Ok(())
+}
+
+/// Returns the cells of the columns SINCE, UNTIL, BY and WHY.
+pub(super) fn format_override_cells(status: OverrideStatus) -> Vec<String> {
+    let since = format!("{} ago", format_age(status.at_ms));
+    let until = status.until_ms.map(clock::format_rfc3339_seconds);
+    let until = until.unwrap_or_else(|| "-".to_owned());
+    vec![since, until, status.author, status.reason]
 }
 
 /// Returns the sorted origin names that `patterns` select. Names without wildcards are kept as they
@@ -320,14 +309,12 @@ fn expand_name_patterns(
     let is_pattern = |name: &&String| name.contains(['*', '?', '[']);
     let mut known: Vec<String> = Vec::new();
     if patterns.iter().any(|name| is_pattern(&name)) {
-        let mut names = Vec::new();
         if op != "auto" {
-            names = client.fetch(&AdminCall::Origins)?;
+            known = client.fetch(&AdminCall::Origins)?;
         }
         let overrides: Vec<OverrideStatus> =
             client.fetch(&AdminCall::Overrides(OverridesQuery { ended: false }))?;
-        names.extend(overrides.into_iter().map(|it| it.name));
-        known = names;
+        known.extend(overrides.into_iter().map(|it| it.name));
         known.retain(|name| !name.is_empty());
     }
     let mut names = BTreeSet::new();
@@ -343,14 +330,8 @@ fn expand_name_patterns(
                  literal asterisk"
             ))
         })?;
-        let before = names.len();
-        let mut fits = known
-            .iter()
-            .filter(|known| pattern.matches(known))
-            .peekable();
-        let any = fits.peek().is_some();
-        names.extend(fits.cloned());
-        if !any && names.len() == before {
+        let matching = Vec::from_iter(known.iter().filter(|it| pattern.matches(it)).cloned());
+        if matching.is_empty() {
             let (of, list) = match op {
                 "auto" => ("active override", "origin list"),
                 _ => ("origin on this agent", "table dump"),
@@ -360,6 +341,7 @@ fn expand_name_patterns(
                  help: run `watchfire {list}` to see the names"
             )));
         }
+        names.extend(matching);
     }
     Ok(names.into_iter().collect())
 }
@@ -374,9 +356,7 @@ pub(super) fn send_override(
 ) -> Result<OverrideResponse, Failure> {
     let for_ms = lasts.map(|lasts| u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
     if for_ms == Some(0) {
-        return Err(Failure::Error(
-            "the duration given with --for must be at least 1ms".into(),
-        ));
+        return Err("the duration given with --for must be at least 1ms".into());
     }
     let call = AdminCall::Override(OverrideRequest {
         op: op.to_owned(),
@@ -414,17 +394,7 @@ fn print_names(names: &[String], limit: usize) {
     }
 }
 
-pub(super) fn format_override_expiry(done: &OverrideResponse) -> String {
-    done.until_ms.map_or_else(String::new, |ms| {
-        format!(" until {}", format_expiry_time(ms))
-    })
-}
-
-pub(super) fn format_expiry_time(ms: u64) -> String {
-    clock::format_rfc3339_seconds(ms)
-}
-
-pub(super) fn print_override_warnings(done: &OverrideResponse) {
+fn print_override_warnings(done: &OverrideResponse) {
     if let Some(warning) = &done.warning {
         errln!("warning: {warning}");
     }

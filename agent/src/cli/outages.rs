@@ -9,7 +9,7 @@ use watchfire_daemon::outages::LISTED_PER_GROUP;
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
 use super::similar_names::warn_if_unmatched;
-use super::text::{count_with_noun, format_columns};
+use super::text::{count_with_noun, format_table};
 use super::time::PeriodOptions;
 
 /// The number of rows of a summary without `--all`.
@@ -52,20 +52,16 @@ pub(super) fn run_outages_command(options: &Options) -> Result<(), Failure> {
     query.offset = options.offset;
     let socket = options.client.agent.resolve_socket_path()?;
     let report = watchfire_api::fetch_outages(&socket, &query)?;
-    if let Some(name) = options
-        .name
-        .as_deref()
-        .filter(|_| report.outages.is_empty())
+    if let Some(name) = &options.name
+        && report.outages.is_empty()
     {
         warn_if_unmatched(&options.client, name);
     }
     if options.client.format.json {
         return print_json(&report);
     }
-    outln!(
-        "{}",
-        format_report(&report, options.all || options.offset.is_some()).trim_end()
-    );
+    let lists_all = options.all || options.offset.is_some();
+    outln!("{}", format_report(&report, lists_all).trim_end());
     Ok(())
 }
 
@@ -89,18 +85,13 @@ fn format_report(report: &OutageReport, lists_all: bool) -> String {
 
 /// Describes the recorded period, and the members whose histories are missing or incomplete.
 fn format_coverage(report: &OutageReport) -> String {
+    let recorded_ms = report.recorded.iter().map(|it| it.end_ms - it.start_ms);
     let mut text = match (report.recorded.first(), report.recorded.last()) {
         (Some(first), Some(last)) => format!(
             "Recorded from {} to {} UTC ({}) by {}.\n",
             format_time(first.start_ms),
             format_time(last.end_ms),
-            format_duration(
-                report
-                    .recorded
-                    .iter()
-                    .map(|it| it.end_ms - it.start_ms)
-                    .sum()
-            ),
+            format_duration(recorded_ms.sum()),
             join_names(&report.servers)
         ),
         _ => "There is no record of this period.\n".to_owned(),
@@ -135,8 +126,8 @@ fn format_coverage(report: &OutageReport) -> String {
 }
 
 fn format_outages(report: &OutageReport, lists_all: bool) -> String {
-    let header = "START (UTC),DURATION,ORIGIN,STATE,SERVERS,DETECTION,CAUSE";
-    let mut rows = vec![Vec::from_iter(header.split(',').map(str::to_owned))];
+    let head = "START (UTC),DURATION,ORIGIN,STATE,SERVERS,DETECTION,CAUSE";
+    let mut rows = Vec::new();
     let mut members = vec![Vec::new(); report.groups.len()];
     for outage in &report.outages {
         if let Some(members) = outage.group.and_then(|index| members.get_mut(index)) {
@@ -166,7 +157,7 @@ fn format_outages(report: &OutageReport, lists_all: bool) -> String {
         }
         listed += group.outages;
     }
-    let mut text = format_columns(&rows);
+    let mut text = format_table(&Vec::from_iter(head.split(',')), rows) + "\n";
     let older = (report.outages.len() + report.outages_omitted).saturating_sub(listed);
     if older > 0 {
         let older = count_with_noun(older, "other outage");
@@ -199,14 +190,11 @@ fn format_outage(outage: &Outage, indent: &str) -> Vec<String> {
 /// Returns the row above the outages of `group`, which affected the same servers as `member`.
 fn format_group(group: &OutageGroup, member: &Outage) -> Vec<String> {
     let now_ms = member.start_ms + member.duration_ms;
-    let duration_ms = group
-        .end_ms
-        .unwrap_or(now_ms)
-        .saturating_sub(group.start_ms);
+    let end_ms = group.end_ms.unwrap_or(now_ms);
     let suffix = group.end_ms.map_or(", ongoing", |_| "");
     vec![
         format_time(group.start_ms),
-        format_duration(duration_ms) + suffix,
+        format_duration(end_ms.saturating_sub(group.start_ms)) + suffix,
         format!("{} together:", group.outages),
         format_kind(&group.kind),
         format_servers(member),
@@ -232,12 +220,11 @@ fn format_servers(outage: &Outage) -> String {
 /// Formats the first `limit` summaries of pools or origins, as `noun` specifies.
 fn format_summary(noun: &str, all: &[OutageSummary], omitted: usize, limit: usize) -> String {
     let is_pool = noun == "pool";
-    let header = match is_pool {
-        true => "POOL,OUTAGES,DOWNTIME,AVAILABILITY,DEGRADED",
-        false => "ORIGIN,OUTAGES,DOWNTIME,AVAILABILITY",
+    let head: &[&str] = match is_pool {
+        true => &["POOL", "OUTAGES", "DOWNTIME", "AVAILABILITY", "DEGRADED"],
+        false => &["ORIGIN", "OUTAGES", "DOWNTIME", "AVAILABILITY"],
     };
-    let mut rows = vec![Vec::from_iter(header.split(',').map(str::to_owned))];
-    rows.extend(all.iter().take(limit).map(|it| {
+    let rows = all.iter().take(limit).map(|it| {
         let mut row = vec![
             it.name.clone(),
             it.outages.to_string(),
@@ -247,8 +234,8 @@ fn format_summary(noun: &str, all: &[OutageSummary], omitted: usize, limit: usiz
         ];
         row.extend(is_pool.then(|| format_duration(it.degraded_ms)));
         row
-    }));
-    let mut text = format_columns(&rows);
+    });
+    let mut text = format_table(head, rows) + "\n";
     let more = all.len().saturating_sub(limit) + omitted;
     if more > 0 {
         let more = count_with_noun(more, &format!("more {noun}"));
@@ -258,13 +245,9 @@ fn format_summary(noun: &str, all: &[OutageSummary], omitted: usize, limit: usiz
 }
 
 fn join_names(names: &[String]) -> String {
-    match names.len() > NAMED + 1 {
-        true => format!(
-            "{} and {} more",
-            names[..NAMED].join(", "),
-            names.len() - NAMED
-        ),
-        false => names.join(", "),
+    match names.len().saturating_sub(NAMED) {
+        0 | 1 => names.join(", "),
+        more => format!("{} and {more} more", names[..NAMED].join(", ")),
     }
 }
 

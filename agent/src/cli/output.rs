@@ -12,6 +12,15 @@ pub(super) struct Format {
     pub(super) json: bool,
 }
 
+impl Format {
+    /// Prints `line` to standard output, unless the format is JSON.
+    pub(super) fn print_text(self, line: impl fmt::Display) {
+        if !self.json {
+            outln!("{line}");
+        }
+    }
+}
+
 /// The reason why a subcommand exits with a non-zero status.
 pub(super) enum Failure {
     /// The subcommand could not complete. The message is printed, and the exit status is 2.
@@ -25,6 +34,11 @@ impl<E: fmt::Display> From<E> for Failure {
     fn from(error: E) -> Self {
         Self::Error(error.to_string())
     }
+}
+
+/// Returns [`Failure::Negative`] unless the subcommand's result `is_positive`.
+pub(super) fn negative_unless(is_positive: bool) -> Result<(), Failure> {
+    is_positive.then_some(()).ok_or(Failure::Negative)
 }
 
 /// Prints a value as one line of JSON.

@@ -53,11 +53,8 @@ pub(super) fn format_probe_history(why: &CheckWhy, limit: usize) -> Vec<String> 
 fn format_responses(why: &CheckWhy) -> Vec<String> {
     let mut lines = Vec::new();
     for answer in why.answers.iter().rev() {
-        let (to, at, because) = (
-            &answer.to,
-            format_timestamp(answer.at_ms),
-            &answer.explanation,
-        );
+        let (to, because) = (&answer.to, &answer.explanation);
+        let at = format_timestamp(answer.at_ms);
         lines.push(String::new());
         lines.push(format!(
             "response when the probe result changed to {to} at {at}: {because}"
@@ -94,9 +91,7 @@ fn latency_sparkline(probes: &[ProbeRecord]) -> String {
 
 fn format_probe(probe: &ProbeRecord) -> String {
     let mut text = format!("{}  {}", format_timestamp(probe.at_ms), probe.reason);
-    if let Some(status) = probe.status {
-        text.push_str(&format!(" {status}"));
-    }
+    text.extend(probe.status.map(|status| format!(" {status}")));
     let phases = [
         ("connect", probe.connect_us),
         ("tls", probe.tls_us),
@@ -104,9 +99,7 @@ fn format_probe(probe: &ProbeRecord) -> String {
         ("total", Some(probe.total_us).filter(|us| *us > 0)),
     ];
     for (name, us) in phases {
-        if let Some(us) = us {
-            text.push_str(&format!("  {name} {:.2} ms", f64::from(us) / 1_000.0));
-        }
+        text.extend(us.map(|us| format!("  {name} {:.2} ms", f64::from(us) / 1_000.0)));
     }
     text
 }

@@ -80,22 +80,18 @@ pub(super) fn send_failure_reports(options: &Report) -> Result<(), Failure> {
     for (sent, name) in names.iter().enumerate() {
         socket.send(name.as_bytes()).map_err(|error| {
             let error = describe_socket_error(&path, &error);
-            format!(
-                "{error}\n  note: {sent} of {} reports were sent",
-                names.len()
-            )
+            let count = names.len();
+            format!("{error}\n  note: {sent} of {count} reports were sent")
         })?;
     }
     if options.format.json {
         return print_json(&json!({ "reported": names }));
     }
-    match names.as_slice() {
-        [name] => outln!("{name}: failure reported"),
-        names => outln!(
-            "{}: failure reported",
-            count_with_noun(names.len(), "origin")
-        ),
-    }
+    let subject = match names.as_slice() {
+        [name] => name.clone(),
+        names => count_with_noun(names.len(), "origin"),
+    };
+    outln!("{subject}: failure reported");
     Ok(())
 }
 

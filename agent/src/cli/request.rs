@@ -38,10 +38,8 @@ pub(super) fn run_reload_command(options: &ReloadOptions) -> Result<(), Failure>
         return print_result(&options.client, &done);
     }
     let allow_removals = options.allow_removals;
-    send_and_print_result(
-        &options.client,
-        &AdminCall::Reload(Reload { allow_removals }),
-    )
+    let call = AdminCall::Reload(Reload { allow_removals });
+    send_and_print_result(&options.client, &call)
 }
 
 /// Updates the file from which the agent with `config` learns that `program` has loaded its

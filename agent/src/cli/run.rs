@@ -64,23 +64,17 @@ pub(super) fn run_agent(options: &Options) -> Result<(), Failure> {
         is_temporary: !options.urls.urls.is_empty(),
     };
     if run_options.is_temporary {
-        return temporary::run_temporary_agent(
-            &options.urls,
-            Format { json: options.json },
-            &run_options,
-        );
+        let format = Format { json: options.json };
+        return temporary::run_temporary_agent(&options.urls, format, &run_options);
     }
-    if options.config.is_none() && matches!(Path::new(DEFAULT_CONFIG_PATH).try_exists(), Ok(false))
-    {
+    let default = Path::new(DEFAULT_CONFIG_PATH);
+    if options.config.is_none() && matches!(default.try_exists(), Ok(false)) {
         return Err(Failure::Error(format!(
             "{DEFAULT_CONFIG_PATH} does not exist\n  \
              help: create it with `watchfire init`, pass --config FILE, or pass a URL to check, \
              such as `watchfire run http://127.0.0.1:8000/`"
         )));
     }
-    let file = options
-        .config
-        .as_deref()
-        .unwrap_or(Path::new(DEFAULT_CONFIG_PATH));
-    runtime::run(file, &run_options).map_err(|error| Failure::Error(error.to_string()))
+    let file = options.config.as_deref().unwrap_or(default);
+    Ok(runtime::run(file, &run_options)?)
 }

@@ -80,9 +80,8 @@ fn take_inherited_listener(
     let unit_indexes =
         Vec::from_iter((0..sockets.len()).filter(|index| Some(*index) != stored_index));
     let mut take = |index| {
-        sockets
-            .take_tcp_listener(index)
-            .map_err(|error| explain(error.to_string()))
+        let taken = sockets.take_tcp_listener(index);
+        taken.map_err(|error| explain(error.to_string()))
     };
     let activated = match unit_indexes[..] {
         [] => None,

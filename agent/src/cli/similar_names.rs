@@ -10,10 +10,8 @@ const SUGGESTIONS: usize = 5;
 
 /// Prints a note with similar names if `pattern` matches no configured origin. Returns whether it did.
 pub(super) fn warn_if_unmatched(client: &ClientOptions, pattern: &str) -> bool {
-    let names = client.fetch::<Vec<String>>(&AdminCall::Origins);
-    let note = names
-        .ok()
-        .and_then(|names| describe_mismatch(pattern, &names));
+    let names: Option<Vec<String>> = client.fetch(&AdminCall::Origins).ok();
+    let note = names.and_then(|names| describe_mismatch(pattern, &names));
     note.inspect(|note| errln!("{note}")).is_some()
 }
 

@@ -28,59 +28,51 @@ pub(super) struct SpanEvent {
     /// `began` or `ended`.
     phase: &'static str,
     #[serde(flatten)]
-    pub(super) subject: Subject,
+    subject: Subject,
 }
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
-pub(super) enum Subject {
+enum Subject {
     Span(HistorySpan),
-    Gap {
-        kind: &'static str,
-        began_ms: u64,
-        ended_ms: u64,
-        interrupted: bool,
-    },
+    Gap(Gap),
+}
+
+#[derive(Clone, Debug, Serialize)]
+struct Gap {
+    kind: &'static str,
+    began_ms: u64,
+    ended_ms: u64,
+    interrupted: bool,
 }
 
 /// Returns the events in `history`, in no particular order.
-pub(super) fn list_events(history: ServerHistory) -> impl Iterator<Item = SpanEvent> {
-    let recorded = history
-        .periods
-        .array_windows()
-        .filter(|[before, after]| !before.verdicts_only && !after.verdicts_only);
-    let gaps = Vec::from_iter(recorded.map(|[before, after]| {
-        let (began_ms, ended_ms, interrupted) =
-            (before.ended_ms, after.began_ms, before.interrupted);
-        (
-            began_ms,
-            Some(ended_ms),
-            Subject::Gap {
+pub(super) fn list_events(history: ServerHistory) -> Vec<SpanEvent> {
+    let mut events = Vec::new();
+    let mut add = |began_ms: u64, ended_ms: Option<u64>, subject: Subject| {
+        for (phase, at_ms) in [("began", Some(began_ms)), ("ended", ended_ms)] {
+            events.extend(at_ms.map(|at_ms| SpanEvent {
+                at_ms,
+                phase,
+                subject: subject.clone(),
+            }));
+        }
+    };
+    for span in history.spans {
+        add(span.began_ms, span.ended_ms, Subject::Span(span));
+    }
+    for [before, after] in history.periods.array_windows() {
+        if !before.verdicts_only && !after.verdicts_only {
+            let gap = Gap {
                 kind: "not_running",
-                began_ms,
-                ended_ms,
-                interrupted,
-            },
-        )
-    }));
-    let spans = history
-        .spans
-        .into_iter()
-        .map(|it| (it.began_ms, it.ended_ms, Subject::Span(it)));
-    spans.chain(gaps).flat_map(|(began_ms, ended_ms, subject)| {
-        let end = ended_ms.map(|at_ms| SpanEvent {
-            at_ms,
-            phase: "ended",
-            subject: subject.clone(),
-        });
-        [SpanEvent {
-            at_ms: began_ms,
-            phase: "began",
-            subject,
-        }]
-        .into_iter()
-        .chain(end)
-    })
+                began_ms: before.ended_ms,
+                ended_ms: after.began_ms,
+                interrupted: before.interrupted,
+            };
+            add(gap.began_ms, Some(gap.ended_ms), Subject::Gap(gap));
+        }
+    }
+    events
 }
 
 impl SpanEvent {
@@ -103,61 +95,40 @@ impl SpanEvent {
     pub(super) fn origin(&self) -> &str {
         match &self.subject {
             Subject::Span(span) => &span.origin,
-            Subject::Gap { .. } => "",
+            Subject::Gap(_) => "",
         }
     }
 
     /// Returns a key that distinguishes this event from all others.
     pub(super) fn key(&self) -> String {
-        format!(
-            "{} {:?} {} {}",
-            self.at_ms,
-            self.kind(),
-            self.phase,
-            self.origin()
-        )
+        let (kind, origin) = (self.kind(), self.origin());
+        format!("{} {kind:?} {} {origin}", self.at_ms, self.phase)
     }
 
     pub(super) fn format_line(&self) -> String {
         let text = match (&self.subject, self.phase) {
-            (
-                Subject::Gap {
-                    interrupted: true, ..
-                },
-                "began",
-            ) => "last record before this agent crashed, was killed or stalled".to_owned(),
-            (Subject::Gap { .. }, "began") => "this agent stopped".to_owned(),
-            (
-                Subject::Gap {
-                    began_ms, ended_ms, ..
-                },
-                _,
-            ) => {
-                format!(
-                    "this agent is running again after {}",
-                    format_length(*began_ms, *ended_ms)
-                )
+            (Subject::Gap(gap), "began") if gap.interrupted => {
+                "last record before this agent crashed, was killed or stalled".to_owned()
+            }
+            (Subject::Gap(_), "began") => "this agent stopped".to_owned(),
+            (Subject::Gap(gap), _) => {
+                let length = format_length(gap.began_ms, gap.ended_ms);
+                format!("this agent is running again after {length}")
             }
             (Subject::Span(span), "began") if span.kind == SpanKind::Down => {
                 format!("-> {}", describe_span(span))
             }
             (Subject::Span(span), "began") => describe_span(span),
             (Subject::Span(span), _) => {
-                let expired = if span.expires_ms == span.ended_ms {
-                    " (expired)"
-                } else {
-                    ""
-                };
+                let has_expired = span.expires_ms == span.ended_ms;
+                let expired = if has_expired { " (expired)" } else { "" };
                 let length = format_length(span.began_ms, self.at_ms);
                 format!("no longer {} after {length}{expired}", describe_state(span))
             }
         };
-        let separator = if self.origin().is_empty() { "" } else { "  " };
-        format!(
-            "{}  {}{separator}{text}",
-            format_timestamp(self.at_ms),
-            self.origin()
-        )
+        let (time, origin) = (format_timestamp(self.at_ms), self.origin());
+        let separator = if origin.is_empty() { "" } else { "  " };
+        format!("{time}  {origin}{separator}{text}")
     }
 }
 
@@ -188,9 +159,7 @@ pub(super) fn describe_span(span: &HistorySpan) -> String {
     }
     text.extend(span.detail.iter().map(|detail| format!(" ({detail})")));
     text += &format!("  by {}", span.decided_by);
-    text.extend(
-        span.expires_ms
-            .map(|ms| format!("  until {}", format_timestamp(ms))),
-    );
+    let expiry = span.expires_ms.map(format_timestamp);
+    text.extend(expiry.map(|time| format!("  until {time}")));
     text
 }

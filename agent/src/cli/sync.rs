@@ -9,20 +9,13 @@ use nix::sys::signal::{SigSet, Signal};
 use watchfire_daemon::runtime::{self, JOURNAL_SOCKET, LogFormat, Supervisor};
 use watchfire_haproxy::sync::{self, PanicThreshold, Report};
 
-use super::output::{Failure, Format, print_json};
+use super::output::{Failure, Format, negative_unless, print_json};
 use super::routing::RoutingOptions;
-use super::text::{count_with_noun, format_columns};
+use super::text::{count_with_noun, format_table};
 use super::transcript::escape_for_terminal;
 
-/// Apply the table's verdicts to a running proxy.
-#[derive(Args)]
-pub(super) struct Options {
-    #[command(subcommand)]
-    proxy: Proxy,
-}
-
 #[derive(Subcommand)]
-enum Proxy {
+pub(super) enum SyncCommand {
     /// Mark HAProxy's servers up and down through its runtime socket.
     ///
     /// The command runs until it is stopped. It matches each server to the origin named
@@ -39,7 +32,7 @@ enum Proxy {
 }
 
 #[derive(Args)]
-struct HaproxyOptions {
+pub(super) struct HaproxyOptions {
     /// Path of HAProxy's `stats socket`, which needs `level admin` except for --dry-run
     socket: PathBuf,
     #[command(flatten)]
@@ -127,11 +120,8 @@ impl HaproxyOptions {
             settings.reports = Some(path.clone());
         }
         for (server, name) in &self.origin {
-            if settings
-                .origins
-                .insert(server.clone(), name.clone())
-                .is_some()
-            {
+            let previous = settings.origins.insert(server.clone(), name.clone());
+            if previous.is_some() {
                 return Err(
                     format!("--origin names the server {server:?} twice; remove one").into(),
                 );
@@ -141,17 +131,13 @@ impl HaproxyOptions {
     }
 }
 
-pub(super) fn run_sync_command(options: &Options) -> Result<(), Failure> {
-    let Proxy::Haproxy(options) = &options.proxy;
+pub(super) fn run_sync_command(subcommand: &SyncCommand) -> Result<(), Failure> {
+    let SyncCommand::Haproxy(options) = subcommand;
     let settings = options.to_settings()?;
     if options.once {
         let report = sync::compare(&settings)?;
         print_report(&report, options.format)?;
-        return report
-            .disagreements
-            .is_empty()
-            .then_some(())
-            .ok_or(Failure::Negative);
+        return negative_unless(report.disagreements.is_empty());
     }
     let stop = spawn_stop_signal_listener()?;
     let format = if options.format.json {
@@ -188,29 +174,25 @@ fn print_report(report: &Report, format: Format) -> Result<(), Failure> {
         return print_json(report);
     }
     if !report.disagreements.is_empty() {
-        let head = ["SERVER", "ORIGIN", "HAPROXY", "WATCHFIRE"].map(str::to_owned);
+        let head = ["SERVER", "ORIGIN", "HAPROXY", "WATCHFIRE"];
         let rows = report.disagreements.iter().map(|it| {
             let haproxy = format!("{}: {}", it.haproxy, it.haproxy_reason);
             let watchfire = format!("{}: {}", it.watchfire, it.watchfire_reason);
             // An origin's response can appear in HAProxy's reason.
-            [&it.server, &it.origin, &haproxy, &watchfire]
-                .map(|cell| escape_for_terminal(cell.as_bytes()))
+            let cells = [&it.server, &it.origin, &haproxy, &watchfire];
+            cells.map(escape_for_terminal).to_vec()
         });
-        let rows: Vec<_> = [head].into_iter().chain(rows).map(Vec::from).collect();
-        outln!("{}", format_columns(&rows).trim_end());
+        outln!("{}", format_table(&head, rows));
     }
     for server in &report.unmatched {
-        outln!(
-            "{} matches no origin",
-            escape_for_terminal(server.as_bytes())
-        );
+        outln!("{} matches no origin", escape_for_terminal(server));
     }
     let mut left: Vec<_> = report.left_to_haproxy.iter().collect();
     left.sort_by_key(|it| it.cause);
     for servers in left.chunk_by(|a, b| a.cause == b.cause) {
         outln!("Servers that {}:", servers[0].description);
         for it in servers {
-            outln!("  {}", escape_for_terminal(it.server.as_bytes()));
+            outln!("  {}", escape_for_terminal(&it.server));
         }
     }
     outln!(

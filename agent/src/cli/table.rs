@@ -10,12 +10,12 @@ use serde_json::json;
 use watchfire_config::pattern::matches_name;
 use watchfire_config::{AgentConfig, TABLE};
 use watchfire_daemon::clock;
-use watchfire_table::{Condition, Entry, Freshness, Lookup, PopState, Reader, Stat};
+use watchfire_table::{Condition, Entry, Freshness, Lookup, PopState, Reader};
 
 use super::client::default_temporary_agent_dir;
 use super::client::runtime_dir::TABLE_FILE;
-use super::output::{Failure, Format, print_json};
-use super::text::{count_with_noun, format_age, format_columns, stdout_closes_within};
+use super::output::{Failure, Format, negative_unless, print_json};
+use super::text::{count_with_noun, format_age, format_table, stdout_closes_within};
 
 /// The error for a table that was replaced during every attempt to read it.
 const KEEPS_CHANGING: &str = "failed to read the table because the agent kept replacing it\n  \
@@ -113,20 +113,11 @@ impl Options {
     }
 }
 
-fn print_entry(options: &GetOptions) -> Result<(), Failure> {
-    let reader = options.options.open_table()?;
-    let name = options.name.as_bytes();
-    let freshness = match reader.get(name, clock::now_ns()) {
-        Lookup::Found { entry, freshness } => {
-            if options.options.format.json {
-                print_json(&entry_to_json(&reader, name, &entry, Some(freshness)))?;
-            } else {
-                outln!("{}", format_entry_cells(&reader, name, &entry).join("  "));
-                warn_if_stale(freshness);
-            }
-            return Ok(());
-        }
-        Lookup::NotInTable { freshness } => freshness,
+fn print_entry(GetOptions { name, options }: &GetOptions) -> Result<(), Failure> {
+    let reader = options.open_table()?;
+    let (entry, freshness) = match reader.get(name.as_bytes(), clock::now_ns()) {
+        Lookup::Found { entry, freshness } => (Some(entry), freshness),
+        Lookup::NotInTable { freshness } => (None, freshness),
         Lookup::Busy { .. } => {
             return Err(
                 "failed to read the table entry because the agent kept updating it\n  \
@@ -135,38 +126,38 @@ fn print_entry(options: &GetOptions) -> Result<(), Failure> {
             );
         }
     };
-    if options.options.format.json {
-        print_json(
-            &json!({ "name": options.name, "verdict": "not_in_table", "fresh": freshness.fresh }),
-        )?;
+    let (key, fresh) = (name.as_bytes(), freshness.fresh);
+    if options.format.json {
+        print_json(&match &entry {
+            Some(entry) => entry_to_json(&reader, key, entry, Some(freshness)),
+            None => json!({ "name": name, "verdict": "not_in_table", "fresh": fresh }),
+        })?;
     } else {
-        outln!("{} is not in the table", options.name);
+        match &entry {
+            Some(entry) => outln!("{}", format_entry_cells(&reader, key, entry).join("  ")),
+            None => outln!("{name} is not in the table"),
+        }
         warn_if_stale(freshness);
     }
-    Err(Failure::Negative)
+    negative_unless(entry.is_some())
 }
 
 fn dump_entries(dump: &DumpOptions) -> Result<(), Failure> {
     let options = &dump.options;
     let reader = options.open_table()?;
     let freshness = reader.freshness(clock::now_ns());
-    let mut entries = sorted_entries(&reader);
+    let mut entries = reader.entries();
     entries.retain(|(name, entry)| dump.matches_filters(name, entry));
+    entries.sort_by(|a, b| a.0.cmp(&b.0));
+    let entries = entries.iter();
     if options.format.json {
-        let entries: Vec<_> = entries
-            .iter()
-            .map(|(name, entry)| entry_to_json(&reader, name, entry, None))
-            .collect();
-        return print_json(&json!({ "fresh": freshness.fresh, "origins": entries }));
+        let origins = entries.map(|(name, entry)| entry_to_json(&reader, name, entry, None));
+        let origins = Vec::from_iter(origins);
+        return print_json(&json!({ "fresh": freshness.fresh, "origins": origins }));
     }
     let head = ["ORIGIN", "VERDICT", "AGE", "LATENCY", "OWNER", "REASON"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(
-        entries
-            .iter()
-            .map(|(name, entry)| format_entry_cells(&reader, name, entry)),
-    );
-    outln!("{}", format_columns(&rows).trim_end());
+    let rows = entries.map(|(name, entry)| format_entry_cells(&reader, name, entry));
+    outln!("{}", format_table(&head, rows));
     warn_if_stale(freshness);
     Ok(())
 }
@@ -179,14 +170,10 @@ fn watch_entries(options: &WatchOptions) -> Result<(), Failure> {
         let freshness = reader.freshness(clock::now_ns());
         if freshness.fresh != was_fresh {
             was_fresh = freshness.fresh;
-            errln!(
-                "the table is {}",
-                if was_fresh {
-                    "fresh again"
-                } else {
-                    "stale: no agent has updated its heartbeat recently"
-                }
-            );
+            match was_fresh {
+                true => errln!("the table is fresh again"),
+                false => errln!("the table is stale: no agent has updated its heartbeat recently"),
+            }
         }
         let now: BTreeMap<_, _> = reader.entries().into_iter().collect();
         for (name, entry) in &now {
@@ -203,12 +190,11 @@ fn watch_entries(options: &WatchOptions) -> Result<(), Failure> {
             }
         }
         for name in known.keys().filter(|name| !now.contains_key(*name)) {
+            let name = String::from_utf8_lossy(name);
             if options.options.format.json {
-                print_json(
-                    &json!({ "name": String::from_utf8_lossy(name), "verdict": "not_in_table" }),
-                )?;
+                print_json(&json!({ "name": name, "verdict": "not_in_table" }))?;
             } else {
-                outln!("{}  removed", String::from_utf8_lossy(name));
+                outln!("{name}  removed");
             }
         }
         known = now;
@@ -229,13 +215,12 @@ fn watch_entries(options: &WatchOptions) -> Result<(), Failure> {
 
 fn print_table_stats(options: &Options) -> Result<(), Failure> {
     let reader = options.open_table()?;
-    let Some(stat) = reader.stat(clock::now_ns()) else {
-        return Err(KEEPS_CHANGING.into());
-    };
-    let heartbeat_ms = heartbeat_age_ms(&stat);
-    let owner = reader
-        .owner_name(stat.node)
-        .unwrap_or_else(|| stat.node.to_string());
+    let stat = reader.stat(clock::now_ns()).ok_or(KEEPS_CHANGING)?;
+    // The age is `u64::MAX` if the agent has never written a heartbeat.
+    let age_ns = stat.freshness.age_ns;
+    let heartbeat_ms = (age_ns != u64::MAX).then_some(age_ns / 1_000_000);
+    let owner = reader.owner_name(stat.node);
+    let owner = owner.unwrap_or_else(|| stat.node.to_string());
     if options.format.json {
         return print_json(&json!({
             "file_bytes": stat.file_bytes,
@@ -260,77 +245,30 @@ fn print_table_stats(options: &Options) -> Result<(), Failure> {
             "writer_pid": stat.pid,
         }));
     }
-    let rows = format_stat_rows(&stat, &owner, reader.pop_state());
-    let rows: Vec<_> = rows
-        .map(|(name, value)| vec![name.to_owned(), value])
-        .into();
-    outln!("{}", format_columns(&rows).trim_end());
+    let (used, slots, load) = (stat.used, stat.slots, stat.load_factor);
+    let (mean, max) = (stat.probe_length_mean, stat.probe_length_max);
+    let (arena_used, arena) = (stat.arena_used_bytes, stat.arena_bytes);
+    let (file_bytes, generation) = (stat.file_bytes, stat.generation);
+    let (writes, rate) = (stat.writes, stat.writes_per_s);
+    let heartbeat = heartbeat_ms.map_or_else(|| "never".to_owned(), |age| format!("{age} ms ago"));
+    let freshness = match stat.freshness.fresh {
+        true => "fresh",
+        false => "stale",
+    };
+    outln!("entries        {} (capacity {})", stat.live, stat.capacity);
+    outln!("slots          {used} of {slots} used (load factor {load:.2})");
+    outln!("lookup length  mean {mean:.2}, max {max} (slots read per lookup)");
+    outln!("long names     {arena_used} of {arena} bytes used");
+    outln!("file           {file_bytes} bytes, generation {generation}");
+    outln!("writes         {writes} in total, currently {rate} per second");
+    outln!(
+        "writer         {owner}, epoch {}, PID {}",
+        stat.epoch,
+        stat.pid
+    );
+    outln!("POP state      {}", format_pop_state(reader.pop_state()));
+    outln!("heartbeat      {heartbeat} ({freshness})");
     Ok(())
-}
-
-/// Returns the age of the table's heartbeat in milliseconds, or `None` if the agent has never
-/// written one.
-fn heartbeat_age_ms(stat: &Stat) -> Option<u64> {
-    (stat.freshness.age_ns != u64::MAX).then_some(stat.freshness.age_ns / 1_000_000)
-}
-
-fn format_stat_rows(stat: &Stat, owner: &str, pop: PopState) -> [(&'static str, String); 9] {
-    let heartbeat =
-        heartbeat_age_ms(stat).map_or_else(|| "never".to_owned(), |age| format!("{age} ms ago"));
-    [
-        (
-            "entries",
-            format!("{} (capacity {})", stat.live, stat.capacity),
-        ),
-        (
-            "slots",
-            format!(
-                "{} of {} used (load factor {:.2})",
-                stat.used, stat.slots, stat.load_factor
-            ),
-        ),
-        (
-            "lookup length",
-            format!(
-                "mean {:.2}, max {} (slots read per lookup)",
-                stat.probe_length_mean, stat.probe_length_max
-            ),
-        ),
-        (
-            "long names",
-            format!(
-                "{} of {} bytes used",
-                stat.arena_used_bytes, stat.arena_bytes
-            ),
-        ),
-        (
-            "file",
-            format!("{} bytes, generation {}", stat.file_bytes, stat.generation),
-        ),
-        (
-            "writes",
-            format!(
-                "{} in total, currently {} per second",
-                stat.writes, stat.writes_per_s
-            ),
-        ),
-        (
-            "writer",
-            format!("{owner}, epoch {}, PID {}", stat.epoch, stat.pid),
-        ),
-        ("POP state", format_pop_state(pop)),
-        (
-            "heartbeat",
-            format!(
-                "{heartbeat} ({})",
-                if stat.freshness.fresh {
-                    "fresh"
-                } else {
-                    "stale"
-                }
-            ),
-        ),
-    ]
 }
 
 /// Formats the POP's condition (normal, braked or frozen), with its duration unless it is normal.
@@ -345,9 +283,7 @@ fn format_pop_state(state: PopState) -> String {
 
 fn verify_table(options: &Options) -> Result<(), Failure> {
     let reader = options.open_table()?;
-    let Some(mut found) = reader.verify() else {
-        return Err(KEEPS_CHANGING.into());
-    };
+    let mut found = reader.verify().ok_or(KEEPS_CHANGING)?;
     if reader.verify_extension() == watchfire_table::ExtensionState::Damaged {
         let problem = "the extension is damaged, so readers ignore it; restart the agent";
         found.problems.push(problem.to_owned());
@@ -371,17 +307,7 @@ fn verify_table(options: &Options) -> Result<(), Failure> {
             outln!("  {problem}");
         }
     }
-    if found.problems.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::Negative)
-    }
-}
-
-fn sorted_entries(reader: &Reader) -> Vec<(Vec<u8>, Entry)> {
-    let mut entries = reader.entries();
-    entries.sort_by(|a, b| a.0.cmp(&b.0));
-    entries
+    negative_unless(found.problems.is_empty())
 }
 
 pub(super) fn format_entry_cells(reader: &Reader, name: &[u8], entry: &Entry) -> Vec<String> {

@@ -2,13 +2,14 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
+use std::str::FromStr as _;
 
 use clap::Args;
 use watchfire_config::{AgentConfig, CheckUrl, ResolverConfig, to_key_value};
 use watchfire_probe_core::keys::{KeyError, KeyValue, Keys};
 use watchfire_probe_core::kind::{KINDS, default_port};
 use watchfire_probe_core::stream::tls::FILE_KEYS;
-use watchfire_probe_core::{HostName, KIND_KEYS, Kind, TlsSpec};
+use watchfire_probe_core::{CheckDraft, HostName, KIND_KEYS, Kind, TlsSpec};
 
 use super::client::DEFAULT_CONFIG_PATH;
 
@@ -27,7 +28,7 @@ pub(super) struct Target {
 
 /// The check keys from the command line. The parser of each check kind removes the keys that it
 /// supports.
-pub(super) struct CommandLineKeys(pub(super) Vec<(&'static str, KeyValue)>);
+struct CommandLineKeys(Vec<(&'static str, KeyValue)>);
 
 impl Keys for CommandLineKeys {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
@@ -75,16 +76,28 @@ impl KindKeys {
         self.keys.is_empty()
     }
 
-    /// Parses the `--key` options for the check kind `kind`. Callers put these keys before their
-    /// defaults, so that they take precedence.
-    pub(super) fn parse_for_kind(
+    /// Builds a check of the kind `kind` for `addr`, from the `--key` options and the `defaults`.
+    /// `server` is the default TLS server name. Unless `verify` is set, any certificate is accepted.
+    pub(super) fn build_draft(
         &self,
         kind: &str,
-    ) -> Result<Vec<(&'static str, KeyValue)>, String> {
-        self.keys
-            .iter()
-            .map(|key| parse_check_key(kind, key))
-            .collect()
+        defaults: &[(&'static str, &str)],
+        addr: SocketAddr,
+        server: &str,
+        verify: bool,
+    ) -> Result<CheckDraft, String> {
+        let given = self.keys.iter().map(|key| parse_check_key(kind, key));
+        let mut keys = given.collect::<Result<Vec<_>, _>>()?;
+        // The first occurrence of a key wins, so `--key` takes precedence.
+        for &(key, value) in defaults {
+            keys.push((key, KeyValue::Text(value.to_owned())));
+        }
+        let mut draft = CheckDraft::tcp(addr);
+        (draft.kind, draft.tls) = parse_check_kind(kind, keys, &addr, Some(server))?;
+        if let Some(tls) = &mut draft.tls {
+            tls.verify &= verify;
+        }
+        Ok(draft)
     }
 }
 
@@ -101,16 +114,12 @@ fn parse_check_key(kind: &str, text: &str) -> Result<(&'static str, KeyValue), S
     if ["h2", "grpc"].contains(&kind.trim_end_matches("-tls")) {
         known.retain(|key| *key != "connection");
     }
-    let key = known
-        .iter()
-        .find(|key| **key == name.trim())
-        .ok_or_else(|| {
-            format!(
-                "unknown key \"{name}\" for the check kind {kind}\n  \
-                 help: the valid keys are {}",
-                known.join(", ")
-            )
-        })?;
+    let Some(key) = known.iter().find(|key| **key == name.trim()) else {
+        return Err(format!(
+            "unknown key \"{name}\" for the check kind {kind}\n  help: the valid keys are {}",
+            known.join(", ")
+        ));
+    };
     let value = match format!("it = {value}").parse::<toml::Table>() {
         Ok(read) => to_key_value(&read["it"]),
         Err(_) => KeyValue::Text(value.to_owned()),
@@ -135,41 +144,34 @@ impl Target {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let hint = "use a target such as 192.0.2.10:80, tcp://192.0.2.10:80 or \
                     http://192.0.2.10/health";
-        let full = if text.contains("://") {
-            text.to_owned()
-        } else {
-            format!("tcp://{text}")
-        };
-        let uri: http::Uri = full
-            .parse()
-            .map_err(|error| format!("invalid target \"{text}\": {error}\n  help: {hint}"))?;
+        let with_hint = |message: String| format!("{message}\n  help: {hint}");
+        let scheme = if text.contains("://") { "" } else { "tcp://" };
+        let full = format!("{scheme}{text}");
+        let uri = http::Uri::from_str(&full)
+            .map_err(|error| with_hint(format!("invalid target \"{text}\": {error}")))?;
         let Some(url) = CheckUrl::split(&full) else {
             let named = uri.scheme_str().unwrap_or_default();
-            return Err(format!(
-                "unknown check kind \"{named}\"; the valid kinds are {}\n  help: {hint}",
-                KIND_KEYS.join(", ")
-            ));
+            let kinds = KIND_KEYS.join(", ");
+            let message = format!("unknown check kind \"{named}\"; the valid kinds are {kinds}");
+            return Err(with_hint(message));
         };
         let (kind, authority) = (url.kind, url.authority);
         if authority.contains('@') || url.has_port && uri.port_u16().is_none_or(|port| port == 0) {
-            return Err(format!(
-                "invalid host or port in \"{authority}\"\n  help: {hint}"
-            ));
+            let message = format!("invalid host or port in \"{authority}\"");
+            return Err(with_hint(message));
         }
         let host = uri.host().unwrap_or_default();
         if host.is_empty() {
-            return Err(format!("the target \"{text}\" has no host\n  help: {hint}"));
+            return Err(with_hint(format!("the target \"{text}\" has no host")));
         }
+        let Some(port) = uri.port_u16().or_else(|| default_port(kind)) else {
+            let message = with_hint(format!("the target \"{text}\" has no port"));
+            return Err(message + "; to probe an origin by name, pass --config FILE");
+        };
         Ok(Self {
             kind,
             host: host.trim_matches(['[', ']']).to_owned(),
-            port: uri
-                .port_u16()
-                .or_else(|| default_port(kind))
-                .ok_or_else(|| {
-                    let name = "to probe an origin by name, pass --config FILE";
-                    format!("the target \"{text}\" has no port\n  help: {hint}; {name}")
-                })?,
+            port,
             path: format!("/{}", url.path.strip_prefix('/').unwrap_or(url.path)),
         })
     }
@@ -197,9 +199,8 @@ impl Target {
             return Err(error(&known.failing.as_deref().unwrap_or("no such host")));
         }
         let addresses = known.addresses.iter().chain(&*known.backups);
-        Ok(addresses
-            .map(|it| SocketAddr::new(it.ip(), self.port))
-            .collect())
+        let addresses = addresses.map(|it| SocketAddr::new(it.ip(), self.port));
+        Ok(addresses.collect())
     }
 
     /// Returns `true` if the target's host is an IP address rather than a host name.

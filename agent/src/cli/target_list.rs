@@ -51,16 +51,10 @@ impl Flags {
 
     /// Returns the template for the names of the pools in `list`, unless the label `name` applies.
     fn select_template(&self, list: &TargetList) -> Option<&str> {
-        if self.pool_name.is_some() {
-            return self.pool_name.as_deref();
-        }
         let has_names =
             list.has_label("name") && !self.ignore_label.iter().any(|label| label == "name");
-        if !has_names && list.has_label("job") {
-            Some("{job}")
-        } else {
-            None
-        }
+        let by_job = (!has_names && list.has_label("job")).then_some("{job}");
+        self.pool_name.as_deref().or(by_job)
     }
 
     /// Returns the lines of `[origins.remote]` that apply these options to `list`.
@@ -104,10 +98,8 @@ impl Flags {
         if !listed.origins.is_empty() {
             return Ok(listed);
         }
-        let mut error = format!(
-            "{}: found no valid target, so nothing was written",
-            format_paths(files)
-        );
+        let files = format_paths(files);
+        let mut error = format!("{files}: found no valid target, so nothing was written");
         for line in describe_notices(&listed) {
             let _ = write!(error, "\n  {line}");
         }

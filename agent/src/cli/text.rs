@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-pub(super) use watchfire_daemon::phrases::MANUAL_DIR;
 pub(super) use watchfire_daemon::phrases::{
-    count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
-    runbook_reference,
+    MANUAL_DIR, count_with_noun, format_age, format_columns, format_expiry_suffix,
+    format_reason_suffix, runbook_reference,
 };
 
 /// Set once a write to standard output has failed with `EPIPE`.
@@ -67,6 +66,23 @@ pub(super) fn stdout_closes_within(pause: Duration) -> bool {
     let mut watched = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
     let timeout = PollTimeout::try_from(pause).unwrap_or(PollTimeout::MAX);
     poll(&mut watched, timeout).is_ok_and(|ready| ready > 0)
+}
+
+/// Formats `rows` as left-aligned columns below the headings `head`. The text has no final newline.
+pub(super) fn format_table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let mut all = vec![Vec::from_iter(head.iter().copied().map(str::to_owned))];
+    all.extend(rows);
+    format_columns(&all).trim_end_matches('\n').to_owned()
+}
+
+/// Returns the conditions that are displayed beside the state of `member`.
+pub(super) fn list_member_conditions(member: &watchfire_api::MemberStatus) -> Vec<&'static str> {
+    let conditions = [
+        member.draining.then_some("draining"),
+        member.braked.then_some("braked"),
+        (!member.prober_healthy).then_some("cannot probe"),
+    ];
+    conditions.into_iter().flatten().collect()
 }
 
 /// Returns the words for `flags`. A *frozen* entry is called held, because the brake sets that flag too.

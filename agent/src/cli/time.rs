@@ -4,6 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use watchfire_daemon::clock;
+pub(super) use watchfire_daemon::clock::format_rfc3339_millis as format_timestamp;
 
 use super::output::Failure;
 
@@ -72,10 +73,8 @@ fn parse_calendar_time(text: &str, now_ms: i64, default_ms: i64) -> Option<i64> 
     let (date, rest) = match text.as_bytes().get(4) {
         Some(b'-') if !text[..4].contains(':') => {
             let (date, rest) = text.split_at(text.find([' ', 'T', 'Z', '+']).unwrap_or(text.len()));
-            (
-                Some(parse_date(date)?),
-                rest.strip_prefix('T').unwrap_or(rest),
-            )
+            let rest = rest.strip_prefix('T').unwrap_or(rest);
+            (Some(parse_date(date)?), rest)
         }
         _ => (None, text),
     };
@@ -124,11 +123,6 @@ fn parse_offset(text: &str) -> Option<i64> {
     };
     let offset_ms = parse_time_of_day(&format!("{hours}:{minutes}:00"))?;
     (offset_ms <= 14 * 3_600_000).then_some(sign * offset_ms)
-}
-
-/// Formats the Unix time `ms`, in milliseconds, as a UTC timestamp.
-pub(super) fn format_timestamp(ms: u64) -> String {
-    clock::format_rfc3339_millis(ms)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Formats the data that a probe sent and received: escaped, truncated and with secrets redacted.
 
 use serde_json::{Value, json};
+use watchfire_daemon::explanation::format_certificate_expiry;
 use watchfire_probe_core::tape::{Transcript, TruncatedBytes};
 use watchfire_probe_core::{Kind, ProxyHeader};
 
@@ -86,34 +87,18 @@ pub(super) fn print_transcript(tape: &Transcript, kind: &Kind) {
     if let Some(handshake) = &tape.tls {
         let known = [&handshake.version, &handshake.cipher, &handshake.alpn];
         let known: Vec<&str> = known.into_iter().flatten().map(String::as_str).collect();
-        outln!(
-            "  tls         {} (library: {})",
-            known.join(", "),
-            handshake.library
-        );
+        let library = &handshake.library;
+        outln!("  tls         {} (library: {library})", known.join(", "));
         for (depth, it) in handshake.chain.iter().enumerate() {
-            let ends = it.not_after_s.map_or_else(
-                || "expiry time unknown".to_owned(),
-                |end_s| {
-                    watchfire_daemon::explanation::format_certificate_expiry(
-                        end_s.saturating_mul(1_000),
-                    )
-                },
-            );
-            outln!(
-                "  certificate {depth}: {}",
-                escape_for_terminal(it.subject.as_bytes())
-            );
-            outln!(
-                "    issuer    {}",
-                escape_for_terminal(it.issuer.as_bytes())
-            );
-            outln!("    {ends}");
+            let expiry = match it.not_after_s {
+                Some(end_s) => format_certificate_expiry(end_s.saturating_mul(1_000)),
+                None => "expiry time unknown".to_owned(),
+            };
+            let [subject, issuer, names] =
+                [&it.subject, &it.issuer, &it.names.join(", ")].map(escape_for_terminal);
+            outln!("  certificate {depth}: {subject}\n    issuer    {issuer}\n    {expiry}");
             if !it.names.is_empty() {
-                outln!(
-                    "    names     {}",
-                    escape_for_terminal(it.names.join(", ").as_bytes())
-                );
+                outln!("    names     {names}");
             }
         }
     }
@@ -158,9 +143,7 @@ fn format_payload_lines(cut: &TruncatedBytes, http: bool, direction: Direction) 
     let mut shown: Vec<String> = all
         .map(|line| line.strip_suffix(b"\r").unwrap_or(line))
         .map(|line| {
-            if in_head && line.is_empty() {
-                in_head = false;
-            }
+            in_head &= !line.is_empty();
             redact_line(line, in_head, http, direction)
         })
         .take(MAX_LINES + 1)
@@ -218,30 +201,29 @@ pub(super) fn is_unsafe_for_terminal(c: char) -> bool {
     c.is_control() || c == '\u{2028}' || c == '\u{202e}'
 }
 
-/// Converts `bytes` to text that is safe to print to a terminal. Escapes control characters and
+/// Converts `input` to text that is safe to print to a terminal. Escapes control characters and
 /// invalid UTF-8.
-pub(super) fn escape_controls(bytes: &[u8]) -> String {
-    let text = bytes.utf8_chunks().map(|chunk| {
-        let valid = chunk.valid().chars().map(|c| {
-            if is_unsafe_for_terminal(c) {
-                c.escape_default().to_string()
-            } else {
-                c.to_string()
+pub(super) fn escape_controls(input: &(impl AsRef<[u8]> + ?Sized)) -> String {
+    let mut text = String::new();
+    for chunk in input.as_ref().utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match is_unsafe_for_terminal(c) {
+                true => text.extend(c.escape_default()),
+                false => text.push(c),
             }
-        });
-        valid.collect::<String>() + &chunk.invalid().escape_ascii().to_string()
-    });
-    text.collect()
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }
 
 /// Escapes like [`escape_controls`], and truncates the input to [`MAX_LINE_BYTES`]. The result must not
 /// be part of a command, because it can lack a closing quote.
-pub(super) fn escape_for_terminal(bytes: &[u8]) -> String {
-    let text = escape_controls(&bytes[..bytes.len().min(MAX_LINE_BYTES)]);
-    if bytes.len() > MAX_LINE_BYTES {
-        text + "[more]"
-    } else {
-        text
+pub(super) fn escape_for_terminal(input: &(impl AsRef<[u8]> + ?Sized)) -> String {
+    let bytes: &[u8] = input.as_ref();
+    match bytes.len() > MAX_LINE_BYTES {
+        true => escape_controls(&bytes[..MAX_LINE_BYTES]) + "[more]",
+        false => escape_controls(bytes),
     }
 }
 

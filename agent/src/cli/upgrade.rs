@@ -84,11 +84,8 @@ fn find_default_timeouts(read: &Read) -> Option<Change> {
 fn find_private_addresses(agent: &AgentConfig, read: &Read) -> Option<Change> {
     let origins = &read.origins.origins;
     let may_be_denied = |name: &&str| {
-        let ids = origins
-            .names
-            .get(*name)
-            .into_iter()
-            .flat_map(|checks| checks.ids());
+        let checks = origins.names.get(*name);
+        let ids = checks.into_iter().flat_map(|checks| checks.ids());
         ids.filter_map(|id| origins.checks.get(id)).any(|spec| {
             let is_allowed_for = |uid| agent.policy.verify_for(spec.target, uid).is_ok();
             match spec.name {

@@ -4,21 +4,16 @@ mod past;
 
 use clap::Args;
 use serde_json::value::RawValue;
-use watchfire_api::{
-    AdminCall, CheckWhy, Fact, HistorySpan, Record, SpanKind, WhyDetails, WhyQuery,
-};
+use watchfire_api::{AdminCall, CheckWhy, HistorySpan, Record, SpanKind, WhyDetails, WhyQuery};
 use watchfire_daemon::clock;
-use watchfire_daemon::explanation::{
-    describe_timeout_advice, explain_verdict, op_display_name, owner_or_none,
-};
+use watchfire_daemon::explanation::explain_verdict;
 use watchfire_daemon::overview::describe_dispute;
 
 use super::client::ClientOptions;
 use super::history::format_transition;
-use super::output::{Failure, print_json};
-use super::probe_history;
+use super::output::{Failure, negative_unless, print_json};
+use super::probe_history::format_probe_history;
 use super::span_events::{describe_span, format_length};
-use super::text::runbook_reference;
 use super::time::{format_timestamp, parse_time_ms};
 
 #[derive(Args)]
@@ -63,9 +58,9 @@ impl HistoryLimits {
 
 pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
     if let Some(at_ms) = options.at.filter(|at_ms| *at_ms > clock::wall_ms()) {
-        let message = format!("the time {} is in the future", format_timestamp(at_ms));
         return Err(Failure::Error(format!(
-            "{message}\n  help: omit --at to see the current verdict"
+            "the time {} is in the future\n  help: omit --at to see the current verdict",
+            format_timestamp(at_ms)
         )));
     }
     let call = AdminCall::Why(WhyQuery {
@@ -82,34 +77,24 @@ pub(super) fn run_why_command(options: &WhyOptions) -> Result<(), Failure> {
     if options.client.format.json {
         print_json(&answer)?;
     } else {
+        let origin = &why.origin;
+        let at = options.at.map(format_timestamp).unwrap_or_default();
         let lines = match options.at {
             Some(at_ms) if has_record => past::format_past_explanation(&details, at_ms),
-            Some(at_ms) if !is_covered => vec![format!(
-                "this agent has no record of {} at {}, because it was not running or its history does not reach back that far\n  help: run the command on another server, or list the gaps with `watchfire events --kind not_running`",
-                why.origin,
-                format_timestamp(at_ms)
+            Some(_) if !is_covered => vec![format!(
+                "this agent has no record of {origin} at {at}, because it was not running or its history does not reach back that far\n  help: run the command on another server, or list the gaps with `watchfire events --kind not_running`"
             )],
-            Some(at_ms) if !why.history.is_empty() => vec![format!(
-                "this agent has no record of a verdict for {} at {}",
-                why.origin,
-                format_timestamp(at_ms)
+            Some(_) if !why.history.is_empty() => vec![format!(
+                "this agent has no record of a verdict for {origin} at {at}"
             )],
-            Some(at_ms) => vec![format!(
-                "this agent has no recorded verdict for {} at or before {}",
-                why.origin,
-                format_timestamp(at_ms)
+            Some(_) => vec![format!(
+                "this agent has no recorded verdict for {origin} at or before {at}"
             )],
             None => format_details(&details, HistoryLimits::PAGE),
         };
-        for line in lines {
-            outln!("{line}");
-        }
+        outln!("{}", lines.join("\n"));
     }
-    if has_record {
-        Ok(())
-    } else {
-        Err(Failure::Negative)
-    }
+    negative_unless(has_record)
 }
 
 /// Returns the lines that explain an origin's current verdict, with as much history as `limits`
@@ -119,18 +104,10 @@ pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec
     let explanation = explain_verdict(why);
     let mut lines = vec![explanation.headline];
     for fact in &explanation.facts {
-        lines.extend(format_fact(fact).split('\n').map(str::to_owned));
+        let field = format_field(&fact.label, &fact.text);
+        lines.extend(field.split('\n').map(str::to_owned));
     }
-    lines.extend(probe_history::format_probe_history(
-        &why.deciding_check,
-        limits.probes,
-    ));
-    lines.extend(format_transitions(
-        &why.history,
-        &details.spans,
-        limits.transitions,
-    ));
-    lines.extend(format_spans(&details.spans, limits.transitions));
+    lines.extend(format_history(details, &why.deciding_check, limits));
     for dispute in &details.disputes {
         let (text, remedy) = describe_dispute(dispute);
         lines.extend([format!("DISPUTED: {text}"), format!("  help: {remedy}")]);
@@ -138,16 +115,13 @@ pub(super) fn format_details(details: &WhyDetails, limits: HistoryLimits) -> Vec
     lines
 }
 
-fn format_timeout_advice(why: &CheckWhy) -> impl Iterator<Item = String> {
-    describe_timeout_advice(why).map(|fact| format_fact(&fact))
-}
-
-fn format_runbook_field(section: &str) -> String {
-    format_field("runbook", &runbook_reference(section))
-}
-
-fn format_fact(fact: &Fact) -> String {
-    format_field(&fact.label, &fact.text)
+/// Returns the lines about the recent probes of `check`, and about the origin's transitions and spans.
+fn format_history(details: &WhyDetails, check: &CheckWhy, limits: HistoryLimits) -> Vec<String> {
+    let (history, spans) = (&details.why.history, &details.spans);
+    let mut lines = format_probe_history(check, limits.probes);
+    lines.extend(format_transitions(history, spans, limits.transitions));
+    lines.extend(format_spans(spans, limits.transitions));
+    lines
 }
 
 fn format_field(message: &str, value: &str) -> String {
@@ -156,52 +130,41 @@ fn format_field(message: &str, value: &str) -> String {
 
 /// Returns the lines that list the last `max_count` transitions in `history`, newest first.
 fn format_transitions(history: &[Record], spans: &[HistorySpan], max_count: usize) -> Vec<String> {
-    let mut lines = Vec::new();
-    if !history.is_empty() {
-        lines.push(String::new());
-        lines.push("recent transitions, newest first:".to_owned());
-    }
-    let newest = history.iter().rev().take(max_count);
-    lines.extend(newest.map(|record| {
-        let mut downs = spans
-            .iter()
-            .filter(|it| it.kind == SpanKind::Down && record.to == "down");
-        let detail = downs
-            .find(|it| it.began_ms == record.since_ms)
-            .and_then(|it| it.detail.as_deref());
-        format!("  {}", format_transition(record, detail, false))
-    }));
-    lines
+    let format = |record: &Record| {
+        let mut downs = spans.iter().filter(|it| it.kind == SpanKind::Down);
+        let down = downs.find(|it| record.to == "down" && it.began_ms == record.since_ms);
+        format_transition(record, down.and_then(|it| it.detail.as_deref()), false)
+    };
+    let newest = history.iter().rev().take(max_count).map(format);
+    format_section("recent transitions, newest first:", newest)
 }
 
 /// Returns the lines that list the last `max_count` spans other than shared verdicts, newest first.
 fn format_spans(spans: &[HistorySpan], max_count: usize) -> Vec<String> {
-    let newest = spans
-        .iter()
-        .rev()
-        .filter(|it| it.kind != SpanKind::Down)
-        .take(max_count);
-    let mut lines = Vec::from_iter(newest.map(|it| format!("  {}", format_span(it))));
+    let others = spans.iter().filter(|it| it.kind != SpanKind::Down);
+    let newest = others.rev().take(max_count).map(format_span);
+    format_section(
+        "other routing changes on this server, newest first:",
+        newest,
+    )
+}
+
+/// Returns an empty line, `heading` and the indented `items`, or nothing if there are no items.
+fn format_section(heading: &str, items: impl Iterator<Item = String>) -> Vec<String> {
+    let mut lines = Vec::from_iter(items.map(|item| format!("  {item}")));
     if !lines.is_empty() {
-        lines.splice(
-            ..0,
-            [
-                String::new(),
-                "other routing changes on this server, newest first:".to_owned(),
-            ],
-        );
+        lines.splice(..0, [String::new(), heading.to_owned()]);
     }
     lines
 }
 
 fn format_span(span: &HistorySpan) -> String {
-    let length = span
-        .ended_ms
-        .map(|ms| format!("  for {}", format_length(span.began_ms, ms)));
-    format!(
-        "{}  {}{}",
+    let mut text = format!(
+        "{}  {}",
         format_timestamp(span.began_ms),
-        describe_span(span),
-        length.unwrap_or_default()
-    )
+        describe_span(span)
+    );
+    let length = span.ended_ms.map(|ms| format_length(span.began_ms, ms));
+    text.extend(length.map(|length| format!("  for {length}")));
+    text
 }

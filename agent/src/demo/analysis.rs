@@ -2,41 +2,17 @@
 //! which origin and when. The analysis uses no data from the agents.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
-/// One probe request that a test origin received, with times from the origin farm's clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FarmHit {
-    /// The index of the origin that received the request.
-    pub(crate) origin: u32,
-    /// The time at which the request arrived, in microseconds.
-    pub(crate) at_us: u64,
-    /// The time at which the response was sent, in microseconds.
-    pub(crate) ended_us: u64,
-    /// The ID that the farm assigned to the probing agent's `User-Agent` header.
-    pub(crate) agent_id: u32,
-}
+use watchfire_origin::Hit;
 
-/// A half-open time range on the origin farm's clock, in microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Window {
-    pub(crate) from_us: u64,
-    pub(crate) to_us: u64,
-}
-
-impl Window {
-    fn contains(self, at_us: u64) -> bool {
-        (self.from_us..self.to_us).contains(&at_us)
-    }
-
-    fn length_us(self) -> u64 {
-        self.to_us.saturating_sub(self.from_us)
-    }
-}
+/// A time range on the origin farm's clock, in microseconds.
+pub(crate) type Window = Range<u64>;
 
 /// All probes that the test origins received, grouped by origin and sorted by arrival time.
 #[derive(Debug)]
 pub(crate) struct FarmLog {
-    by_origin: Vec<Vec<FarmHit>>,
+    by_origin: Vec<Vec<Hit>>,
 }
 
 /// Counts of probes that followed another agent's probe of the same origin within one interval.
@@ -49,7 +25,7 @@ pub(crate) struct Overlaps {
 }
 
 /// A period in which one origin passes from one agent to another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct Handover {
     pub(crate) origin: u32,
     pub(crate) window: Window,
@@ -70,7 +46,7 @@ pub(crate) struct Takeover {
 impl FarmLog {
     /// Groups `probes` by origin and sorts each group by arrival time. `origins` is the number of
     /// origins.
-    pub(crate) fn new(origins: u32, probes: &[FarmHit]) -> Self {
+    pub(crate) fn new(origins: u32, probes: &[Hit]) -> Self {
         let mut by_origin = vec![Vec::new(); origins as usize];
         for probe in probes {
             if let Some(list) = by_origin.get_mut(probe.origin as usize) {
@@ -89,28 +65,18 @@ impl FarmLog {
     }
 
     /// Returns the probes of `origin`, sorted by arrival time.
-    pub(crate) fn probes_of_origin(&self, origin: u32) -> &[FarmHit] {
+    pub(crate) fn probes_of_origin(&self, origin: u32) -> &[Hit] {
         &self.by_origin[origin as usize]
     }
 
     /// Returns the median, across all origins, of the number of probes per `interval_us` within
     /// `windows`.
     pub(crate) fn median_probes_per_interval(&self, windows: &[Window], interval_us: u64) -> f64 {
-        let intervals: f64 = windows
-            .iter()
-            .map(|window| window.length_us() as f64 / interval_us as f64)
-            .sum();
-        let mut rates: Vec<f64> = self
-            .by_origin
-            .iter()
-            .map(|list| {
-                let probes = list
-                    .iter()
-                    .filter(|probe| windows.iter().any(|window| window.contains(probe.at_us)))
-                    .count();
-                probes as f64 / intervals
-            })
-            .collect();
+        let lengths_us = windows.iter().map(|it| it.end.saturating_sub(it.start));
+        let intervals: f64 = lengths_us.map(|us| us as f64 / interval_us as f64).sum();
+        let is_counted = |probe: &&Hit| windows.iter().any(|it| it.contains(&probe.at_us));
+        let rate = |list: &Vec<Hit>| list.iter().filter(is_counted).count() as f64 / intervals;
+        let mut rates = Vec::from_iter(self.by_origin.iter().map(rate));
         rates.sort_by(f64::total_cmp);
         rates.get(rates.len() / 2).copied().unwrap_or(0.0)
     }
@@ -131,12 +97,12 @@ impl FarmLog {
                     .iter()
                     .rev()
                     .take_while(|earlier| earlier.at_us > since)
-                    .any(|earlier| earlier.agent_id != probe.agent_id);
+                    .any(|earlier| earlier.user_agent != probe.user_agent);
                 if !doubled || probe.at_us < from_us {
                     continue;
                 }
                 let mut of_origin = handovers.iter().filter(|it| it.origin == probe.origin);
-                if of_origin.any(|handover| handover.window.contains(probe.at_us)) {
+                if of_origin.any(|handover| handover.window.contains(&probe.at_us)) {
                     overlaps.handovers += 1;
                 } else {
                     overlaps.duplicates += 1;
@@ -162,11 +128,8 @@ impl FarmLog {
         let handback = |&origin: &u32| {
             let mut probes = self.probes_of_origin(origin).iter();
             let first =
-                probes.find(|probe| probe.agent_id == agent_id && probe.at_us >= restarted_us)?;
-            let window = Window {
-                from_us: first.at_us,
-                to_us: first.at_us + span_us,
-            };
+                probes.find(|probe| probe.user_agent == agent_id && probe.at_us >= restarted_us)?;
+            let window = first.at_us..first.at_us + span_us;
             Some(Handover { origin, window })
         };
         origins.iter().filter_map(handback).collect()
@@ -175,20 +138,17 @@ impl FarmLog {
     /// Counts the origins that received no probe for longer than `bound_us` within `window`. The
     /// gaps at the start and end of the window also count.
     pub(crate) fn count_uncovered_origins(&self, window: Window, bound_us: u64) -> u64 {
-        let gap_too_long = |list: &Vec<FarmHit>| {
-            let mut last = window.from_us;
-            for probe in list.iter().filter(|probe| window.contains(probe.at_us)) {
+        let gap_too_long = |list: &&Vec<Hit>| {
+            let mut last = window.start;
+            for probe in list.iter().filter(|probe| window.contains(&probe.at_us)) {
                 if probe.at_us - last > bound_us {
                     return true;
                 }
                 last = probe.at_us;
             }
-            window.to_us.saturating_sub(last) > bound_us
+            window.end.saturating_sub(last) > bound_us
         };
-        self.by_origin
-            .iter()
-            .filter(|list| gap_too_long(list))
-            .count() as u64
+        self.by_origin.iter().filter(gap_too_long).count() as u64
     }
 
     /// Measures how other agents took over the origins of the agent `agent_id`, which was killed at
@@ -197,11 +157,12 @@ impl FarmLog {
         let mut takeover = Takeover::default();
         for (origin, list) in self.by_origin.iter().enumerate() {
             let cut = list.partition_point(|probe| probe.at_us < killed_us);
-            let Some(last) = list[..cut].last().filter(|last| last.agent_id == agent_id) else {
+            let (before, after) = list.split_at(cut);
+            let Some(last) = before.last().filter(|it| it.user_agent == agent_id) else {
                 continue;
             };
             takeover.owned.push(origin as u32);
-            let Some(next) = list[cut..].iter().find(|probe| probe.agent_id != agent_id) else {
+            let Some(next) = after.iter().find(|it| it.user_agent != agent_id) else {
                 continue;
             };
             takeover.gaps_us.push(next.at_us - last.at_us);
@@ -215,18 +176,18 @@ impl FarmLog {
 
     /// Counts the origins whose most recent prober at `to_us` differs from the one at `from_us`.
     pub(crate) fn count_prober_changes(&self, from_us: u64, to_us: u64) -> u64 {
-        let prober = |list: &[FarmHit], at_us: u64| {
+        let prober = |list: &[Hit], at_us: u64| {
             let cut = list.partition_point(|probe| probe.at_us < at_us);
-            list[..cut].last().map(|probe| probe.agent_id)
+            list[..cut].last().map(|probe| probe.user_agent)
         };
-        let moved = |list: &&Vec<FarmHit>| prober(list, from_us) != prober(list, to_us);
+        let moved = |list: &&Vec<Hit>| prober(list, from_us) != prober(list, to_us);
         self.by_origin.iter().filter(moved).count() as u64
     }
 
     /// Returns the IDs of all agents that sent at least one probe.
     pub(crate) fn agent_ids(&self) -> BTreeSet<u32> {
         let probes = self.by_origin.iter().flatten();
-        probes.map(|probe| probe.agent_id).collect()
+        probes.map(|probe| probe.user_agent).collect()
     }
 
     /// Returns the time at which the `count`th probe of `origin` ended, counting from 1 among the
@@ -241,11 +202,8 @@ impl FarmLog {
 /// Returns the `percent`th percentile of `sorted` by the nearest-rank method, or 0 if `sorted` is
 /// empty.
 pub(crate) fn percentile(sorted: &[u64], percent: usize) -> u64 {
-    if sorted.is_empty() {
-        return 0;
-    }
     let rank = (sorted.len() * percent).div_ceil(100).max(1);
-    sorted[rank - 1]
+    sorted.get(rank - 1).copied().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -258,11 +216,11 @@ mod tests {
     fn build_log(probes: &[(u32, u64, u32)]) -> FarmLog {
         let probes: Vec<_> = probes
             .iter()
-            .map(|&(origin, at_us, agent_id)| FarmHit {
+            .map(|&(origin, at_us, agent_id)| Hit {
                 origin,
                 at_us,
                 ended_us: at_us + 100,
-                agent_id,
+                user_agent: agent_id,
             })
             .collect();
         FarmLog::new(
@@ -274,10 +232,7 @@ mod tests {
     #[test]
     fn one_agent_per_second_is_a_rate_of_one_and_no_overlap() {
         let log = build_log(&[(0, S, 1), (0, 2 * S, 1), (0, 3 * S, 1)]);
-        let window = Window {
-            from_us: S,
-            to_us: 4 * S,
-        };
+        let window = S..4 * S;
         assert!((log.median_probes_per_interval(&[window], S) - 1.0).abs() < 1e-9);
         assert_eq!(log.count_overlaps(0, SPAN, &[]), Overlaps::default());
     }
@@ -286,10 +241,7 @@ mod tests {
     fn a_second_agent_within_the_interval_is_a_duplicate_unless_near_a_kill() {
         let log = build_log(&[(0, S, 1), (0, S + S / 2, 2), (0, 3 * S, 1)]);
         assert_eq!(log.count_overlaps(0, SPAN, &[]).duplicates, 1);
-        let window = Window {
-            from_us: S,
-            to_us: 2 * S,
-        };
+        let window = S..2 * S;
         let near = Handover { origin: 0, window };
         let overlaps = log.count_overlaps(0, SPAN, &[near]);
         assert_eq!((overlaps.duplicates, overlaps.handovers), (0, 1));
@@ -339,21 +291,11 @@ mod tests {
     #[test]
     fn a_gap_counts_at_both_ends_of_the_window_too() {
         let log = build_log(&[(0, 2 * S, 1), (0, 3 * S, 1)]);
-        let uncovered =
-            |from_us, to_us| log.count_uncovered_origins(Window { from_us, to_us }, 2 * S);
+        let uncovered = |from_us, to_us| log.count_uncovered_origins(from_us..to_us, 2 * S);
         assert_eq!(uncovered(S, 4 * S), 0);
         assert_eq!(uncovered(S, 6 * S), 1, "no probe at the end of the window");
         let late = FarmLog::new(1, &log.probes_of_origin(0)[1..]);
-        assert_eq!(
-            late.count_uncovered_origins(
-                Window {
-                    from_us: 0,
-                    to_us: 4 * S
-                },
-                2 * S
-            ),
-            1
-        );
+        assert_eq!(late.count_uncovered_origins(0..4 * S, 2 * S), 1);
     }
 
     #[test]

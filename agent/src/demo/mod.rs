@@ -19,18 +19,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::builder::RangedI64ValueParser;
+use clap::{Args, value_parser};
 use tempfile::TempDir;
 use watchfire_config::user_agent;
-use watchfire_daemon::clock;
-use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault};
+use watchfire_origin::{ExchangeStage, Farm, FarmOptions, OriginFault, now_us};
 use watchfire_table::{Reader, TableVerdict};
 
-use self::analysis::{FarmHit, FarmLog, Handover, Window, percentile};
+use self::analysis::{FarmLog, Handover, Window, percentile};
 use self::pop::{DemoPop, USER_AGENT_OF_NODE};
 use self::progress::TimeBar;
 pub(crate) use self::report::DemoReport;
 use self::report::UNCOVERED_AFTER;
-use self::tables::{FarmState, WatchedFlip, Watcher};
+use self::tables::{WatchedFlip, Watcher};
 
 /// The probe interval of the demo's checks. The report's analysis also depends on this value, and
 /// on `RISE` and `FALL`.
@@ -58,14 +59,23 @@ const FLIPPED_MAX: u32 = 40;
 /// the two steady-state phases.
 const SCENARIO_DURATION: Duration = Duration::from_secs(18);
 
+const DIR_PREFIX: &str = "watchfire-demo-";
+
 /// The demo's settings from the command line.
-#[derive(Clone, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
-    pub(crate) origins: u32,
-    pub(crate) nodes: usize,
-    pub(crate) seconds: u64,
-    /// The path of a CSV file in which to record every probe that the origins received.
-    pub(crate) trace: Option<PathBuf>,
+    /// Number of test origins, from 1 to 10000
+    #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..=10_000))]
+    origins: u32,
+    /// Number of agent processes, from 2 to 32
+    #[arg(long, default_value_t = 5, value_parser = RangedI64ValueParser::<usize>::from(2..=32))]
+    nodes: usize,
+    /// Approximate duration of the demo in seconds, from 18 to 600
+    #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(18..=600))]
+    seconds: u64,
+    /// Write a CSV record of every probe that the test origins received to FILE
+    #[arg(long, value_name = "FILE")]
+    trace: Option<PathBuf>,
 }
 
 /// An error that prevents the demo from completing.
@@ -115,13 +125,13 @@ impl Scenario {
             record: true,
             ..FarmOptions::default()
         })?;
-        let names: Vec<String> = (1..=options.origins)
-            .map(|number| format!("origin-{number:05}"))
-            .collect();
-        let home = tempfile::Builder::new()
-            .prefix("watchfire-demo-")
-            .tempdir()?;
-        let tables = create_table_dir()?;
+        let names = Vec::from_iter((1..=options.origins).map(|it| format!("origin-{it:05}")));
+        let home = TempDir::with_prefix(DIR_PREFIX)?;
+        // The tables are on a tmpfs if possible.
+        let tables = match Path::new("/dev/shm") {
+            tmpfs if tmpfs.is_dir() => TempDir::with_prefix_in(DIR_PREFIX, tmpfs)?,
+            _ => TempDir::with_prefix(DIR_PREFIX)?,
+        };
         let origins = render_origins_file(&farm, &names);
         let port = farm.address(0).port();
         let mut pop =
@@ -130,7 +140,7 @@ impl Scenario {
             pop.start_agent(index)?;
         }
         pop.wait_for_tables().map_err(DemoError::Agent)?;
-        let readers = pop.agents().iter().map(|agent| Reader::open(&agent.table));
+        let readers = pop.agents.iter().map(|agent| Reader::open(&agent.table));
         let readers = readers
             .collect::<Result<_, _>>()
             .map_err(|error| DemoError::Agent(error.to_string()))?;
@@ -152,8 +162,7 @@ impl Scenario {
 
     fn run_scenario(mut self) -> Result<DemoReport, DemoError> {
         let settled_us = now_us();
-        self.watcher
-            .with_state(|state| state.expected_state.fill(Some(FarmState::Good)));
+        self.watcher.state().expected.fill(Some(TableVerdict::Up));
         self.progress
             .start_phase("steady state: each origin is probed once per second");
         self.sleep_interruptibly(Duration::from_secs(2) + self.extra_steady_time)?;
@@ -168,9 +177,9 @@ impl Scenario {
         self.record_wrong_verdicts();
 
         let victim = self.options.nodes / 2;
-        let name = self.pop.agents()[victim].name.clone();
+        let name = self.pop.agents[victim].name.clone();
         self.progress.start_phase(&format!("killing agent {name}"));
-        self.watcher.with_state(|state| state.skip[victim] = true);
+        self.watcher.state().skip[victim] = true;
         let killed_us = now_us();
         self.pop.kill_agent(victim)?;
         self.sleep_interruptibly(Duration::from_millis(3_500))?;
@@ -180,20 +189,21 @@ impl Scenario {
         let restarted_us = now_us();
         self.pop.start_agent(victim)?;
         self.sleep_interruptibly(Duration::from_millis(3_500))?;
-        self.watcher.with_state(|state| state.skip[victim] = false);
+        self.watcher.state().skip[victim] = false;
         self.progress
             .start_phase("steady state: all agents are running again");
         self.sleep_interruptibly(Duration::from_secs(1) + self.extra_steady_time)?;
         self.record_wrong_verdicts();
         let tables_agree = self.all_tables_agree()?;
         let end_us = now_us();
-        if let Some(name) = self.pop.exited_agents().first() {
-            return Err(DemoError::Agent(format!(
-                "agent {name} exited unexpectedly"
-            )));
+        if let Some(index) = self.pop.find_exited_agent() {
+            let message = format!("agent {} exited unexpectedly", self.pop.agents[index].name);
+            return Err(DemoError::Agent(message));
         }
 
-        let log = self.take_farm_log();
+        let mut hits = Vec::new();
+        self.farm.take_hits(&mut hits);
+        let log = FarmLog::new(self.options.origins, &hits);
         if let Some(file) = &self.options.trace {
             self.write_trace(file, &log, killed_us)?;
         }
@@ -230,16 +240,15 @@ impl Scenario {
         let tables = self.options.nodes;
         let pause = Duration::from_secs(1) / u32::try_from(origins.len()).unwrap_or(1).max(1);
         for (index, &origin) in origins.iter().enumerate() {
-            self.watcher.with_state(|state| {
-                state.expected_state[origin as usize] = Some(FarmState::Changing)
-            });
+            self.watcher.state().expected[origin as usize] = None;
             let range = origin..origin + 1;
+            let fault = match index % 2 {
+                0 => OriginFault::Status(503),
+                _ => OriginFault::Reset(ExchangeStage::Request),
+            };
             match to {
                 TableVerdict::Up => self.farm.clear_fault(range)?,
-                _ if index % 2 == 0 => self.farm.set_fault(range, OriginFault::Status(503))?,
-                _ => self
-                    .farm
-                    .set_fault(range, OriginFault::Reset(ExchangeStage::Request))?,
+                _ => self.farm.set_fault(range, fault)?,
             }
             let flip = WatchedFlip {
                 origin,
@@ -247,50 +256,30 @@ impl Scenario {
                 to,
                 seen_us: vec![None; tables],
             };
-            self.watcher.with_state(|state| state.waiting.push(flip));
+            self.watcher.state().waiting.push(flip);
             self.sleep_interruptibly(pause)?;
         }
         let deadline = Instant::now() + FLIP_TIMEOUT;
-        while self.watcher.with_state(|state| !state.waiting.is_empty())
-            && Instant::now() < deadline
-        {
+        while !self.watcher.state().waiting.is_empty() && Instant::now() < deadline {
             self.sleep_interruptibly(Duration::from_millis(20))?;
         }
-        let expected_state = match to {
-            TableVerdict::Up => FarmState::Good,
-            _ => FarmState::Bad,
-        };
-        self.watcher.with_state(|state| {
-            for &origin in origins {
-                state.expected_state[origin as usize] = Some(expected_state);
-            }
-        });
+        let mut state = self.watcher.state();
+        for &origin in origins {
+            state.expected[origin as usize] = Some(to);
+        }
         Ok(())
     }
 
     /// Records each origin whose verdict in a running agent's table differs from its real state.
     /// Call this only while no change is propagating.
     fn record_wrong_verdicts(&self) {
-        let expected_state = self
-            .watcher
-            .with_state(|state| state.expected_state.clone());
-        let skip = self.watcher.with_state(|state| state.skip.clone());
-        for (agent, _) in self.pop.agents().iter().zip(skip).filter(|(_, skip)| !skip) {
-            let shown = tables::read_verdicts(&agent.table, &self.names);
-            let Ok(shown) = shown else { continue };
-            for (origin, (expected_state, shown)) in expected_state.iter().zip(shown).enumerate() {
-                let expected = match expected_state {
-                    Some(FarmState::Good) => TableVerdict::Up,
-                    Some(FarmState::Bad) => TableVerdict::Down,
-                    Some(FarmState::Changing) | None => continue,
-                };
-                if shown != expected {
-                    let message = format!(
-                        "the table of {} shows the wrong verdict \"{shown}\"",
-                        agent.name
-                    );
-                    self.watcher
-                        .with_state(|state| state.wrong.insert(origin as u32, message));
+        let expected = self.watcher.state().expected.clone();
+        let skip = self.watcher.state().skip.clone();
+        for (table, agent) in self.pop.agents.iter().enumerate().filter(|it| !skip[it.0]) {
+            let shown = tables::read_verdicts(&agent.table, &self.names).unwrap_or_default();
+            for (origin, (expected, shown)) in expected.iter().zip(shown).enumerate() {
+                if expected.is_some_and(|expected| expected != shown) {
+                    self.watcher.state().record_wrong(table, origin, shown);
                 }
             }
         }
@@ -298,25 +287,10 @@ impl Scenario {
 
     fn all_tables_agree(&self) -> Result<bool, DemoError> {
         let mut all = Vec::new();
-        for agent in self.pop.agents() {
+        for agent in &self.pop.agents {
             all.push(tables::read_verdicts(&agent.table, &self.names).map_err(DemoError::Agent)?);
         }
         Ok(all.array_windows().all(|[a, b]| a == b))
-    }
-
-    fn take_farm_log(&self) -> FarmLog {
-        let mut hits = Vec::new();
-        self.farm.take_hits(&mut hits);
-        let probes: Vec<_> = hits
-            .iter()
-            .map(|hit| FarmHit {
-                origin: hit.origin,
-                at_us: hit.at_us,
-                ended_us: hit.ended_us,
-                agent_id: hit.user_agent,
-            })
-            .collect();
-        FarmLog::new(self.options.origins, &probes)
     }
 
     /// Writes all probes to `file` as CSV, sorted by origin and time. Times are in seconds relative
@@ -331,7 +305,7 @@ impl Scenario {
                     "{name},{:.6},{:.3},{}",
                     (probe.at_us as f64 - killed_us as f64) / 1e6,
                     us_to_ms(probe.ended_us.saturating_sub(probe.at_us)),
-                    self.farm.user_agent(probe.agent_id)
+                    self.farm.user_agent(probe.user_agent)
                 )?;
             }
         }
@@ -356,35 +330,28 @@ impl Scenario {
                 log.find_handovers_after_restart(who, &takeover.owned, times.restarted_us, span_us)
             })
             .unwrap_or_default();
-        let window = Window {
-            from_us: times.killed_us,
-            to_us: times.killed_us + duration_to_us(TAKEOVER_WINDOW),
-        };
-        let taken_over = takeover.owned.iter();
-        handovers.extend(taken_over.map(|&origin| Handover { origin, window }));
+        let takeover_end_us = times.killed_us + duration_to_us(TAKEOVER_WINDOW);
+        for &origin in &takeover.owned {
+            let window = times.killed_us..takeover_end_us;
+            handovers.push(Handover { origin, window });
+        }
         let overlaps = log.count_overlaps(times.settled_us, span_us, &handovers);
         let steady_windows = [
             window_of_whole_intervals(times.settled_us, times.flipped_us),
             window_of_whole_intervals(times.flipped_us, times.killed_us),
         ];
-        let whole = Window {
-            from_us: times.settled_us,
-            to_us: times.end_us,
-        };
+        let whole = times.settled_us..times.end_us;
         let moved_back = log.count_prober_changes(times.restarted_us, times.end_us);
         let (flips, delays_us) = self.measure_flip_delays(log);
-        let wrong = self.watcher.with_state(|state| {
-            let late = std::mem::take(&mut state.waiting);
-            for flip in late {
-                let message = format!(
-                    "the verdict \"{}\" did not reach every table within {} s",
-                    flip.to,
-                    FLIP_TIMEOUT.as_secs()
-                );
-                state.wrong.insert(flip.origin, message);
-            }
-            state.wrong.clone()
-        });
+        let mut state = self.watcher.state();
+        for WatchedFlip { origin, to, .. } in std::mem::take(&mut state.waiting) {
+            let seconds = FLIP_TIMEOUT.as_secs();
+            let message =
+                format!("the verdict \"{to}\" did not reach every table within {seconds} s");
+            state.wrong.insert(origin, message);
+        }
+        let wrong = state.wrong.clone();
+        drop(state);
         for (origin, message) in &wrong {
             self.progress
                 .print_note(&format!("{}: {message}", self.names[*origin as usize]));
@@ -417,22 +384,17 @@ impl Scenario {
     /// all tables. A delay runs from the response that completed `fall` or `rise` until the last
     /// table was updated.
     fn measure_flip_delays(&self, log: &FarmLog) -> (u64, Vec<u64>) {
-        let (seen, waiting) = self
-            .watcher
-            .with_state(|state| (state.seen.clone(), state.waiting.len()));
-        let mut delays_us: Vec<u64> = seen
-            .iter()
-            .filter_map(|flip| {
-                let needed = match flip.to {
-                    TableVerdict::Up => RISE,
-                    _ => FALL,
-                };
-                let cause_us = log.nth_probe_end_us(flip.origin, flip.set_us, needed)?;
-                Some(flip.seen_by_all_us()?.saturating_sub(cause_us))
-            })
-            .collect();
+        let state = self.watcher.state();
+        let mut delays_us = Vec::from_iter(state.seen.iter().filter_map(|flip| {
+            let needed = match flip.to {
+                TableVerdict::Up => RISE,
+                _ => FALL,
+            };
+            let cause_us = log.nth_probe_end_us(flip.origin, flip.set_us, needed)?;
+            Some(flip.seen_by_all_us()?.saturating_sub(cause_us))
+        }));
         delays_us.sort_unstable();
-        ((seen.len() + waiting) as u64, delays_us)
+        ((state.seen.len() + state.waiting.len()) as u64, delays_us)
     }
 
     /// Returns the ID under which the farm logged the probes of the agent named `node`.
@@ -449,8 +411,8 @@ impl Scenario {
             if self.interrupted.load(Ordering::Relaxed) {
                 return Err(DemoError::Interrupted);
             }
-            self.progress
-                .update_progress(self.watcher.with_state(|state| state.tallies[0]));
+            let tally = self.watcher.state().tallies[0];
+            self.progress.update_progress(tally);
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Ok(());
@@ -475,10 +437,7 @@ struct PhaseTimes {
 fn window_of_whole_intervals(from_us: u64, to_us: u64) -> Window {
     let interval_us = duration_to_us(INTERVAL);
     let length_us = (to_us - from_us) / interval_us * interval_us;
-    Window {
-        from_us: to_us - length_us,
-        to_us,
-    }
+    to_us - length_us..to_us
 }
 
 fn render_origins_file(farm: &Farm, names: &[String]) -> String {
@@ -494,18 +453,6 @@ fn render_origins_file(farm: &Farm, names: &[String]) -> String {
         ));
     }
     text
-}
-
-/// Creates a temporary directory for the agents' tables, on the tmpfs `/dev/shm` if it exists.
-fn create_table_dir() -> std::io::Result<TempDir> {
-    let mut builder = tempfile::Builder::new();
-    builder.prefix("watchfire-demo-");
-    let shm = Path::new("/dev/shm");
-    if shm.is_dir() {
-        builder.tempdir_in(shm)
-    } else {
-        builder.tempdir()
-    }
 }
 
 /// Returns a flag that the first Ctrl-C sets, so that the demo can stop its agents and remove its
@@ -525,10 +472,6 @@ fn watch_for_interrupts() -> std::io::Result<Arc<AtomicBool>> {
         });
     });
     Ok(flag)
-}
-
-fn now_us() -> u64 {
-    clock::now().as_micros()
 }
 
 fn duration_to_us(duration: Duration) -> u64 {

@@ -22,7 +22,7 @@ const INITIAL_TABLE_CAPACITY: usize = 1_024;
 
 /// The demo's agents, each with its own loopback address and directory.
 pub(crate) struct DemoPop {
-    agents: Vec<DemoAgent>,
+    pub(crate) agents: Vec<DemoAgent>,
 }
 
 /// The files and the child process of one demo agent.
@@ -34,6 +34,14 @@ pub(crate) struct DemoAgent {
     config: PathBuf,
     log: PathBuf,
     process: Option<Child>,
+}
+
+impl DemoAgent {
+    /// Returns whether the process has exited although the demo did not kill it.
+    fn has_exited(&mut self) -> bool {
+        let status = self.process.as_mut().map(Child::try_wait);
+        matches!(status, Some(Ok(Some(_))))
+    }
 }
 
 impl DemoPop {
@@ -87,20 +95,14 @@ impl DemoPop {
         Ok(Self { agents })
     }
 
-    pub(crate) fn agents(&self) -> &[DemoAgent] {
-        &self.agents
-    }
-
     /// Spawns the process of the agent at `index`, which must not be running.
     pub(crate) fn start_agent(&mut self, index: usize) -> io::Result<()> {
         let agent = &mut self.agents[index];
         let log = File::options().create(true).append(true).open(&agent.log)?;
         let child = Command::new(std::env::current_exe()?)
-            .arg("run")
-            .arg("--config")
+            .args(["run", "--config"])
             .arg(&agent.config)
-            .arg("--end-with")
-            .arg(std::process::id().to_string())
+            .args(["--end-with", &std::process::id().to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)
@@ -115,11 +117,7 @@ impl DemoPop {
         let deadline = Instant::now() + START_TIMEOUT;
         for agent in &mut self.agents {
             while !agent.table.exists() {
-                let ended = agent
-                    .process
-                    .as_mut()
-                    .is_some_and(|child| child.try_wait().is_ok_and(|status| status.is_some()));
-                if ended || Instant::now() > deadline {
+                if agent.has_exited() || Instant::now() > deadline {
                     return Err(format!(
                         "agent {} failed to start; its log contains:\n{}",
                         agent.name,
@@ -141,15 +139,9 @@ impl DemoPop {
         Ok(())
     }
 
-    /// Returns the names of the agents that have exited although the demo did not kill them.
-    pub(crate) fn exited_agents(&mut self) -> Vec<String> {
-        self.agents
-            .iter_mut()
-            .filter_map(|agent| {
-                let child = agent.process.as_mut()?;
-                child.try_wait().ok().flatten().map(|_| agent.name.clone())
-            })
-            .collect()
+    /// Returns the index of the first agent that has exited although the demo did not kill it.
+    pub(crate) fn find_exited_agent(&mut self) -> Option<usize> {
+        self.agents.iter_mut().position(DemoAgent::has_exited)
     }
 
     /// Returns the last 20 lines of the log of the agent at `index`.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -14,17 +14,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The interval at which the tables are polled while no change is pending.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The real state of a test origin, which determines the verdicts that a table may show for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FarmState {
-    /// The origin is healthy, so a Down verdict is wrong.
-    Good,
-    /// The origin is failing and the failure has had time to propagate, so an Up verdict is wrong.
-    Bad,
-    /// The origin's state has just changed, so both Up and Down are acceptable.
-    Changing,
-}
 
 /// A failure or recovery (flip) of one origin, with the time at which each table first showed it.
 #[derive(Clone, Debug)]
@@ -43,20 +32,17 @@ impl WatchedFlip {
     /// Returns the time at which the last table showed the change, or `None` if a table has not
     /// shown it yet.
     pub(crate) fn seen_by_all_us(&self) -> Option<u64> {
-        self.seen_us
-            .iter()
-            .copied()
-            .collect::<Option<Vec<_>>>()?
-            .into_iter()
-            .max()
+        let mut times = self.seen_us.iter();
+        times.try_fold(0, |last: u64, us| us.map(|us| us.max(last)))
     }
 }
 
 /// The state that the watcher thread shares with the demo's main thread.
 #[derive(Debug, Default)]
 pub(crate) struct WatchState {
-    /// The real state of each origin, or `None` before the agents have converged.
-    pub(crate) expected_state: Vec<Option<FarmState>>,
+    /// The verdict that matches the real state of each origin. It is `None` before the agents have
+    /// converged, and while a change of the origin propagates.
+    pub(crate) expected: Vec<Option<TableVerdict>>,
     /// The origin state changes that at least one table does not show yet.
     pub(crate) waiting: Vec<WatchedFlip>,
     /// The origin state changes that every table has shown.
@@ -80,7 +66,7 @@ impl Watcher {
     /// Starts a thread that polls `readers` for the origins in `names`.
     pub(crate) fn start(readers: Vec<Reader>, names: Vec<String>) -> Self {
         let state = Arc::new(Mutex::new(WatchState {
-            expected_state: vec![None; names.len()],
+            expected: vec![None; names.len()],
             skip: vec![false; readers.len()],
             tallies: vec![[0, 0, names.len() as u64]; readers.len()],
             ..WatchState::default()
@@ -97,15 +83,15 @@ impl Watcher {
         }
     }
 
-    /// Locks the shared state and calls `with` on it.
-    pub(crate) fn with_state<T>(&self, with: impl FnOnce(&mut WatchState) -> T) -> T {
-        with(
-            &mut self
-                .state
-                .lock()
-                .expect("no thread panics while it holds the lock"),
-        )
+    /// Locks the shared state. The thread polls no table while the guard exists.
+    pub(crate) fn state(&self) -> MutexGuard<'_, WatchState> {
+        lock(&self.state)
     }
+}
+
+fn lock(state: &Mutex<WatchState>) -> MutexGuard<'_, WatchState> {
+    let locked = state.lock();
+    locked.expect("no thread panics while it holds the lock")
 }
 
 impl Drop for Watcher {
@@ -124,15 +110,13 @@ pub(crate) fn read_verdicts(
     names: &[String],
 ) -> Result<Vec<TableVerdict>, String> {
     let reader = Reader::open(path).map_err(|e| e.to_string())?;
-    Ok(names
-        .iter()
-        .map(|name| lookup_verdict(&reader, name).unwrap_or_default())
-        .collect())
+    let verdicts = names.iter().map(|name| lookup_verdict(&reader, name));
+    Ok(verdicts.collect())
 }
 
-fn lookup_verdict(reader: &Reader, name: &str) -> Option<TableVerdict> {
+fn lookup_verdict(reader: &Reader, name: &str) -> TableVerdict {
     let found = reader.get(name.as_bytes(), clock::now_ns());
-    Some(found.entry()?.verdict)
+    found.entry().map(|entry| entry.verdict).unwrap_or_default()
 }
 
 /// A copy of one table's verdicts, for which only the written entries are read again.
@@ -146,10 +130,8 @@ impl Mirror {
     fn new(reader: Reader, names: &[String]) -> Self {
         let mut tracker = Tracker::default();
         for (origin, name) in names.iter().enumerate() {
-            tracker.watch(
-                origin,
-                [Server::new(b"", b"", b"").with_origin(name.as_bytes())],
-            );
+            let server = Server::new(b"", b"", b"").with_origin(name.as_bytes());
+            tracker.watch(origin, [server]);
         }
         Self {
             reader,
@@ -161,16 +143,12 @@ impl Mirror {
     /// Returns the origins whose entries may have changed since the last call.
     fn update(&mut self, names: &[String]) -> Vec<usize> {
         let mut changed = Vec::new();
-        if self
-            .tracker
-            .poll(&self.reader, clock::now_ns(), |origin| changed.push(origin))
-            == Changes::All
-        {
+        let record = |origin| changed.push(origin);
+        if self.tracker.poll(&self.reader, clock::now_ns(), record) == Changes::All {
             changed = (0..names.len()).collect();
         }
         for &origin in &changed {
-            self.verdicts[origin] =
-                lookup_verdict(&self.reader, &names[origin]).unwrap_or_default();
+            self.verdicts[origin] = lookup_verdict(&self.reader, &names[origin]);
         }
         changed
     }
@@ -186,9 +164,7 @@ fn run_watcher(
     let mut pause = IDLE_INTERVAL;
     while !stop.load(Ordering::Relaxed) {
         thread::sleep(pause);
-        let mut state = state
-            .lock()
-            .expect("no thread panics while it holds the lock");
+        let mut state = lock(state);
         for (table, mirror) in mirrors.iter_mut().enumerate() {
             if !state.skip[table] {
                 let changed = mirror.update(names);
@@ -219,23 +195,22 @@ impl WatchState {
                 .extract_if(.., |flip| flip.seen_by_all_us().is_some()),
         );
         for &origin in changed {
-            let verdict = verdicts[origin];
-            if let (Some(FarmState::Good), TableVerdict::Down)
-            | (Some(FarmState::Bad), TableVerdict::Up) = (self.expected_state[origin], verdict)
+            if let (Some(TableVerdict::Up), TableVerdict::Down)
+            | (Some(TableVerdict::Down), TableVerdict::Up) =
+                (self.expected[origin], verdicts[origin])
             {
-                let message = format!(
-                    "the table of edge-{} shows the wrong verdict \"{verdict}\"",
-                    table + 1
-                );
-                self.wrong.insert(origin as u32, message);
+                self.record_wrong(table, origin, verdicts[origin]);
             }
         }
-        let [up, down] = [TableVerdict::Up, TableVerdict::Down].map(|wanted| {
-            verdicts
-                .iter()
-                .filter(|&&verdict| verdict == wanted)
-                .count() as u64
-        });
+        let count = |wanted| verdicts.iter().filter(|it| **it == wanted).count() as u64;
+        let (up, down) = (count(TableVerdict::Up), count(TableVerdict::Down));
         self.tallies[table] = [up, down, verdicts.len() as u64 - up - down];
+    }
+
+    /// Records that `table` shows the wrong `verdict` for `origin`.
+    pub(crate) fn record_wrong(&mut self, table: usize, origin: usize, verdict: TableVerdict) {
+        let number = table + 1;
+        let message = format!("the table of edge-{number} shows the wrong verdict \"{verdict}\"");
+        self.wrong.insert(origin as u32, message);
     }
 }

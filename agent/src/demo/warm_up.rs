@@ -60,15 +60,11 @@ impl Scenario {
             .start_phase("waiting until every origin is Up in every table");
         let deadline = Instant::now() + timeout;
         while !self.are_all_up() {
-            if let Some(name) = self.pop.exited_agents().first() {
-                let index = self
-                    .pop
-                    .agents()
-                    .iter()
-                    .position(|agent| agent.name == *name);
+            if let Some(index) = self.pop.find_exited_agent() {
                 return Err(DemoError::Agent(format!(
-                    "agent {name} exited unexpectedly; its log ends with:\n{}",
-                    self.pop.log_tail(index.unwrap_or(0))
+                    "agent {} exited unexpectedly; its log ends with:\n{}",
+                    self.pop.agents[index].name,
+                    self.pop.log_tail(index)
                 )));
             }
             if Instant::now() > deadline {
@@ -83,7 +79,6 @@ impl Scenario {
 
     fn are_all_up(&self) -> bool {
         let all_up = [self.options.origins.into(), 0, 0];
-        self.watcher
-            .with_state(|state| state.tallies.iter().all(|tally| *tally == all_up))
+        self.watcher.state().tallies.iter().all(|it| *it == all_up)
     }
 }

@@ -54,15 +54,8 @@ impl BuiltInOrigins {
         };
         let first: SocketAddrV4 = (origins.read_line().trim().parse())
             .map_err(|_| "failed to start the built-in test origins; see the error above")?;
-        origins.addresses = (0..count)
-            .map(|index| {
-                (
-                    Ipv4Addr::from_bits(first.ip().to_bits() + index),
-                    first.port(),
-                )
-                    .into()
-            })
-            .collect();
+        let ips = (0..count).map(|index| Ipv4Addr::from_bits(first.ip().to_bits() + index));
+        origins.addresses = ips.map(|ip| SocketAddr::from((ip, first.port()))).collect();
         Ok(origins)
     }
 

@@ -1,7 +1,6 @@
 //! Names the resource that limited a run. The diagnosis is a pure function of measurements.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use serde::Serialize;
 use watchfire_probe::BenchReport;
@@ -45,12 +44,6 @@ pub(super) enum Resource {
 pub(super) struct Limit {
     pub(super) name: Resource,
     pub(super) message: String,
-}
-
-impl fmt::Display for Limit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
 }
 
 /// The measurements from which the limit is derived.
@@ -129,10 +122,8 @@ impl Facts {
             let text = "none. The schedule was kept; raise --rate, or use --sweep.";
             (Resource::None, text.to_owned())
         } else if self.attempts() == 0 {
-            (
-                Resource::Unknown,
-                "unknown. No probe finished; lengthen --duration.".to_owned(),
-            )
+            let text = "unknown. No probe finished; lengthen --duration.";
+            (Resource::Unknown, text.to_owned())
         } else {
             (self.find_local_error())
                 .or_else(|| self.find_failures(0.5))
@@ -151,12 +142,8 @@ impl Facts {
     }
 
     fn attempts(&self) -> u64 {
-        self.passed
-            + self
-                .failed
-                .values()
-                .chain(self.not_measured.values())
-                .sum::<u64>()
+        let others = self.failed.values().chain(self.not_measured.values());
+        self.passed + others.sum::<u64>()
     }
 
     fn share(&self, count: u64) -> f64 {
@@ -166,14 +153,11 @@ impl Facts {
     fn find_local_error(&self) -> Option<(Resource, String)> {
         // These reasons are symptoms of another limit.
         let symptoms = [Unmeasured::Late.key(), Unmeasured::InFlightFull.key()];
-        let errors = self
-            .not_measured
-            .iter()
-            .filter(|it| !symptoms.contains(it.0));
+        let reasons = self.not_measured.iter();
+        let errors = reasons.filter(|it| !symptoms.contains(it.0));
         let (key, count) = errors.max_by_key(|it| it.1)?;
-        let share = Some(self.share(*count))
-            .filter(|it| *it > TOLERANCE)
-            .map(percent)?;
+        let share = self.share(*count);
+        let share = (share > TOLERANCE).then(|| percent(share))?;
         let cause = Cause::from_key(key)?;
         Some(match cause.unmeasured()? {
             Unmeasured::OutOfPorts => (
@@ -211,11 +195,8 @@ impl Facts {
     /// Blames the origins if more than the share `threshold` of the probes failed.
     fn find_failures(&self, threshold: f64) -> Option<(Resource, String)> {
         let share = self.share(self.failed.values().sum());
-        let (key, _) = self
-            .failed
-            .iter()
-            .max_by_key(|it| it.1)
-            .filter(|_| share > threshold)?;
+        let most_frequent = self.failed.iter().max_by_key(|it| it.1);
+        let (key, _) = most_frequent.filter(|_| share > threshold)?;
         let remedy = if key.ends_with("timeout") {
             "raise --timeout, or add capacity to the origins"
         } else {
@@ -269,10 +250,8 @@ impl Facts {
             format!("; raise {option}")
         };
         let ran = percent(busiest.cpu);
-        Some((
-            resource,
-            format!("{subject} ran for {ran} of the time{remedy}."),
-        ))
+        let text = format!("{subject} ran for {ran} of the time{remedy}.");
+        Some((resource, text))
     }
 
     fn find_contention(&self) -> Option<(Resource, String)> {

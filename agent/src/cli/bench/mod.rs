@@ -58,7 +58,7 @@ fn run_probe_benchmark(options: &BenchProbeOptions) -> Result<(), Failure> {
         return sweep::run_sweep(&runner);
     }
     let hgrm = options.hgrm.as_deref().map(OutputFile::open).transpose()?;
-    let console = Console::new(options.format);
+    let console = Console(options.format);
     let threads = options.threads[0].into();
     let mut targets = runner.prepare_targets(threads)?;
     let run = runner.measure(&mut targets, threads, options.rate, Some(console))?;
@@ -66,7 +66,7 @@ fn run_probe_benchmark(options: &BenchProbeOptions) -> Result<(), Failure> {
         if options.rate != BenchRate::Max && !run.is_sustained {
             errln!("warning: the requested rate was not sustained");
         }
-        errln!("Limit: {}", run.limit);
+        errln!("Limit: {}", run.limit.message);
         print_json(&run)?;
     } else {
         print_result(&run);
@@ -100,5 +100,5 @@ fn print_result(run: &Run) {
     for note in &run.notes {
         outln!("Note: {note}");
     }
-    outln!("Limit: {}", run.limit);
+    outln!("Limit: {}", run.limit.message);
 }

@@ -56,12 +56,7 @@ pub(in crate::cli) struct BenchProbeOptions {
     )]
     pub(super) chart: PathBuf,
     /// Number of probe threads; a sweep accepts a comma-separated list
-    #[arg(
-        long,
-        default_value = "1",
-        value_delimiter = ',',
-        value_parser = value_parser!(u16).range(1..=THREADS_MAX as i64)
-    )]
+    #[arg(long, default_value = "1", value_delimiter = ',', value_parser = parse_threads())]
     pub(super) threads: Vec<u16>,
     /// Number of threads of the built-in test origins; by default, one for each probe thread
     #[arg(long, value_name = "THREADS", value_parser = parse_threads())]

@@ -113,11 +113,8 @@ pub(super) fn serve(options: &BenchOriginsOptions) -> Result<(), Failure> {
     })?;
     let is_detached = options.ignore_stdin || options.listen.is_some() && is_stdin_closed();
     let first = OriginsSample::take(kind.count_probes(&farm));
-    outln!(
-        "{}\n{}",
-        farm.address(0),
-        describe_probe_commands(options, farm.address(0))
-    );
+    let address = farm.address(0);
+    outln!("{address}\n{}", describe_probe_commands(options, address));
     if !is_detached {
         thread::spawn(move || {
             wait_for_end_of_stdin();
@@ -174,15 +171,11 @@ fn start_farm(options: &BenchOriginsOptions) -> Result<Farm, Failure> {
 
 /// Returns the text with the commands that probe the origin at `address`.
 fn describe_probe_commands(options: &BenchOriginsOptions, address: SocketAddr) -> String {
-    let kind = options
-        .kind
-        .to_possible_value()
-        .expect("no protocol is hidden");
+    let kind = options.kind.to_possible_value();
+    let kind = kind.expect("no protocol is hidden");
     let (authority, note) = if address.ip().is_unspecified() {
-        (
-            format!("HOST:{}", address.port()),
-            ", in which HOST is an address of this machine",
-        )
+        let note = ", in which HOST is an address of this machine";
+        (format!("HOST:{}", address.port()), note)
     } else {
         (address.to_string(), "")
     };

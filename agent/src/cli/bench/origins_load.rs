@@ -48,16 +48,12 @@ impl CpuUse {
 impl OriginsSample {
     /// Samples the origins of this process, which have counted `received` probes.
     pub(super) fn take(received: u64) -> Self {
-        let tasks = fs::read_dir("/proc/self/task")
-            .into_iter()
-            .flatten()
-            .flatten();
+        let tasks = fs::read_dir("/proc/self/task").into_iter().flatten();
+        let threads = tasks.filter_map(|it| read_origin_thread(&it.ok()?.path()));
         Self {
             at_us: watchfire_origin::now_us(),
             received,
-            threads: tasks
-                .filter_map(|it| read_origin_thread(&it.path()))
-                .collect(),
+            threads: threads.collect(),
         }
     }
 

@@ -15,13 +15,9 @@ use crate::cli::text::count_with_noun;
 /// The destination of the lines that precede the result. With `--json`, that is standard error, so
 /// that standard output has only the result.
 #[derive(Clone, Copy)]
-pub(super) struct Console(Format);
+pub(super) struct Console(pub(super) Format);
 
 impl Console {
-    pub(super) const fn new(format: Format) -> Self {
-        Self(format)
-    }
-
     pub(super) fn print(self, line: impl fmt::Display) {
         if self.0.json {
             errln!("{line}");
@@ -46,11 +42,8 @@ impl Console {
             interval.unwrap_or_default(),
             describe_prober(setup),
         ));
-        self.print_heading(
-            "TIME",
-            setup.interval_us.is_some(),
-            origin_threads.is_some(),
-        );
+        let has_schedule = setup.interval_us.is_some();
+        self.print_heading("TIME", has_schedule, origin_threads.is_some());
     }
 
     /// Prints the heading for [`print_row`](Self::print_row), whose first column is `first`.
@@ -69,11 +62,8 @@ impl Console {
         sample: &BenchReport,
         origins: Option<&OriginsLoad>,
     ) {
-        let label = time.map_or_else(
-            || "warm-up".to_owned(),
-            |it| format!("{:.1} s", it.as_secs_f64()),
-        );
-        self.print_row(&label, sample, origins, "");
+        let label = time.map(|it| format!("{:.1} s", it.as_secs_f64()));
+        self.print_row(label.as_deref().unwrap_or("warm-up"), sample, origins, "");
     }
 
     /// Prints `report` as one line, with the CPU use of the busiest thread on each side.
@@ -84,10 +74,8 @@ impl Console {
         origins: Option<&OriginsLoad>,
         suffix: &str,
     ) {
-        let delay = report
-            .setup
-            .interval_us
-            .map(|_| format!("{:>11}", format_quantile(&report.delay_us, 0.99)));
+        let interval_us = report.setup.interval_us;
+        let delay = interval_us.map(|_| format!("{:>11}", format_quantile(&report.delay_us, 0.99)));
         let origins = origins.map(|it| format!("{:>12}", percent(it.busiest().cpu)));
         self.print(format_args!(
             "{label:>9} {:9.0} {:7} {:13} {:>12}{} {:>6}{}{suffix}",
@@ -148,11 +136,8 @@ pub(super) fn print_totals(report: &BenchReport, origins: Option<&OriginsLoad>) 
         let share = percent(report.rate_per_s / f64::from(rate));
         format!(", {share} of the requested {rate}")
     });
-    outln!(
-        "  rate              {:.0} probes per second{}",
-        report.rate_per_s,
-        requested.unwrap_or_default()
-    );
+    let (rate, requested) = (report.rate_per_s, requested.unwrap_or_default());
+    outln!("  rate              {rate:.0} probes per second{requested}");
     if let Some(origins) = origins {
         // The kernel counts TCP probes, and cannot tell them from other connections.
         let unit = match report.setup.kind {
@@ -168,29 +153,22 @@ pub(super) fn print_totals(report: &BenchReport, origins: Option<&OriginsLoad>) 
         report.not_measured,
         report.skipped
     );
-    for (key, count) in report
-        .failed_by_reason
-        .iter()
-        .chain(&report.not_measured_by_reason)
-    {
+    let failures = report.failed_by_reason.iter();
+    for (key, count) in failures.chain(&report.not_measured_by_reason) {
         let words = Cause::from_key(key).map_or("", Cause::words);
         outln!("                    {count} {key}: {words}");
     }
     if report.probes > 0 {
-        outln!(
-            "  CPU time          {:.1} us per probe",
-            report.cpu_us_per_probe
-        );
+        let cpu_us = report.cpu_us_per_probe;
+        outln!("  CPU time          {cpu_us:.1} us per probe");
     }
     outln!("  memory (RSS)      {} MiB", report.rss_bytes >> 20);
 }
 
 pub(super) fn print_percentiles(report: &BenchReport) {
     let print_row = |name: &str, cells: [String; 5]| {
-        outln!(
-            "  {name:16}{}",
-            cells.map(|it| format!("{it:>11}")).concat()
-        );
+        let cells = cells.map(|it| format!("{it:>11}")).concat();
+        outln!("  {name:16}{cells}");
     };
     let quantiles = |it| [0.5, 0.9, 0.99, 0.999, 1.0].map(|quantile| format_quantile(it, quantile));
     print_row("", ["P50", "P90", "P99", "P99.9", "MAX"].map(str::to_owned));
@@ -216,10 +194,7 @@ pub(super) fn print_threads(report: &BenchReport, origins: Option<&OriginsLoad>)
         );
     }
     for (index, thread) in origins.iter().flat_map(|it| &it.per_thread).enumerate() {
-        outln!(
-            "  origin {index:<3} {:>6} {:>18}",
-            percent(thread.cpu),
-            percent(thread.run_queue)
-        );
+        let [cpu, waiting] = [thread.cpu, thread.run_queue].map(percent);
+        outln!("  origin {index:<3} {cpu:>6} {waiting:>18}");
     }
 }

@@ -10,13 +10,10 @@ pub(super) fn catch_stop_signals(on_signal: impl FnOnce() + Send + 'static) -> i
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    let (mut interrupt, mut terminate) = {
-        let _context = runtime.enter();
-        (
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-        )
-    };
+    let context = runtime.enter();
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    drop(context);
     let mut wait = move || {
         runtime.block_on(async {
             tokio::select! {

@@ -10,7 +10,7 @@ use super::origins_load::CpuUse;
 use super::output_file::OutputFile;
 use super::print::{Console, describe_prober, describe_targets, format_time};
 use crate::cli::output::{Failure, print_json};
-use crate::cli::text::{count_with_noun, format_columns};
+use crate::cli::text::{count_with_noun, format_table};
 
 /// The first rate of a sweep, unless its ceiling is less than eight times as high.
 const FIRST_RATE: u32 = 1_000;
@@ -72,7 +72,7 @@ pub(super) fn run_sweep(runner: &Runner<'_>) -> Result<(), Failure> {
 }
 
 fn search(runner: &Runner<'_>, threads: usize) -> Result<Sweep, Failure> {
-    let console = Console::new(runner.options.format);
+    let console = Console(runner.options.format);
     let mut targets = runner.prepare_targets(threads)?;
     let max = runner.options.max_rate.unwrap_or(BUILT_IN_RATE_MAX);
     let start = FIRST_RATE.min(max.div_ceil(8));
@@ -169,8 +169,7 @@ fn print_summary(sweeps: &[Sweep], chart: Option<&str>) {
         "LATENCY P99",
         "CPU PER PROBE",
     ];
-    let mut rows = vec![heading.map(str::to_owned).to_vec()];
-    for sweep in sweeps {
+    let rows = sweeps.iter().map(|sweep| {
         let mut row = vec![sweep.threads.to_string()];
         match find_best(&sweep.steps).map(|it| &it.report) {
             Some(best) => row.extend([
@@ -186,9 +185,9 @@ fn print_summary(sweeps: &[Sweep], chart: Option<&str>) {
             ]),
             None => row.push("none".to_owned()),
         }
-        rows.push(row);
-    }
-    outln!("{}", format_columns(&rows));
+        row
+    });
+    outln!("{}\n", format_table(&heading, rows));
     if let Some(path) = chart {
         outln!("Chart: {path}");
     }
@@ -197,7 +196,17 @@ fn print_summary(sweeps: &[Sweep], chart: Option<&str>) {
         for note in find_best(&sweep.steps).iter().flat_map(|it| &it.notes) {
             outln!("Note for {threads}: {note}");
         }
-        outln!("Limit with {threads}: {}", sweep.limit);
+        outln!("Limit with {threads}: {}", sweep.limit.message);
+    }
+}
+
+fn build_series(sweep: &Sweep, value: fn(&BenchReport) -> f64) -> Series {
+    let threads = count_with_noun(sweep.threads, "thread");
+    let to_point = |step: &Run| (f64::from(step.requested_per_s()), value(&step.report));
+    Series {
+        name: format!("{threads}: {}/s sustained", sweep.sustained_per_s),
+        points: sweep.steps.iter().map(to_point).collect(),
+        circled: Some(sweep.sustained_per_s.into()),
     }
 }
 
@@ -211,23 +220,9 @@ fn draw_chart(sweeps: &[Sweep]) -> Result<Option<String>, Failure> {
         x_label: "Requested rate (probes/s)",
         y_label,
         scale,
-        series: Vec::from_iter(sweeps.iter().map(|sweep| {
-            Series {
-                name: format!(
-                    "{}: {}/s sustained",
-                    count_with_noun(sweep.threads, "thread"),
-                    sweep.sustained_per_s
-                ),
-                points: Vec::from_iter(
-                    sweep
-                        .steps
-                        .iter()
-                        .map(|it| (it.requested_per_s().into(), value(&it.report))),
-                ),
-                circled: Some(sweep.sustained_per_s.into()),
-            }
-        })),
+        series: Vec::from_iter(sweeps.iter().map(|sweep| build_series(sweep, value))),
     };
+    let time_panel = |title, value| panel(title, "Milliseconds", Scale::Logarithmic, value);
     let panels = [
         panel("Achieved rate", "Probes/s", Scale::Achieved, |it| {
             it.rate_per_s
@@ -238,15 +233,8 @@ fn draw_chart(sweeps: &[Sweep]) -> Result<Option<String>, Failure> {
             Scale::Linear,
             |it| CpuUse::find_busiest(list_cpu_use(it)).cpu * 100.0,
         ),
-        panel(
-            "Scheduling delay, p99",
-            "Milliseconds",
-            Scale::Logarithmic,
-            |it| it.late_us_p99 as f64 / 1e3,
-        ),
-        panel("Latency, p99", "Milliseconds", Scale::Logarithmic, |it| {
-            it.latency_us_p99 as f64 / 1e3
-        }),
+        time_panel("Scheduling delay, p99", |it| it.late_us_p99 as f64 / 1e3),
+        time_panel("Latency, p99", |it| it.latency_us_p99 as f64 / 1e3),
     ];
     let setup = &first.report.setup;
     let heading = [

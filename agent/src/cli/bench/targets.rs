@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 
 use watchfire_origin::FarmTls;
 use watchfire_probe::BenchRate;
-use watchfire_probe_core::keys::KeyValue;
 use watchfire_probe_core::{CheckDraft, KIND_KEYS};
 
 use super::options::BenchProbeOptions;
 use crate::cli::output::Failure;
-use crate::cli::target::{Target, parse_check_kind, path_key};
+use crate::cli::target::{Target, path_key};
 
 /// The place from which the targets come.
 pub(super) enum Source {
@@ -86,23 +85,16 @@ pub(super) fn build_check_draft(
     addr: SocketAddr,
     target: Option<&Target>,
 ) -> Result<CheckDraft, String> {
-    let text = |text: &str| KeyValue::Text(text.to_owned());
     let host = target.map_or_else(|| addr.to_string(), Target::host_header);
     let path = target.map_or("/", |target| &target.path);
     let connection = if options.reuse { "reuse" } else { "new" };
-    let mut keys = options.keys.parse_for_kind(kind)?;
-    keys.extend([("host", text(&host)), ("connection", text(connection))]);
-    keys.extend(path_key(kind, path).map(|(key, value)| (key, text(value))));
-    let server_name = Some(target.map_or(FarmTls::SERVER_NAME, |target| &target.host));
-    let (kind, mut tls) = parse_check_kind(kind, keys, &addr, server_name)?;
-    if let Some(tls) = &mut tls {
-        tls.verify &= !options.no_verify;
-    }
+    let mut defaults = vec![("host", host.as_str()), ("connection", connection)];
+    defaults.extend(path_key(kind, path));
+    let server = target.map_or(FarmTls::SERVER_NAME, |target| &target.host);
+    let (keys, verify) = (&options.keys, !options.no_verify);
     Ok(CheckDraft {
-        kind,
-        tls,
         timeout: options.timeout,
-        ..CheckDraft::tcp(addr)
+        ..keys.build_draft(kind, &defaults, addr, server, verify)?
     })
 }
 

@@ -10,7 +10,8 @@ use watchfire_daemon::gossip_source::{SourceAddress, prepare_connection};
 use watchfire_daemon::overview::describe_gossip_faults;
 
 use super::finding::Finding;
-use crate::cli::text::{count_with_noun, runbook_reference};
+use super::see_runbook;
+use crate::cli::text::count_with_noun;
 
 /// The timeout of a test connection, which allows for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -25,11 +26,7 @@ const LISTED: usize = 10;
 pub(super) fn diagnose_faults(status: &Status) -> impl Iterator<Item = Finding> {
     let problems = describe_gossip_faults(&status.local, LISTED);
     problems.into_iter().map(|problem| {
-        let next = format!(
-            "{}; see {}",
-            problem.remedy,
-            runbook_reference(problem.section)
-        );
+        let next = format!("{}; {}", problem.remedy, see_runbook(problem.section));
         Finding::problem("gossip", problem.found, next)
     })
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use nix::unistd::geteuid;
 use watchfire_api::{AdminError, HostDiagnosis, HostFaultStatus, Status};
-use watchfire_config::AgentConfig;
+use watchfire_config::{AgentConfig, ConfigError};
 use watchfire_daemon::bridges::{self, Bridges};
 use watchfire_daemon::diagnosis::process::check_process;
 use watchfire_daemon::diagnosis::system::{
@@ -46,20 +46,15 @@ pub(super) fn diagnose_host(
             "run `watchfire doctor --config FILE` to check the agent's configuration",
         )),
     }
-    let probe = agent
-        .as_ref()
-        .map(|it| it.probe.clone())
-        .unwrap_or_default();
+    let probe = agent.as_ref().map(|it| it.probe.clone());
     let agent = agent.filter(|it| it.host_errors.is_empty());
     if let Some(diagnosis) = diagnosis {
         findings.extend(diagnosis.findings.into_iter().map(Finding::from));
     } else {
-        findings.extend(check_process(&probe, None));
+        findings.extend(check_process(&probe.unwrap_or_default(), None));
         if let Some(agent) = &agent {
-            findings.extend([
-                check_table_free_space(&agent.table.path),
-                check_gossip_mtu(agent),
-            ]);
+            findings.push(check_table_free_space(&agent.table.path));
+            findings.push(check_gossip_mtu(agent));
         }
     }
     let faults = running.iter().flat_map(|it| &it.local.host_faults);
@@ -76,17 +71,12 @@ pub(super) fn diagnose_host(
 /// Returns the finding that names the process whose limits are tested. `diagnosis` is the response
 /// of the agent, if one is running.
 fn describe_tested_process(diagnosis: Option<&Result<HostDiagnosis, AdminError>>) -> Finding {
-    let own = format!(
-        "tested the limits of this `watchfire doctor` process (UID {})",
-        geteuid()
-    );
+    let uid = geteuid();
+    let own = format!("tested the limits of this `watchfire doctor` process (UID {uid})");
     match diagnosis {
-        Some(Ok(diagnosis)) => Finding::ok(
+        Some(Ok(HostDiagnosis { pid, .. })) => Finding::ok(
             "limits",
-            format!(
-                "tested the limits of the running agent (PID {})",
-                diagnosis.pid
-            ),
+            format!("tested the limits of the running agent (PID {pid})"),
         ),
         Some(Err(error)) => Finding::advice(
             "limits",
@@ -128,46 +118,29 @@ fn check_config_file(
         }
         None => check_config(file),
     };
+    let describe = |error: ConfigError| config_error_finding(&error.to_string());
     match checked {
         Ok(reading) if reading.read.as_ref().is_none_or(|it| it.held.is_empty()) => {
             let is_valid = findings.is_empty();
             let origins = reading.read.map(|it| it.origins).unwrap_or_default();
-            let count = origins.origin_count();
+            let count = count_with_noun(origins.origin_count(), "origin");
             findings.extend(check_bridges(&origins.origins, agent));
-            findings.extend(
-                agent
-                    .iter()
-                    .flat_map(|agent| owners::diagnose_owners(&origins, agent)),
-            );
+            if let Some(agent) = agent {
+                findings.extend(owners::diagnose_owners(&origins, agent));
+            }
             let warnings = origins.warnings.iter().take(WARNINGS_SHOWN);
             findings.extend(warnings.map(|it| Finding {
                 severity: Severity::Advice,
                 ..config_error_finding(it.to_string().trim_start_matches("warning: "))
             }));
-            findings.extend(is_valid.then(|| {
-                Finding::ok(
-                    "configuration",
-                    format!(
-                        "{} is valid and defines {}",
-                        file.display(),
-                        count_with_noun(count, "origin")
-                    ),
-                )
-            }));
+            let found = format!("{} is valid and defines {count}", file.display());
+            findings.extend(is_valid.then(|| Finding::ok("configuration", found)));
         }
         Ok(reading) => {
             let held = reading.read.into_iter().flat_map(|read| read.held);
-            let errors = held.flat_map(|held| held.errors);
-            findings.extend(errors.map(|error| config_error_finding(&error.to_string())));
+            findings.extend(held.flat_map(|held| held.errors).map(describe));
         }
-        Err(errors) => {
-            findings.extend(
-                errors
-                    .0
-                    .iter()
-                    .map(|error| config_error_finding(&error.to_string())),
-            );
-        }
+        Err(errors) => findings.extend(errors.0.into_iter().map(describe)),
     }
     findings
 }

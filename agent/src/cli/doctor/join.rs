@@ -55,13 +55,11 @@ fn check_routes(gossip: &GossipConfig, others: &[SocketAddr]) -> Finding {
         let socket = UdpSocket::bind((gossip.bind.ip(), 0)).ok()?;
         Some((seed, socket.connect(seed).err()?))
     });
+    let members = count_with_noun(others.len(), "other member");
     match unreachable {
         None => Finding::ok(
             "join",
-            format!(
-                "gossip.join lists {}, and this host has a route to each",
-                count_with_noun(others.len(), "other member")
-            ),
+            format!("gossip.join lists {members}, and this host has a route to each"),
         ),
         Some((seed, error)) => Finding::problem(
             "join",

@@ -12,10 +12,12 @@ use std::fs::File;
 use std::path::Path;
 
 use clap::Args;
+use watchfire_api::{AdminCall, Status, call_agent};
 use watchfire_daemon::diagnosis::finding::{self, Finding, Severity};
 
 use super::client::{AgentAddress, DEFAULT_CONFIG_PATH, default_temporary_agent_dir};
-use super::output::{Failure, Format, print_json};
+use super::output::{Failure, Format, negative_unless, print_json};
+use super::text::runbook_reference;
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  \
@@ -35,10 +37,8 @@ pub(super) struct Options {
 }
 
 pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
-    let status = options
-        .agent
-        .resolve_socket_path()
-        .and_then(|socket| pop::fetch_status(&socket));
+    let socket = options.agent.resolve_socket_path();
+    let status = socket.and_then(|socket| Ok(call_agent::<Status>(&socket, &AdminCall::Status)?));
     let running = status.as_ref().ok();
     // Skip the default configuration file if the user selected another agent or cannot read it.
     let uses_default_config = || {
@@ -66,10 +66,8 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
         }
         Err(error) => findings.push(unreachable_agent_finding(error, options.pop)),
     }
-    let wrong = findings
-        .iter()
-        .filter(|it| it.severity == Severity::Wrong)
-        .count();
+    let is_wrong = |finding: &&Finding| finding.severity == Severity::Wrong;
+    let wrong = findings.iter().filter(is_wrong).count();
     if options.format.json {
         print_json(&serde_json::json!({ "wrong": wrong, "findings": findings }))?;
     } else {
@@ -86,11 +84,12 @@ pub(super) fn run_doctor_command(options: &Options) -> Result<(), Failure> {
             }
         }
     }
-    if wrong == 0 {
-        Ok(())
-    } else {
-        Err(Failure::Negative)
-    }
+    negative_unless(wrong == 0)
+}
+
+/// Returns the remedy that refers to `section` of the runbook.
+fn see_runbook(section: &str) -> String {
+    format!("see {}", runbook_reference(section))
 }
 
 /// Returns the finding for an unreachable agent. If `needed` is set, as for `--pop`, the finding is

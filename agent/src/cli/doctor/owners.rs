@@ -45,12 +45,8 @@ pub(super) fn diagnose_owners(set: &OriginSet, agent: &AgentConfig) -> Vec<Findi
     let mut by_owner = BTreeMap::<NonZeroU32, Restricted<'_>>::new();
     let mut resolved = 0;
     for origin in &*set.names_of_tenants {
-        let ids = set
-            .origins
-            .names
-            .get(origin)
-            .into_iter()
-            .flat_map(|checks| checks.ids());
+        let checks = set.origins.names.get(origin);
+        let ids = checks.into_iter().flat_map(|checks| checks.ids());
         for spec in ids.filter_map(|id| set.origins.checks.get(id)) {
             let Some(uid) = spec.tenant_uid.filter(|uid| uid.get() != agent_uid) else {
                 continue;
@@ -79,10 +75,8 @@ pub(super) fn diagnose_owners(set: &OriginSet, agent: &AgentConfig) -> Vec<Findi
             }
         }
     }
-    let findings = by_owner
-        .iter()
-        .map(|(uid, restricted)| describe(*uid, restricted, agent));
-    findings.collect()
+    let owners = by_owner.iter();
+    Vec::from_iter(owners.map(|(uid, restricted)| describe(*uid, restricted, agent)))
 }
 
 /// Returns the addresses of the tenant's `name`, and whether it has them only in a file of the operator.
@@ -93,12 +87,8 @@ fn resolve_as_operator(
 ) -> (Vec<SocketAddr>, bool) {
     let resolve = |name: &HostName| {
         let resolution = resolve_once(&agent.resolver, name).unwrap_or_default();
-        Vec::from_iter(
-            resolution
-                .addresses
-                .iter()
-                .map(|address| spec.with_target(*address).target),
-        )
+        let addresses = resolution.addresses.iter();
+        Vec::from_iter(addresses.map(|address| spec.with_target(*address).target))
     };
     let addresses = resolve(name);
     if !addresses.is_empty() || agent.expects_tenants() {
@@ -125,10 +115,8 @@ fn describe(uid: NonZeroU32, restricted: &Restricted<'_>, agent: &AgentConfig) -
         let mut allow = Vec::from_iter(networks.map(ToString::to_string));
         allow.sort();
         allow.dedup();
-        lines.push(format!(
-            "  in [probe]: allow = {}",
-            toml::Value::from(allow)
-        ));
+        let allow = toml::Value::from(allow);
+        lines.push(format!("  in [probe]: allow = {allow}"));
         lines.push(
             "to keep a tenant out of those networks instead, list them in probe.deny".to_owned(),
         );

@@ -1,15 +1,13 @@
 //! The findings of `watchfire doctor` about the running agent and the other members.
 
-use std::path::Path;
-
-use watchfire_api::{AdminCall, MemberStatus, Status, SyncStatus};
+use watchfire_api::{MemberStatus, Status, SyncStatus};
 use watchfire_daemon::overview::{
     UPGRADE_MEMBER, describe_local_view, describe_unsupported_members,
 };
 
 use super::finding::Finding;
-use crate::cli::output::Failure;
-use crate::cli::text::{count_with_noun, runbook_reference};
+use super::see_runbook;
+use crate::cli::text::count_with_noun;
 use crate::cli::transcript::escape_for_terminal;
 
 /// The largest offset of a member's clock from the POP's median that is not reported, in
@@ -28,10 +26,6 @@ fn ping_silence_limit_ms(members: usize) -> u64 {
     30_000.max(1_000 * members as u64)
 }
 
-pub(super) fn fetch_status(socket: &Path) -> Result<Status, Failure> {
-    Ok(watchfire_api::call_agent(socket, &AdminCall::Status)?)
-}
-
 pub(super) fn summarize_agent(status: &Status) -> String {
     format!(
         "{} runs watchfire {} with the {} backend and probes {} of {}",
@@ -45,7 +39,7 @@ pub(super) fn summarize_agent(status: &Status) -> String {
 
 fn diagnose_sync_process(sync: &SyncStatus) -> Finding {
     let process = format!("the sync process for {}", sync.socket.escape_debug());
-    let runbook = format!("see {}", runbook_reference("WatchfireSyncFailing"));
+    let runbook = see_runbook("WatchfireSyncFailing");
     match (sync.state.as_str(), &sync.problem) {
         ("working", _) => Finding::ok("sync", format!("{process} applies the verdicts")),
         ("stopped", _) => Finding::advice(
@@ -54,7 +48,7 @@ fn diagnose_sync_process(sync: &SyncStatus) -> Finding {
             "run `systemctl start watchfire-sync-haproxy`",
         ),
         ("failing", Some(problem)) => {
-            let problem = escape_for_terminal(problem.as_bytes());
+            let problem = escape_for_terminal(problem);
             Finding::problem("sync", format!("{process} fails: {problem}"), runbook)
         }
         _ => Finding::problem(
@@ -73,13 +67,11 @@ fn diagnose_sync_process(sync: &SyncStatus) -> Finding {
 pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(ailment) = &status.prober_ailment {
+        let runbook = see_runbook("WatchfireProberUnhealthy");
         findings.push(Finding::problem(
             "probing",
             format!("this agent cannot probe: {ailment}"),
-            format!(
-                "check the agent's log, and see {}",
-                runbook_reference("WatchfireProberUnhealthy")
-            ),
+            format!("check the agent's log, and {runbook}"),
         ));
     }
     if status.interval_stretch_percent >= watchfire_host::limits::OVERLOAD_PERCENT {
@@ -89,7 +81,7 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
                 "this agent is over capacity and has stretched its probe intervals to {}%",
                 status.interval_stretch_percent
             ),
-            format!("see {}", runbook_reference("WatchfireIntervalsStretched")),
+            see_runbook("WatchfireIntervalsStretched"),
         ));
     }
     if !status.reported_while_up.is_empty() {
@@ -104,7 +96,7 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
         ));
     }
     for it in describe_local_view(&status.local, LOCAL_DOWNS_SHOWN) {
-        let next = format!("see {}", runbook_reference(&it.section));
+        let next = see_runbook(&it.section);
         findings.push(Finding::problem("local view", it.text, next));
     }
     for found in describe_unsupported_members(status) {
@@ -124,6 +116,7 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
         ));
     }
     if let Some(braked) = status.braked {
+        let runbook = see_runbook("WatchfireBraked");
         findings.push(Finding::problem(
             "brake",
             format!(
@@ -131,10 +124,7 @@ pub(super) fn diagnose_agent(status: &Status) -> Vec<Finding> {
                 braked.for_s,
                 count_with_noun(braked.held, "failing check")
             ),
-            format!(
-                "check whether the POP's own uplink has failed, and see {}",
-                runbook_reference("WatchfireBraked")
-            ),
+            format!("check whether the POP's own uplink has failed, and {runbook}"),
         ));
     }
     findings
@@ -153,23 +143,16 @@ fn diagnose_files(status: &Status) -> Vec<Finding> {
             notices => Finding::advice("follow", it.source.clone(), notices.join("\n")),
         });
     }
+    let remedy = "fix the error, then run `watchfire reload`";
     for held in &status.files_held {
-        findings.push(Finding::problem(
-            "files",
-            format!("{}: {}", held.file, held.error),
-            "fix the error, then run `watchfire reload`",
-        ));
+        let found = format!("{}: {}", held.file, held.error);
+        findings.push(Finding::problem("files", found, remedy));
     }
-    if let Some(error) = status
-        .config_error
-        .as_ref()
-        .filter(|_| status.files_held.is_empty())
+    if let Some(error) = &status.config_error
+        && status.files_held.is_empty()
     {
-        findings.push(Finding::problem(
-            "files",
-            format!("the last reload was rejected: {error}"),
-            "fix the error, then run `watchfire reload`",
-        ));
+        let found = format!("the last reload was rejected: {error}");
+        findings.push(Finding::problem("files", found, remedy));
     }
     findings
 }
@@ -177,8 +160,7 @@ fn diagnose_files(status: &Status) -> Vec<Finding> {
 /// Returns findings about the POP's members: their states, configurations, gossip keys, clocks and
 /// reachability.
 pub(super) fn diagnose_pop(status: &Status) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    findings.extend(check_member_states(status));
+    let mut findings = check_member_states(status);
     findings.push(check_config_agreement(status));
     findings.push(check_gossip_keys(status));
     findings.push(check_clock_skew(status));
@@ -215,11 +197,8 @@ fn check_member_states(status: &Status) -> Vec<Finding> {
             }
             _ => continue,
         };
-        findings.push(Finding::problem(
-            "members",
-            format!("{} {found}", member.name),
-            next,
-        ));
+        let found = format!("{} {found}", member.name);
+        findings.push(Finding::problem("members", found, next));
     }
     let drains = |it: &&MemberStatus| it.draining && it.state == "alive";
     for member in status.members.iter().filter(drains) {
@@ -248,11 +227,8 @@ fn check_config_agreement(status: &Status) -> Finding {
             ),
         ),
         [newest, older @ ..] => {
-            let behind: Vec<_> = older
-                .iter()
-                .flat_map(|it| &it.members)
-                .map(String::as_str)
-                .collect();
+            let behind = older.iter().flat_map(|it| &it.members);
+            let behind = Vec::from_iter(behind.map(String::as_str));
             let hold = newest.members.len();
             let who = match hold < behind.len() {
                 true => newest.members.join(", "),
@@ -280,17 +256,15 @@ fn check_gossip_keys(status: &Status) -> Finding {
     let forged = refused("frames_refused_forged");
     let unsealed = refused("frames_refused_unsealed");
     if unknown + forged + unsealed == 0 {
-        return Finding::ok(
-            "keys",
-            match status.keys.seals {
-                Some(seals) => {
-                    format!(
-                        "gossip is encrypted with key {seals}, and no message has failed decryption"
-                    )
-                }
-                None => "no key is configured, so gossip is not encrypted".to_owned(),
-            },
-        );
+        let found = match status.keys.seals {
+            Some(seals) => {
+                format!(
+                    "gossip is encrypted with key {seals}, and no message has failed decryption"
+                )
+            }
+            None => "no key is configured, so gossip is not encrypted".to_owned(),
+        };
+        return Finding::ok("keys", found);
     }
     Finding::advice(
         "keys",
@@ -312,18 +286,10 @@ fn check_clock_skew(status: &Status) -> Finding {
     });
     let off: Vec<_> = off.collect();
     if off.is_empty() {
-        let known = status
-            .members
-            .iter()
-            .filter(|it| it.clock_off_ms.is_some())
-            .count();
-        return Finding::ok(
-            "clocks",
-            format!(
-                "no clock is more than 1 s from the POP's median ({} compared)",
-                count_with_noun(known, "clock")
-            ),
-        );
+        let known = status.members.iter().filter(|it| it.clock_off_ms.is_some());
+        let known = count_with_noun(known.count(), "clock");
+        let found = format!("no clock is more than 1 s from the POP's median ({known} compared)");
+        return Finding::ok("clocks", found);
     }
     Finding::problem(
         "clocks",

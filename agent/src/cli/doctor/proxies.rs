@@ -5,7 +5,8 @@ use watchfire_daemon::links::ProxyKind;
 use watchfire_daemon::overview::{LISTED, absent_proxies, coverage, describe_dispute};
 
 use super::finding::Finding;
-use crate::cli::text::{MANUAL_DIR, count_with_noun, runbook_reference};
+use super::see_runbook;
+use crate::cli::text::{MANUAL_DIR, count_with_noun};
 use crate::cli::transcript::escape_for_terminal;
 
 /// The maximum number of disputes that are listed for one integration.
@@ -13,19 +14,16 @@ const DISPUTES_LISTED: usize = 10;
 
 /// Returns a problem for each followed proxy whose configuration relies on a module that does not report.
 pub(super) fn diagnose_modules(status: &Status) -> impl Iterator<Item = Finding> {
-    absent_proxies(status)
-        .filter(|proxy| proxy.uses_module)
-        .map(|proxy| {
-            let found = format!(
-                "{} enables the module, but the module does not report",
-                escape_for_terminal(proxy.source.as_bytes())
-            );
-            let next = format!(
-                "check that the proxy runs, and that its user can read the table; see {}",
-                runbook_reference("WatchfireIntegrationAbsent")
-            );
-            Finding::problem("proxy", found, next)
-        })
+    let absent = absent_proxies(status).filter(|proxy| proxy.uses_module);
+    absent.map(|proxy| {
+        let source = escape_for_terminal(&proxy.source);
+        let runbook = see_runbook("WatchfireIntegrationAbsent");
+        Finding::problem(
+            "proxy",
+            format!("{source} enables the module, but the module does not report"),
+            format!("check that the proxy runs, and that its user can read the table; {runbook}"),
+        )
+    })
 }
 
 /// Returns a problem if Envoy's module has replaced a check that a host of the cluster needs.
@@ -42,7 +40,7 @@ fn diagnose_unchecked_hosts(status: &Status) -> Option<Finding> {
     );
     Some(Finding::problem(
         "proxy",
-        escape_for_terminal(found.as_bytes()),
+        escape_for_terminal(&found),
         "remove the cause, or restore the original `health_checks` of those hosts' clusters",
     ))
 }
@@ -58,7 +56,7 @@ pub(super) fn diagnose_coverage(status: &Status) -> Vec<Finding> {
             );
             findings.push(Finding::problem(
                 "proxy",
-                escape_for_terminal(found.as_bytes()),
+                escape_for_terminal(&found),
                 "correct `files` in [[origins.follow]]; if nginx runs in a container, set `mounts`",
             ));
         }
@@ -74,17 +72,17 @@ pub(super) fn diagnose_coverage(status: &Status) -> Vec<Finding> {
             );
             findings.push(Finding::advice(
                 "proxy",
-                escape_for_terminal(found.as_bytes()),
+                escape_for_terminal(&found),
                 "add 500 to the statuses, as in `watchfire_report_statuses 403 500 502-504;`",
             ));
         }
-        let count = escape_for_terminal(coverage::describe_count(proxy, covered).as_bytes());
+        let count = escape_for_terminal(&coverage::describe_count(proxy, covered));
         if covered.uncovered.is_empty() {
             findings.push(Finding::ok("proxy", count));
             continue;
         }
-        let causes = coverage::describe_causes(covered, LISTED).into_iter();
-        let causes = causes.map(|cause| escape_for_terminal(cause.as_bytes()));
+        let causes = coverage::describe_causes(covered, LISTED);
+        let causes = causes.iter().map(escape_for_terminal);
         findings.push(Finding::advice(
             "proxy",
             format!("{count}: {}", Vec::from_iter(causes).join("; ")),
@@ -107,23 +105,17 @@ pub(super) fn diagnose_integrations(status: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     for integration in integrations {
         findings.push(diagnose_integration(status, integration));
-        let disputes = integration
-            .disputes
-            .iter()
-            .take(DISPUTES_LISTED)
-            .map(describe_dispute);
+        let disputes = integration.disputes.iter().take(DISPUTES_LISTED);
+        let disputes = disputes.map(describe_dispute);
         findings.extend(disputes.map(|(text, remedy)| match integration.dry_run {
             true => Finding::advice("proxy", text, remedy),
             false => Finding::problem("proxy", text, remedy),
         }));
-        let name = escape_for_terminal(integration.name.as_bytes());
+        let name = escape_for_terminal(&integration.name);
         if let Some(notice) = &integration.notice {
-            let found = format!("{name}: {}", escape_for_terminal(notice.as_bytes()));
-            findings.push(Finding::advice(
-                "proxy",
-                found,
-                format!("see the proxy's page in {MANUAL_DIR}/proxies"),
-            ));
+            let found = format!("{name}: {}", escape_for_terminal(notice));
+            let next = format!("see the proxy's page in {MANUAL_DIR}/proxies");
+            findings.push(Finding::advice("proxy", found, next));
         }
         if let Some(user) = integration.untrusted_user
             && integration.kind.as_deref() == Some(ProxyKind::Own.key())
@@ -151,9 +143,9 @@ pub(super) fn diagnose_integrations(status: &Status) -> Vec<Finding> {
 }
 
 fn diagnose_integration(status: &Status, integration: &IntegrationStatus) -> Finding {
-    let name = escape_for_terminal(integration.name.as_bytes());
+    let name = escape_for_terminal(&integration.name);
     if let Some(problem) = &integration.problem {
-        let problem = escape_for_terminal(problem.as_bytes());
+        let problem = escape_for_terminal(problem);
         let found = format!("{name} fails: {problem}");
         return Finding::problem("proxy", found, "check the integration's log for the remedy");
     }
@@ -167,18 +159,15 @@ fn diagnose_integration(status: &Status, integration: &IntegrationStatus) -> Fin
         return Finding::ok("proxy", found);
     }
     if !integration.unmatched.is_empty() {
-        let names = escape_for_terminal(integration.unmatched.join(", ").as_bytes());
+        let names = escape_for_terminal(&integration.unmatched.join(", "));
         let is_partial = integration.unmatched.len() < servers - matched;
         let more = if is_partial { " and others" } else { "" };
         let next = format!(
             "list those servers under the names of their pools, and give a server of a host name \
              `host=HOST`; see {MANUAL_DIR}/proxies/own-proxy.md"
         );
-        return Finding::advice(
-            "proxy",
-            format!("{found}; no origin matches {names}{more}"),
-            next,
-        );
+        let found = format!("{found}; no origin matches {names}{more}");
+        return Finding::advice("proxy", found, next);
     }
     let next = format!(
         "no verdict applies to the other servers; see the integration's log and \

@@ -56,11 +56,8 @@ pub(super) fn list_pools(import: &Import, uncovered: &[UncoveredServer]) -> Vec<
     } else {
         "to accept that, set `move_clients = true` for a pool in [[origins.follow.pool]]"
     };
-    let origins = import
-        .converted
-        .origins
-        .iter()
-        .filter(|origin| origin.disabled_reason.is_none());
+    let origins = import.converted.origins.iter();
+    let origins = origins.filter(|origin| origin.disabled_reason.is_none());
     let mut pools = Vec::from_iter(origins.map(|origin| {
         let server = &origin.server;
         Pool {
@@ -87,18 +84,13 @@ pub(super) fn list_pools(import: &Import, uncovered: &[UncoveredServer]) -> Vec<
 pub(super) fn print(pools: &[Pool]) {
     let mut by_cause = BTreeMap::<_, Vec<&str>>::new();
     for pool in pools.iter().filter(|pool| pool.is_candidate) {
-        by_cause
-            .entry((&pool.cause, pool.help))
-            .or_default()
-            .push(&pool.pool);
+        let names = by_cause.entry((&pool.cause, pool.help)).or_default();
+        names.push(&pool.pool);
     }
     for ((cause, help), names) in by_cause {
-        match cause {
+        match cause.as_ref().map(escape_for_terminal) {
             None => outln!("Early avoidance is on for:"),
-            Some(cause) => outln!(
-                "Early avoidance is off, because {}:",
-                escape_for_terminal(cause.as_bytes())
-            ),
+            Some(cause) => outln!("Early avoidance is off, because {cause}:"),
         }
         print_names(&names);
         if let Some(help) = help {

@@ -26,10 +26,13 @@ use watchfire_table::{HeapReader, Server};
 use crate::cli::text::count_with_noun;
 use crate::cli::transcript::escape_for_terminal;
 
+/// The cause for every server if the written configuration has no origins.
+const CANNOT_LOAD: &str = "the agent cannot load its configuration";
+
 /// The maximum number of names that the text lists for one cause. `--json` lists all of them.
 pub(super) const NAMES_SHOWN: usize = 20;
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct Coverage {
     #[serde(flatten)]
     servers: watchfire_api::Coverage,
@@ -60,11 +63,7 @@ impl Coverage {
         let no_forecasts = HashMap::new();
         let agent = Agent {
             match_server: &|server| loaded?.table.match_server(server, 0),
-            list_entries: &|| {
-                loaded
-                    .map(|loaded| loaded.table.view().entries())
-                    .unwrap_or_default()
-            },
+            list_entries: &|| loaded.map_or_else(Vec::new, |it| it.table.view().entries()),
             forecasts: loaded.map_or(&no_forecasts, |loaded| &loaded.forecasts),
             is_redirected: &|_| false,
             pools,
@@ -76,8 +75,7 @@ impl Coverage {
         let mut evaluation = Inventory::new(converted).evaluate(proxy_of(program), &agent);
         if loaded.is_none() {
             for server in &mut evaluation.coverage.uncovered[converted.uncovered.len()..] {
-                *server =
-                    UncoveredServer::new(&server.server, "the agent cannot load its configuration");
+                *server = UncoveredServer::new(&server.server, CANNOT_LOAD);
             }
         }
         if evaluation.wasted > 0 {
@@ -103,7 +101,7 @@ impl Coverage {
     ) -> Self {
         let find_obstacle = |origin: &ListedOrigin| {
             let Some(loaded) = loaded else {
-                return Some("the agent cannot load its configuration");
+                return Some(CANNOT_LOAD);
             };
             if origin.target.contains("://") {
                 return Some(
@@ -137,8 +135,7 @@ impl Coverage {
         }
         Self {
             servers,
-            pools_without_module: Vec::new(),
-            replaceable_clusters: HashSet::new(),
+            ..Self::default()
         }
     }
 
@@ -152,15 +149,10 @@ impl Coverage {
     }
 
     pub(super) fn print(&self) {
-        outln!(
-            "\nSummary: Watchfire covers {}.",
-            format_count(&self.servers)
-        );
+        let count = format_count(&self.servers);
+        outln!("\nSummary: Watchfire covers {count}.");
         for (cause, servers) in group_by_cause(&self.servers) {
-            outln!(
-                "Not covered, because {}:",
-                escape_for_terminal(cause.as_bytes())
-            );
+            outln!("Not covered, because {}:", escape_for_terminal(cause));
             print_names(&servers);
         }
     }
@@ -168,13 +160,15 @@ impl Coverage {
 
 pub(super) fn print_names(names: &[&str]) {
     for name in names.iter().take(NAMES_SHOWN) {
-        outln!("    {}", escape_for_terminal(name.as_bytes()));
+        outln!("    {}", escape_for_terminal(name));
     }
-    if names.len() > NAMES_SHOWN {
-        outln!(
-            "    and {} more; --json lists all",
-            names.len() - NAMES_SHOWN
-        );
+    print_omitted_count(names.len());
+}
+
+/// Prints the number of names that a list omits, if its `total` exceeds [`NAMES_SHOWN`].
+pub(super) fn print_omitted_count(total: usize) {
+    if let Some(more @ 1..) = total.checked_sub(NAMES_SHOWN) {
+        outln!("    and {more} more; --json lists all");
     }
 }
 
@@ -224,10 +218,8 @@ pub(super) fn check_written_config(
         set = read.origins;
     }
     if let Some(Generated::Followed(text) | Generated::Polled(text)) = generated {
-        let source = Source::from_text(
-            &config.with_file_name("(followed origins)"),
-            text.to_owned(),
-        );
+        let path = config.with_file_name("(followed origins)");
+        let source = Source::from_text(&path, text.to_owned());
         let file = watchfire_config::parse(&source, &agent.defaults).ok()?;
         let mut part = watchfire_config::merge(&[&file], &agent.refusal_checker()).ok()?;
         // An origins file takes precedence over a generated origin.
@@ -241,25 +233,18 @@ pub(super) fn check_written_config(
     let mut origins = set.origins;
     let bridges = Bridges::current();
     let on_bridge = bridges.find_origins(&origins);
-    forecasts.extend(
-        on_bridge
-            .iter()
-            .map(|&name| (name.to_owned(), Forecast::OnBridge)),
-    );
+    for &name in &on_bridge {
+        forecasts.insert(name.to_owned(), Forecast::OnBridge);
+    }
     forecasts.extend(forecast_host_names(&agent, &origins, &bridges, warnings));
     let denied = set.denied.iter();
     forecasts.extend(denied.map(|denied| (denied.name.to_string(), Forecast::Denied)));
     let on_bridge = bridges::describe(&on_bridge);
     warnings.extend(on_bridge.map(|found| format!("{found}\n  help: {}", bridges::REMEDY)));
     let placeholders = Vec::from_iter(origins.templates().map(|(id, spec)| {
-        let address = |name: &str| placeholder_address(name, spec.target.port());
-        (
-            *id,
-            spec.name
-                .iter()
-                .map(|name| address(name.as_str()))
-                .collect(),
-        )
+        let names = spec.name.iter();
+        let addresses = names.map(|name| placeholder_address(name.as_str(), spec.target.port()));
+        (*id, addresses.collect())
     }));
     origins.alternates.extend(placeholders);
     let table = watchfire_host::preview_table(&origins).ok()?;
@@ -284,10 +269,8 @@ fn forecast_host_names(
         let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST)];
         let addresses = hosts.get(name).or(is_local.then_some(&loopback))?;
         let find_denial = |ip: &IpAddr| {
-            agent
-                .policy
-                .verify_for(SocketAddr::new(*ip, spec.target.port()), spec.tenant_uid)
-                .err()
+            let address = SocketAddr::new(*ip, spec.target.port());
+            agent.policy.verify_for(address, spec.tenant_uid).err()
         };
         let denials = Vec::from_iter(addresses.iter().filter_map(find_denial));
         match denials.first() {
@@ -302,10 +285,8 @@ fn forecast_host_names(
     };
     let forecasts = Vec::from_iter(origins.names.iter().filter_map(|(name, checks)| {
         let mut specs = checks.ids().iter().filter_map(|id| origins.checks.get(id));
-        Some((
-            name.to_string(),
-            specs.find_map(|spec| forecast(name, spec))?,
-        ))
+        let found = specs.find_map(|spec| forecast(name, spec))?;
+        Some((name.to_string(), found))
     }));
     warnings.extend(unprobed.into_iter().take(NAMES_SHOWN));
     forecasts

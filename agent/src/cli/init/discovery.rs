@@ -2,12 +2,11 @@
 //!
 //! Nothing is written until the list has been read and converted.
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use toml::Value;
 use watchfire_config::generated::GeneratedFile;
-use watchfire_config::{AgentConfig, HttpUrl, Source};
+use watchfire_config::{AgentConfig, HttpUrl, REPORTS_SOCKET, Source};
 use watchfire_convert::Input;
 use watchfire_daemon::credentials::service_user;
 use watchfire_daemon::sources::remote::list::{ListedOrigins, Rules, TargetList};
@@ -36,10 +35,8 @@ pub(super) fn find_url(from: &[PathBuf]) -> Result<Option<&str>, &'static str> {
 /// Returns whether `input` starts like a JSON document or a YAML list.
 pub(super) fn resembles_list(input: &Input) -> bool {
     let files = input.files();
-    let mut lines = files
-        .iter()
-        .flat_map(|(_, text)| text.lines())
-        .map(str::trim);
+    let lines = files.iter().flat_map(|(_, text)| text.lines());
+    let mut lines = lines.map(str::trim);
     let first = lines.find(|line| !line.is_empty() && !line.starts_with('#'));
     first.is_some_and(|line| line.starts_with(['[', '{', '-']))
 }
@@ -58,6 +55,7 @@ pub(super) fn explain_unknown_document(input: &Input) -> String {
 
 /// Fetches the list at `url` once, and creates a configuration with which the agent polls it.
 pub(super) fn init_from_url(options: &Options, url: &str) -> Result<(), Failure> {
+    const NO_URL: &str = "the configuration has no URL";
     reject_proxy_options(options)?;
     let parsed = HttpUrl::parse(url).map_err(|error| {
         let hint = error.hint("https://control.example/origins");
@@ -67,11 +65,8 @@ pub(super) fn init_from_url(options: &Options, url: &str) -> Result<(), Failure>
     let head = render_head(options);
     let headers = render_headers_file(options)?;
     let render_section = |url: &str, list: &TargetList| {
-        let keys = options.list.render_keys(list);
-        format!(
-            "\n[origins.remote]\nurl = {}\n{headers}{keys}",
-            Value::from(url)
-        )
+        let (url, keys) = (Value::from(url), options.list.render_keys(list));
+        format!("\n[origins.remote]\nurl = {url}\n{headers}{keys}")
     };
     // An existing file decides, because it may have the control plane's CA or credentials.
     let existing = AgentConfig::load(&config).ok();
@@ -87,10 +82,7 @@ pub(super) fn init_from_url(options: &Options, url: &str) -> Result<(), Failure>
     // The list and the headers name files, which must be read with the agent's privileges.
     let user = service_user::find(&config);
     let agent = load_agent(&TargetList::default())?;
-    let remote = agent
-        .remote
-        .as_ref()
-        .ok_or("the configuration has no URL")?;
+    let remote = agent.remote.as_ref().ok_or(NO_URL)?;
     let list = service_user::run_as(user.as_ref(), || TargetList::fetch(remote))?;
     let list = list.map_err(|mut error| {
         if polling.is_none() {
@@ -101,10 +93,7 @@ pub(super) fn init_from_url(options: &Options, url: &str) -> Result<(), Failure>
     let text = head.clone() + &render_section(url, &list);
     let printable_section = render_section(&parsed.to_string(), &list);
     let agent = load_agent(&list)?;
-    let remote = agent
-        .remote
-        .as_ref()
-        .ok_or("the configuration has no URL")?;
+    let remote = agent.remote.as_ref().ok_or(NO_URL)?;
     let path = agent.state_dir.join(format!("{}.remote.toml", agent.name));
     let (listed, summary) = service_user::run_as(user.as_ref(), || {
         let listed = list.convert(Rules::of(remote), &path, &agent.defaults);
@@ -140,10 +129,9 @@ pub(super) fn init_from_url(options: &Options, url: &str) -> Result<(), Failure>
             "{parsed} lists no valid target\n  help: check the URL; the agent will add the targets when they appear"
         ));
     }
-    let mut polled = None;
+    let polled = summary.is_polled.then(|| listed.render());
     if summary.is_polled {
         report.origins = listed.origins.len();
-        polled = Some(listed.render());
     }
     report.discovery = Some(summary);
     finish(options, report, &listed, polled.as_deref(), is_key_new)
@@ -165,18 +153,9 @@ pub(super) fn init_from_files(options: &Options, input: &Input) -> Result<(), Fa
     files::create_dir(&options.dir)?;
     let is_key_new = write_common_files(options, &head, Access::Usual, &mut report)?;
     let text = render_snapshot(&listed, &options.from, false);
-    let file =
-        files::create_validated_file(&path, &text, Access::of_sources(&options.from), |_| Ok(()))?;
-    if file.outcome == Outcome::Kept {
-        report.warnings.push(format!(
-            "{} already exists, so the converted origins were not written\n  \
-             help: compare that file with the output of `watchfire config convert prometheus`",
-            path.display()
-        ));
-    } else {
-        report.origins = listed.origins.len();
-    }
-    report.files.push(file);
+    let file = files::create_file(&path, &text, Access::of_sources(&options.from))?;
+    let written = (file.outcome != Outcome::Kept).then_some(listed.origins.len());
+    report.add_snapshot(file, "prometheus", written);
     if options.follow {
         report.warnings.push(
             "the targets are written as a snapshot, because the agent cannot follow a list in a file\n  \
@@ -211,11 +190,8 @@ fn finish(
         }
     }
     let loaded = check_written_config(&config, polled.map(Generated::Polled), warnings);
-    report.coverage = Some(Coverage::of_targets(
-        &listed.origins,
-        loaded.as_ref(),
-        warnings,
-    ));
+    let coverage = Coverage::of_targets(&listed.origins, loaded.as_ref(), warnings);
+    report.coverage = Some(coverage);
     report.steps = steps::plan_for_own_proxy(options, is_key_new);
     conclude(options, &report, None)
 }
@@ -243,31 +219,21 @@ fn list_missing_settings(
     {
         missing.push(format!("path = {path} in [defaults]"));
     }
-    let mut named = listed
-        .origins
-        .iter()
-        .filter(|origin| origin.has_host_name());
-    if named
-        .clone()
-        .any(|origin| origin.definition.templates().is_none())
+    let named = Vec::from_iter(listed.origins.iter().filter(|it| it.has_host_name()));
+    if named.iter().any(|it| it.definition.templates().is_none())
         && !has_default("addresses", "announced".into())
     {
         missing.push("addresses = \"announced\" in [defaults]".to_owned());
     }
+    let reports = agent.reports.as_ref();
     if let Some(user) = options.setup.proxy_user.as_deref().map(Value::from)
-        && named.next().is_some()
-        && agent
-            .reports
-            .as_ref()
-            .is_none_or(|it| it.announcer.is_none())
+        && !named.is_empty()
+        && reports.is_none_or(|it| it.announcer.is_none())
     {
         missing.push(format!("announcer = {user} in [reports]"));
     }
-    if agent.reports.is_none() {
-        missing.push(format!(
-            "socket = \"{}\" in [reports]",
-            watchfire_config::REPORTS_SOCKET
-        ));
+    if reports.is_none() {
+        missing.push(format!("socket = \"{REPORTS_SOCKET}\" in [reports]"));
     }
     if agent.admin_group.is_some() && agent.admin_group == agent.table.group {
         missing.push("group = \"\" in [admin]".to_owned());
@@ -301,12 +267,11 @@ fn render_head(options: &Options) -> String {
 
 /// Returns the line for `--headers-file`, or an empty string.
 fn render_headers_file(options: &Options) -> Result<String, Failure> {
-    let mut line = String::new();
-    if let Some(path) = &options.headers_file {
-        let path = Value::try_from(std::path::absolute(path)?)?;
-        let _ = writeln!(line, "headers_file = {path}");
-    }
-    Ok(line)
+    let Some(path) = &options.headers_file else {
+        return Ok(String::new());
+    };
+    let path = Value::try_from(std::path::absolute(path)?)?;
+    Ok(format!("headers_file = {path}\n"))
 }
 
 /// Returns the configuration that the agent has once `section` is part of `agent.toml`. That file begins with
@@ -326,7 +291,6 @@ fn preview_config(options: &Options, head: &str, section: &str) -> Result<AgentC
         ));
     }
     let existing = Source::read(&config).ok();
-    Ok(existing
-        .and_then(|source| parse(source.text()).ok())
-        .unwrap_or(new))
+    let existing = existing.and_then(|source| parse(source.text()).ok());
+    Ok(existing.unwrap_or(new))
 }

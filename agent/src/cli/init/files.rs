@@ -75,10 +75,13 @@ pub(super) fn create_dir(path: &Path) -> Result<Entry, String> {
 }
 
 pub(super) fn create_gossip_key_file(path: &Path) -> Result<Entry, String> {
-    to_entry_or_error(
-        path,
-        classify_creation(gossip_key::create_key_file(path, 1)),
-    )
+    let creation = gossip_key::create_key_file(path, 1);
+    to_entry_or_error(path, classify_creation(creation))
+}
+
+/// Creates `path` with `text` atomically, unless it exists.
+pub(super) fn create_file(path: &Path, text: &str, access: Access) -> Result<Entry, String> {
+    create_validated_file(path, text, access, |_| Ok(()))
 }
 
 /// Creates `path` with `text`, unless it exists. The file appears atomically, and only if

@@ -39,19 +39,15 @@ pub(super) fn choose(
     if options.snapshot {
         return None;
     }
-    let snapshot = snapshot_path(import.program, &options.dir.join("origins.d"));
+    let snapshot = snapshot_path(options, import);
     if snapshot.exists() && !options.follow {
         report.snapshot_cause = Some(format!("{} already exists", snapshot.display()));
         return None;
     }
     let files = ProxyFiles::new(proxy_of(import.program), &options.from, BTreeMap::new()).files;
     let is_requested = options.follow
-        || AgentConfig::load(config).is_ok_and(|agent| {
-            agent
-                .followed
-                .iter()
-                .any(|section| section.proxy.files == files)
-        });
+        || AgentConfig::load(config)
+            .is_ok_and(|agent| agent.followed.iter().any(|it| it.proxy.files == files));
     let layout = &import.converted.layout;
     let cause = match Plan::new(options, import, config) {
         Ok(plan) if is_requested => return Some(plan),
@@ -67,10 +63,8 @@ pub(super) fn choose(
             "the input is a dump, which the proxy does not load".to_owned()
         }
         Ok(_) if config.symlink_metadata().is_ok() => {
-            format!(
-                "{} already exists, and does not follow the input",
-                config.display()
-            )
+            let config = config.display();
+            format!("{config} already exists, and does not follow the input")
         }
         Ok(plan) => return Some(plan),
     };
@@ -103,18 +97,11 @@ impl Plan {
         let (converted, conversion) =
             service_user::run_as(user.as_ref(), verify)?.map_err(|it: ConfigError| {
                 let user = user.as_ref().map_or("of the agent", |it| &it.name);
-                format!(
-                    "the user {user} cannot convert {}: {}",
-                    it.file.display(),
-                    it.message
-                )
+                let file = it.file.display();
+                format!("the user {user} cannot convert {file}: {}", it.message)
             })?;
-        let paths = (converted
-            .as_ref()
-            .unwrap_or(&import.converted)
-            .dependencies
-            .iter())
-        .flat_map(|it| it.path.canonicalize());
+        let dependencies = &converted.as_ref().unwrap_or(&import.converted).dependencies;
+        let paths = dependencies.iter().flat_map(|it| it.path.canonicalize());
         let is_hidden = |path: &PathBuf| HIDDEN_DIRS.iter().any(|it| path.starts_with(it));
         let mut paths = paths.filter(|_| options.dir == Path::new(PACKAGED_DIR));
         if let Some(path) = paths.find(is_hidden) {
@@ -181,10 +168,8 @@ impl Plan {
     /// pools. Returns `None` if it does not follow these files.
     pub(super) fn preview(&mut self, config: &Path) -> Option<(String, Vec<PoolTemplate>)> {
         let agent = AgentConfig::load(config).ok()?;
-        let followed = agent
-            .followed
-            .iter()
-            .find(|it| it.proxy.files == self.proxy.files)?;
+        let mut sections = agent.followed.iter();
+        let followed = sections.find(|it| it.proxy.files == self.proxy.files)?;
         let origins = follow::preview(&self.conversion.take()?, followed, &agent.defaults);
         Some((origins, followed.pools.clone()))
     }
@@ -212,10 +197,8 @@ fn extract_checks(
     conversion: &Conversion,
 ) -> Result<BTreeMap<String, Table>, String> {
     let replaced = convert(proxy, Checks::Replaced).and_then(|it| Conversion::new(&it));
-    let (replaced, defaults) = (
-        replaced.map_err(|it| it.message)?,
-        OriginDefaults::default(),
-    );
+    let replaced = replaced.map_err(|it| it.message)?;
+    let defaults = OriginDefaults::default();
     let file = GeneratedFile::new(&proxy.files[0], &defaults);
     let mut pools = BTreeMap::<String, Table>::new();
     for (server, bare) in conversion.servers.iter().zip(&replaced.servers) {
@@ -234,10 +217,8 @@ fn extract_checks(
         }
         let combined = origins::combine(bare, settings, None, &file).ok();
         let expected = file.validate(&keys).ok();
-        if !combined
-            .zip(expected)
-            .is_some_and(|(a, b)| a.1.has_checks_of(&b))
-        {
+        let both = combined.zip(expected);
+        if !both.is_some_and(|(a, b)| a.1.has_checks_of(&b)) {
             let pool = &server.pool;
             return Err(format!(
                 "one set of settings cannot express the checks of cluster {pool:?}"

@@ -14,13 +14,12 @@ mod signals;
 mod steps;
 
 use std::collections::HashSet;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
 use nix::unistd::{AccessFlags, eaccess};
 use serde::Serialize;
-use watchfire_config::{AgentConfig, ConfigErrors};
+use watchfire_config::{AgentConfig, ConfigErrors, REPORTS_SOCKET};
 use watchfire_convert::remark::{Remark, Severity};
 use watchfire_convert::{Converted, Input, OwnCheck, Program};
 use watchfire_daemon::credentials::service_user::{self, PACKAGED_DIR};
@@ -32,7 +31,7 @@ use self::files::{Access, Entry, Outcome};
 use self::setup::Setup;
 use self::steps::Step;
 use super::convert::print_remarks;
-use super::output::{Failure, Format, print_json};
+use super::output::{Failure, Format, negative_unless, print_json};
 use super::target_list;
 use super::text::count_with_noun;
 use super::transcript::escape_for_terminal;
@@ -137,6 +136,22 @@ struct Report<'a> {
     steps: Vec<Step>,
 }
 
+impl Report<'_> {
+    /// Records the snapshot `file` of a `syntax` input, and the number of its `origins`. That is
+    /// `None` if the file exists with other origins.
+    fn add_snapshot(&mut self, file: Entry, syntax: &str, origins: Option<usize>) {
+        match origins {
+            Some(origins) => self.origins = origins,
+            None => self.warnings.push(format!(
+                "{} already exists, so the converted origins were not written\n  \
+                 help: compare that file with the output of `watchfire config convert {syntax}`",
+                file.path.display()
+            )),
+        }
+        self.files.push(file);
+    }
+}
+
 /// The proxy configuration given with `--from`, and the origins that were converted from it.
 struct Import {
     program: Program,
@@ -202,10 +217,7 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
     let import = input.map(|input| import_proxy_config(options, input, &mut report.warnings));
     let mut import = import.transpose()?;
     options.list.reject()?;
-    let (config, origins_dir) = (
-        options.dir.join("agent.toml"),
-        options.dir.join("origins.d"),
-    );
+    let config = options.dir.join("agent.toml");
     files::create_dir(&options.dir)?;
 
     let mut plan = import
@@ -219,47 +231,34 @@ fn init_for_proxy(options: &Options, input: Option<&Input>) -> Result<(), Failur
     };
     let is_key_new = write_common_files(options, &text, access, &mut report)?;
     let (followed, pools) = plan.as_mut().and_then(|it| it.preview(&config)).unzip();
+    let pools = pools.unwrap_or_default();
     report.follows = followed.is_some();
     report.origins = followed
         .as_ref()
         .map_or(0, |it| it.matches("\n[[origin]]\n").count());
     if let Some((plan, import)) = plan.zip(import.as_mut()) {
-        plan.warn_of_obstacles(
-            &config,
-            &snapshot_path(import.program, &origins_dir),
-            &mut report,
-        );
+        plan.warn_of_obstacles(&config, &snapshot_path(options, import), &mut report);
         import.is_snapshot = false;
         if let Some(converted) = plan.converted {
             import.converted = converted;
         }
         import.converted.reword_for_following();
-        avoidance::accept_moved_clients(
-            &mut import.converted,
-            pools.as_deref().unwrap_or_default(),
-        );
+        avoidance::accept_moved_clients(&mut import.converted, &pools);
     }
     if let Some(import) = import.as_mut().filter(|import| import.is_snapshot) {
         if options.avoid {
             import.converted.enable_avoidance();
         }
         import.setup.keeps_times = !import.is_readable_by_agent(&config)?;
-        write_snapshot(options, import, &origins_dir, &mut report)?;
+        write_snapshot(options, import, &mut report)?;
     }
     let warnings = &mut report.warnings;
     let generated = followed.as_deref().map(coverage::Generated::Followed);
     let loaded = coverage::check_written_config(&config, generated, warnings);
-    let pools = pools.unwrap_or_default();
-    report.coverage = import.as_ref().map(|import| {
-        Coverage::new(
-            import.program,
-            &import.converted,
-            loaded.as_ref(),
-            &pools,
-            warnings,
-        )
-    });
-    if let Some((import, coverage)) = import.as_mut().zip(report.coverage.as_ref()) {
+    if let Some(import) = &mut import {
+        let (program, converted) = (import.program, &import.converted);
+        let coverage = Coverage::new(program, converted, loaded.as_ref(), &pools, warnings);
+        let coverage = &*report.coverage.insert(coverage);
         // The steps edit only the clusters that remain.
         let clusters = &mut import.converted.layout.clusters;
         clusters.retain(|cluster| coverage.covers_cluster(&cluster.name));
@@ -297,10 +296,9 @@ fn conclude(options: &Options, report: &Report, import: Option<&Import>) -> Resu
         steps::print(&report.steps);
         signals::print(report.lost_signals);
         probes::print(&report.probes);
-        report
-            .discovery
-            .iter()
-            .for_each(pools::Summary::print_pools);
+        if let Some(summary) = &report.discovery {
+            summary.print_pools();
+        }
         report.coverage.iter().for_each(Coverage::print);
         avoidance::print(&report.avoidance);
     }
@@ -309,11 +307,7 @@ fn conclude(options: &Options, report: &Report, import: Option<&Import>) -> Resu
         Some(Severity::Note) => import.is_snapshot,
         Some(_) => true,
     });
-    if !needs_review && report.warnings.is_empty() {
-        Ok(())
-    } else {
-        Err(Failure::Negative)
-    }
+    negative_unless(!needs_review && report.warnings.is_empty())
 }
 
 /// Creates `agent.toml` with `text`, the gossip key and the directory of origins. Appends a warning if an
@@ -326,9 +320,8 @@ fn write_common_files(
 ) -> Result<bool, Failure> {
     let config = options.dir.join("agent.toml");
     let agent = files::create_validated_file(&config, text, access, |draft| {
-        AgentConfig::load(draft)
-            .map(drop)
-            .map_err(describe_invalid_option)
+        let loaded = AgentConfig::load(draft);
+        loaded.map(drop).map_err(describe_invalid_option)
     })?;
     if agent.outcome == Outcome::Kept && has_settings(options) {
         report.warnings.push(format!(
@@ -339,11 +332,8 @@ fn write_common_files(
     }
     let key = files::create_gossip_key_file(&options.dir.join("pop.key"))?;
     let is_key_new = key.outcome == Outcome::Created;
-    report.files = vec![
-        agent,
-        key,
-        files::create_dir(&options.dir.join("origins.d"))?,
-    ];
+    let origins = files::create_dir(&options.dir.join("origins.d"))?;
+    report.files = vec![agent, key, origins];
     Ok(is_key_new)
 }
 
@@ -396,17 +386,14 @@ fn import_proxy_config(
     let files = Vec::from_iter(input.files().into_iter().map(|(path, _)| path));
     let mut setup = Setup::find(program, &files, &options.setup, warnings);
     settings.mounts.clone_from(&setup.mounts);
-    let converted = input
-        .convert_with(program, &settings)
-        .map_err(|mut error| {
-            if options.proxy.is_none() {
-                error.hint += &format!(
-                    "\n  help: if the file is not for {}, {HELP}",
-                    program.name()
-                );
-            }
-            error
-        })?;
+    let converted = input.convert_with(program, &settings);
+    let converted = converted.map_err(|mut error| {
+        if options.proxy.is_none() {
+            let name = program.name();
+            error.hint += &format!("\n  help: if the file is not for {name}, {HELP}");
+        }
+        error
+    })?;
     setup.compare_files(&files, &converted, &settings, &options.setup, warnings);
     Ok(Import {
         program,
@@ -422,10 +409,10 @@ fn render_agent_toml(options: &Options, avoid: bool, path: Option<&str>) -> Stri
     let join = toml::Value::from(options.join.clone());
     let mut text = format!("[gossip]\njoin = {join}\nkey_file = \"pop.key\"\n");
     if let Some(interface) = options.interface.as_deref().map(toml::Value::from) {
-        writeln!(text, "interface = {interface}").expect("writing to a string does not fail");
+        text += &format!("interface = {interface}\n");
     }
     if let Some(pop) = options.pop.as_deref().map(toml::Value::from) {
-        writeln!(text, "\n[node]\npop = {pop}").expect("writing to a string does not fail");
+        text += &format!("\n[node]\npop = {pop}\n");
     }
     if options.fast || avoid || path.is_some() {
         text.push_str("\n[defaults]\n");
@@ -434,55 +421,34 @@ fn render_agent_toml(options: &Options, avoid: bool, path: Option<&str>) -> Stri
         text.push_str("avoid = true\n");
     }
     if let Some(path) = path.map(toml::Value::from) {
-        writeln!(text, "path = {path}").expect("writing to a string does not fail");
+        text += &format!("path = {path}\n");
     }
     if options.fast {
         text.push_str("fast_interval = \"200ms\"\ndown_interval = \"500ms\"\n");
     }
-    text + &format!(
-        "\n[reports]\nsocket = \"{}\"\n",
-        watchfire_config::REPORTS_SOCKET
-    )
+    text + &format!("\n[reports]\nsocket = \"{REPORTS_SOCKET}\"\n")
 }
 
-fn snapshot_path(program: Program, dir: &Path) -> PathBuf {
-    dir.join(format!("{}.toml", program.name().to_lowercase()))
+fn snapshot_path(options: &Options, import: &Import) -> PathBuf {
+    let name = import.program.name().to_lowercase();
+    options.dir.join(format!("origins.d/{name}.toml"))
 }
 
-fn write_snapshot(
-    options: &Options,
-    import: &Import,
-    dir: &Path,
-    report: &mut Report<'_>,
-) -> Result<(), Failure> {
+fn write_snapshot(options: &Options, import: &Import, report: &mut Report) -> Result<(), Failure> {
     let (program, converted) = (import.program, &import.converted);
     // An empty file would prevent a second run from writing the origins.
-    let active = converted
-        .origins
-        .iter()
-        .filter(|it| it.disabled_reason.is_none());
     if converted.origins.is_empty() {
         return Ok(());
     }
-    let name = program.name().to_lowercase();
     let text = snapshot::render(converted, program, &options.from, &import.from);
-    let file =
-        files::create_validated_file(&snapshot_path(program, dir), &text, import.access(), |_| {
-            Ok(())
-        })?;
-    let has_same_source = || {
-        std::fs::read_to_string(&file.path).is_ok_and(|old| snapshot::has_same_source(&old, &text))
-    };
-    if file.outcome == Outcome::Kept && !has_same_source() {
-        report.warnings.push(format!(
-            "{} already exists, so the converted origins were not written\n  \
-             help: compare that file with the output of `watchfire config convert {name}`",
-            file.path.display()
-        ));
-    } else {
-        report.origins = active.count();
-    }
-    report.files.push(file);
+    let file = files::create_file(&snapshot_path(options, import), &text, import.access())?;
+    let is_current = file.outcome != Outcome::Kept
+        || std::fs::read_to_string(&file.path)
+            .is_ok_and(|old| snapshot::has_same_source(&old, &text));
+    let origins = converted.origins.iter();
+    let active = origins.filter(|it| it.disabled_reason.is_none()).count();
+    let syntax = program.name().to_lowercase();
+    report.add_snapshot(file, &syntax, is_current.then_some(active));
     Ok(())
 }
 
@@ -510,13 +476,11 @@ fn print_report(options: &Options, report: &Report<'_>, import: Option<&Import>)
             outln!(
                 "the agent uses a snapshot of the checks, because {}\n  \
                  help: convert the file again after each change",
-                escape_for_terminal(cause.as_bytes())
+                escape_for_terminal(cause)
             );
         }
         print_remarks(&import.from, report.remarks);
-        for line in proxy::describe_own_checks(import.program, report.own_checks) {
-            outln!("{line}");
-        }
+        proxy::print_own_checks(import.program, report.own_checks);
     }
     if let Some(summary) = &report.discovery {
         summary.print_source(report.origins);

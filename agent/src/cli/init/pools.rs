@@ -6,7 +6,7 @@ use serde::Serialize;
 use watchfire_config::{ConfigErrors, OriginDefaults, Redacted, Source};
 use watchfire_daemon::sources::remote::list::{ListedOrigin, ListedOrigins};
 
-use super::coverage::NAMES_SHOWN;
+use super::coverage::{NAMES_SHOWN, print_omitted_count};
 use crate::cli::text::count_with_noun;
 use crate::cli::transcript::{escape_controls, escape_for_terminal};
 
@@ -79,15 +79,11 @@ impl Summary {
     /// Prints where the `origins` that the agent will load come from.
     pub(super) fn print_source(&self, origins: usize) {
         let pools = self.pools.iter().filter(|pool| pool.name.is_some());
-        let count = match pools.count() {
-            0 => count_with_noun(origins, "origin"),
-            pools => format!(
-                "{} in {}",
-                count_with_noun(origins, "origin"),
-                count_with_noun(pools, "pool")
-            ),
-        };
-        let source = escape_controls(self.source.as_bytes());
+        let mut count = count_with_noun(origins, "origin");
+        if let pools @ 1.. = pools.count() {
+            count += &format!(" in {}", count_with_noun(pools, "pool"));
+        }
+        let source = escape_controls(&self.source);
         if self.is_polled {
             outln!("the agent will poll {source}, which lists {count}");
         } else if origins > 0 {
@@ -104,19 +100,17 @@ impl Summary {
         for pool in self.pools.iter().take(NAMES_SHOWN) {
             let servers = count_with_noun(pool.servers.len(), "server");
             match &pool.name {
-                Some(name) => outln!("    {} ({servers})", escape_controls(name.as_bytes())),
+                Some(name) => outln!("    {} ({servers})", escape_controls(name)),
                 None => outln!("    Any pool name matches {servers}:"),
             }
             for server in pool.servers.iter().take(SERVERS_SHOWN) {
-                outln!("        {}", escape_for_terminal(server.probe.as_bytes()));
+                outln!("        {}", escape_for_terminal(&server.probe));
             }
             if let Some(more @ 1..) = pool.servers.len().checked_sub(SERVERS_SHOWN) {
                 outln!("        and {more} more");
             }
         }
-        if let Some(more @ 1..) = self.pools.len().checked_sub(NAMES_SHOWN) {
-            outln!("    and {more} more; --json lists all");
-        }
+        print_omitted_count(self.pools.len());
         if self.has_host_names {
             outln!(
                 "Give each server of a host name `host=HOST` or `name=HOST:PORT`, or it may match no origin.\n\

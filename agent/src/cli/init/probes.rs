@@ -26,10 +26,9 @@ pub(super) fn list(import: &Import, followed: Option<&str>) -> Vec<Probe> {
         return Vec::new();
     }
     let effective = followed.map(parse_origins);
-    let place = if import.is_snapshot {
-        "its origins"
-    } else {
-        "[[origins.follow.pool]]"
+    let place = match import.is_snapshot {
+        true => "its origins",
+        false => "[[origins.follow.pool]]",
     };
     let mut pools = HashSet::new();
     let mut origins = Vec::from_iter(&import.converted.origins);
@@ -55,17 +54,15 @@ pub(super) fn list(import: &Import, followed: Option<&str>) -> Vec<Probe> {
         for (name, value) in headers.into_iter().flatten() {
             probe.extend(value.as_str().map(|value| format!(", {name}: {value}")));
         }
-        let key = if origin.server.has_health_path {
-            "host"
-        } else {
-            "path"
+        let server = &origin.server;
+        let key = match server.has_health_path {
+            true => "host",
+            false => "path",
         };
-        let note = origin
-            .server
-            .probe_note
-            .filter(|_| is_guessed(key) && is_guessed("kind"));
+        let is_guess = is_guessed(key) && is_guessed("kind");
+        let note = server.probe_note.filter(|_| is_guess);
         Some(Probe {
-            pool: origin.server.pool.clone(),
+            pool: server.pool.clone(),
             probe,
             note: note.map(|note| format!("{note}; you can set `{key}` in {place}")),
         })
@@ -78,11 +75,8 @@ pub(super) fn print(probes: &[Probe]) {
         outln!("\nnginx has no checks of these upstreams, so review their probes:");
     }
     for Probe { pool, probe, note } in probes {
-        outln!(
-            "    {}: {}",
-            escape_for_terminal(pool.as_bytes()),
-            escape_for_terminal(probe.as_bytes())
-        );
+        let [pool, probe] = [pool, probe].map(escape_for_terminal);
+        outln!("    {pool}: {probe}");
         if let Some(note) = note {
             outln!("      note: {note}");
         }

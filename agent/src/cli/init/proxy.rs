@@ -16,13 +16,8 @@ pub(super) fn guess_from_name(file: &Path) -> Option<Program> {
     let name = file.file_name()?.to_string_lossy().to_lowercase();
     let path = file.to_string_lossy().to_lowercase();
     let named_in = |text: &str| {
-        let mut programs = [
-            Program::Haproxy,
-            Program::Nginx,
-            Program::Envoy,
-            Program::Varnish,
-        ]
-        .into_iter();
+        use Program::{Envoy, Haproxy, Nginx, Varnish};
+        let mut programs = [Haproxy, Nginx, Envoy, Varnish].into_iter();
         programs.find(|program| text.contains(&program.name().to_lowercase()))
     };
     match name.rsplit_once('.').unwrap_or_default().1 {
@@ -34,11 +29,11 @@ pub(super) fn guess_from_name(file: &Path) -> Option<Program> {
     }
 }
 
-/// Returns the lines that list the servers in `own_checks` by cause, with the remedies.
-pub(super) fn describe_own_checks(program: Program, own_checks: &[OwnCheck]) -> Vec<String> {
+/// Prints the servers in `own_checks` by cause, with the remedies.
+pub(super) fn print_own_checks(program: Program, own_checks: &[OwnCheck]) {
     let mut sorted: Vec<_> = own_checks.iter().collect();
     sorted.sort_by_key(|it| it.cause);
-    let mut lines = Vec::new();
+    let name = program.name();
     for servers in sorted.chunk_by(|a, b| a.cause == b.cause) {
         let (cause, remedy) = match servers[0].cause {
             OwnCheckCause::ConnectRule => (
@@ -47,17 +42,12 @@ pub(super) fn describe_own_checks(program: Program, own_checks: &[OwnCheck]) -> 
             ),
             _ => ("`observe` needs it", "no action is needed"),
         };
-        lines.push(format!(
-            "these servers keep {}'s own check, because {cause}:",
-            program.name()
-        ));
-        let names = servers
-            .iter()
-            .map(|it| escape_for_terminal(it.origin.as_bytes()));
-        lines.extend(names.map(|name| format!("    {name}")));
-        lines.push(format!("  help: {remedy}"));
+        outln!("these servers keep {name}'s own check, because {cause}:");
+        for server in servers {
+            outln!("    {}", escape_for_terminal(&server.origin));
+        }
+        outln!("  help: {remedy}");
     }
-    lines
 }
 
 #[cfg(test)]

@@ -52,12 +52,8 @@ pub(super) fn print(signals: &[Signal]) {
     outln!(
         "\nAfter the trial, the proxy's exporter or log lacks these signals of its paused checks:"
     );
-    for Signal {
-        signal,
-        replacement,
-    } in signals
-    {
-        outln!("    {signal}: use {replacement}");
+    for it in signals {
+        outln!("    {}: use {}", it.signal, it.replacement);
     }
     outln!("  help: set metrics.listen in agent.toml to export Watchfire's metrics");
 }

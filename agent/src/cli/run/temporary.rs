@@ -15,8 +15,7 @@ use crate::cli::client::is_system_agent_reachable;
 use crate::cli::client::runtime_dir::{CONFIG_FILE, RuntimeDir, SOCKET_FILE, TABLE_FILE};
 use crate::cli::output::{Failure, Format, print_json};
 use crate::cli::table::{entry_to_json, format_entry_cells};
-use crate::cli::text::count_with_noun;
-use crate::cli::text::shell_quote;
+use crate::cli::text::{count_with_noun, shell_quote};
 
 /// The interval at which the temporary agent's table is polled for verdict changes.
 const TABLE_POLL: Duration = Duration::from_millis(100);
@@ -47,7 +46,7 @@ pub(super) fn run_temporary_agent(
         let _running = running;
         runtime::run(&config, options)
     });
-    result.map_err(|error| Failure::Error(error.to_string()))
+    Ok(result?)
 }
 
 /// Validates the generated configuration. The error omits file paths, because the user did not

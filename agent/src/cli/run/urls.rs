@@ -107,11 +107,8 @@ impl UrlOptions {
         })?;
         let bind = gossip.to_string();
         let mut allow = vec!["127.0.0.0/8".to_owned(), "::1".to_owned()];
-        allow.extend(
-            origins
-                .iter()
-                .filter_map(|it| Some(it.address?.ip().to_string())),
-        );
+        let addresses = origins.iter().filter_map(|it| it.address);
+        allow.extend(addresses.map(|address| address.ip().to_string()));
         // The key keeps other local users from sending gossip. The brake is disabled, because it
         // would attribute the failure of most URLs to this host's uplink.
         let agent = toml! {
@@ -202,12 +199,8 @@ impl UrlOrigin {
     /// Returns this origin as an `[[origin]]` TOML table. Omits the keys in `given`, so that the
     /// user's `--key` values apply instead.
     fn to_toml_table(&self, given: &Table) -> Table {
-        let Target {
-            kind,
-            host,
-            port,
-            path,
-        } = &self.target;
+        let Target { kind, host, .. } = &self.target;
+        let (port, path) = (self.target.port, &self.target.path);
         let address = match (self.address, port) {
             (Some(address), 0) => address.ip().to_string(),
             (Some(address), _) => address.to_string(),
@@ -225,11 +218,8 @@ impl UrlOrigin {
                 keys.push(("host", self.target.host_header()));
             }
         }
-        let entries = keys
-            .into_iter()
-            .filter(|(key, _)| !given.contains_key(*key));
-        entries
-            .map(|(key, value)| (key.to_owned(), value.into()))
-            .collect()
+        keys.retain(|(key, _)| !given.contains_key(*key));
+        let entries = keys.into_iter();
+        Table::from_iter(entries.map(|(key, value)| (key.to_owned(), value.into())))
     }
 }

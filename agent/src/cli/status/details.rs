@@ -22,26 +22,20 @@ pub(super) fn describe(status: &Status) -> Vec<String> {
 /// Adds a summary of the active overrides, if there are any.
 fn add_overrides(status: &Status, lines: &mut Vec<String>) {
     let overrides = &status.overrides;
-    let by_op: Vec<String> = overrides
-        .in_force
-        .iter()
-        .filter(|(_, count)| **count > 0)
-        .map(|(op, count)| format!("{count} {op}"))
-        .collect();
+    let active = overrides.in_force.iter().filter(|(_, count)| **count > 0);
+    let by_op = Vec::from_iter(active.map(|(op, count)| format!("{count} {op}")));
     if by_op.is_empty() {
         return;
     }
+    let expiry = overrides.next_end_ms.map(|ms| {
+        let time = format_timestamp(ms / 1_000 * 1_000);
+        format!(", and the next expiry is at {time}")
+    });
     lines.push(format!(
         "active overrides: {}; the oldest was set {} ago{} (see `watchfire origin list`)",
         by_op.join(", "),
         overrides.oldest_ms.map_or_else(String::new, format_age),
-        match overrides.next_end_ms {
-            Some(ms) => format!(
-                ", and the next expiry is at {}",
-                format_timestamp(ms / 1_000 * 1_000)
-            ),
-            None => String::new(),
-        }
+        expiry.unwrap_or_default()
     ));
 }
 
@@ -55,12 +49,15 @@ fn add_origin_details(status: &Status, lines: &mut Vec<String>) {
         ));
     }
     for it in &status.origin_sources {
-        lines.push(format_origin_source(&it.source, it.origins, it.answered_ms));
+        let answered = match it.answered_ms {
+            Some(at_ms) => format!("last fetched {} ago", format_age(at_ms)),
+            None => "no successful fetch since the agent started".to_owned(),
+        };
+        let origins = count_with_noun(it.origins, "origin");
+        lines.push(format!("{origins} from {} ({answered})", it.source));
         if it.skipped > 0 {
-            lines.push(format!(
-                "  {} skipped",
-                count_with_noun(it.skipped, "target")
-            ));
+            let targets = count_with_noun(it.skipped, "target");
+            lines.push(format!("  {targets} skipped"));
         }
         for notice in &it.notices {
             lines.push(format!("  warning: {notice}"));
@@ -86,17 +83,6 @@ fn add_origin_details(status: &Status, lines: &mut Vec<String>) {
             format_certificate_expiry(*ends_ms)
         ));
     }
-}
-
-fn format_origin_source(source: &str, origins: usize, answered_ms: Option<u64>) -> String {
-    let answered = match answered_ms {
-        Some(at_ms) => format!("last fetched {} ago", format_age(at_ms)),
-        None => "no successful fetch since the agent started".to_owned(),
-    };
-    format!(
-        "{} from {source} ({answered})",
-        count_with_noun(origins, "origin")
-    )
 }
 
 /// Adds how many members have the newest configuration, and which members still have an older
@@ -159,10 +145,8 @@ fn add_gossip_keys(status: &Status, lines: &mut Vec<String>) {
 /// those outside it, whichever are fewer.
 fn describe_member_subset(subset: &[String], all: &[&str]) -> String {
     let (count, of) = (subset.len(), count_with_noun(all.len(), "member"));
-    let lacking = all
-        .iter()
-        .filter(|name| !subset.iter().any(|it| it == *name));
-    let lacking: Vec<_> = lacking.copied().collect();
+    let mut lacking = all.to_vec();
+    lacking.retain(|name| !subset.iter().any(|it| it == *name));
     match count {
         0 => "no member".to_owned(),
         _ if lacking.is_empty() => format!("{count} of {of}"),

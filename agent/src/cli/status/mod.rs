@@ -9,7 +9,7 @@ use watchfire_table::TableVerdict;
 
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
-use super::text::{MANUAL_DIR, count_with_noun, format_columns};
+use super::text::{MANUAL_DIR, count_with_noun, format_table, list_member_conditions};
 use super::transcript::escape_for_terminal;
 
 /// The size of the screen that the output fits without `--all`, excluding the shell's prompt.
@@ -29,7 +29,7 @@ pub(super) struct Options {
 
 pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<(), Failure> {
     if client.format.json {
-        return print_json(&client.send_request(&AdminCall::Status)?);
+        return print_json(&client.fetch::<serde_json::Value>(&AdminCall::Status)?);
     }
     let mut status: Status = client.fetch(&AdminCall::StatusWithOverview)?;
     let overview = match status.local.overview.take() {
@@ -50,10 +50,7 @@ pub(super) fn run_status_command(Options { all, client }: &Options) -> Result<()
         ));
     }
     add_agent_summary(&status, overview.origins, &mut summary);
-    let mut proxies = overview
-        .proxies
-        .iter()
-        .map(|line| escape_for_terminal(line.as_bytes()));
+    let mut proxies = overview.proxies.iter().map(escape_for_terminal);
     summary.extend(proxies.by_ref().take(PROXY_LINES));
     let mut details = Vec::from_iter(proxies.chain(details::describe(&status)));
     details.push(format_members(&status));
@@ -76,10 +73,7 @@ fn summarize_all_rows(status: &Status, client: &ClientOptions) -> Result<Overvie
 }
 
 fn format_problem(problem: &Problem) -> String {
-    let mut lines = problem
-        .text
-        .lines()
-        .map(|it| escape_for_terminal(it.as_bytes()));
+    let mut lines = problem.text.lines().map(escape_for_terminal);
     let mut text = format!("{}: {}", problem.label, lines.next().unwrap_or_default());
     if !problem.section.is_empty() {
         text += &format!(" [{}]", problem.section);
@@ -90,10 +84,8 @@ fn format_problem(problem: &Problem) -> String {
 /// Returns `summary`, preceded by the `problems` and followed by the `details` that fit beside it.
 fn fit_to_screen(problems: Vec<String>, summary: Vec<String>, details: Vec<String>) -> Vec<String> {
     let rows = |text: &String| -> usize {
-        (text
-            .split('\n')
-            .map(|it| it.chars().count().div_ceil(COLUMNS).max(1)))
-        .sum()
+        let widths = text.split('\n').map(|line| line.chars().count());
+        widths.map(|width| width.div_ceil(COLUMNS).max(1)).sum()
     };
     let mut free = ROWS.saturating_sub(summary.iter().map(rows).sum::<usize>() + 1);
     let mut is_complete = true;
@@ -119,6 +111,7 @@ fn add_agent_summary(
     [unknown, up, down, draining]: [usize; 4],
     lines: &mut Vec<String>,
 ) {
+    let alive = status.members.iter().filter(|it| it.state == "alive");
     lines.push(format!(
         "{}{}, uptime {}, watchfire {}{}, {}",
         status.node,
@@ -126,14 +119,7 @@ fn add_agent_summary(
         humantime::format_duration(std::time::Duration::from_secs(status.uptime_s)),
         status.version,
         if status.draining { ", draining" } else { "" },
-        count_with_noun(
-            status
-                .members
-                .iter()
-                .filter(|it| it.state == "alive")
-                .count(),
-            "live member"
-        ),
+        count_with_noun(alive.count(), "live member"),
     ));
     lines.push(format!(
         "{} ({up} up, {down} down, {unknown} unknown{}), {}, {} probed by this agent (backend: {})",
@@ -150,62 +136,36 @@ fn add_agent_summary(
 
 fn format_members(status: &Status) -> String {
     let head = ["MEMBER", "ADDRESS", "STATE", "CAPACITY", "EPOCH", ""];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for member in &status.members {
-        let mut remarks = Vec::new();
-        if member.draining {
-            remarks.push("draining");
-        }
-        if member.braked {
-            remarks.push("braked");
-        }
-        if !member.prober_healthy {
-            remarks.push("cannot probe");
-        }
-        rows.push(vec![
+    let rows = status.members.iter().map(|member| {
+        vec![
             member.name.clone(),
             member.addr.clone(),
             member.state.clone(),
             member.capacity.to_string(),
             member.epoch.to_string(),
-            remarks.join(", "),
-        ]);
-    }
-    format!("\n{}", format_columns(&rows).trim_end())
+            list_member_conditions(member).join(", "),
+        ]
+    });
+    format!("\n{}", format_table(&head, rows))
 }
 
 /// Prints the agent's latency percentiles and non-zero counters as two tables.
 fn print_latencies_and_counters(status: &Status) {
-    let mut rows = vec![
-        ["LATENCY", "COUNT", "P50 (us)", "P99 (us)", "MAX (us)"]
-            .map(str::to_owned)
-            .to_vec(),
-    ];
-    for (name, latency) in status
-        .latencies
-        .iter()
-        .filter(|(_, latency)| latency.count > 0)
-    {
-        rows.push(vec![
-            name.clone(),
-            latency.count.to_string(),
-            latency.p50_us.to_string(),
-            latency.p99_us.to_string(),
-            latency.max_us.to_string(),
-        ]);
+    let measured = status.latencies.iter().filter(|(_, it)| it.count > 0);
+    let rows = Vec::from_iter(measured.map(|(name, it)| {
+        let numbers = [it.count, it.p50_us, it.p99_us, it.max_us].map(|it| it.to_string());
+        std::iter::once(name.clone())
+            .chain(numbers)
+            .collect::<Vec<_>>()
+    }));
+    if !rows.is_empty() {
+        let head = ["LATENCY", "COUNT", "P50 (us)", "P99 (us)", "MAX (us)"];
+        outln!("{}\n", format_table(&head, rows));
     }
-    if rows.len() > 1 {
-        outln!("{}", format_columns(&rows));
-    }
-    let mut rows = vec![
-        ["COUNTER", "TOTAL SINCE START-UP"]
-            .map(str::to_owned)
-            .to_vec(),
-    ];
-    for (name, count) in status.counters.iter().filter(|(_, count)| **count > 0) {
-        rows.push(vec![name.clone(), count.to_string()]);
-    }
-    outln!("{}", format_columns(&rows).trim_end());
+    let head = ["COUNTER", "TOTAL SINCE START-UP"];
+    let counters = status.counters.iter().filter(|(_, count)| **count > 0);
+    let rows = counters.map(|(name, count)| vec![name.clone(), count.to_string()]);
+    outln!("{}", format_table(&head, rows));
 }
 
 #[cfg(test)]

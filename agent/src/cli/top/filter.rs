@@ -21,12 +21,8 @@ enum SearchTerm {
 
 impl Filter {
     pub(super) fn parse(text: &str) -> Self {
-        Self(
-            text.to_lowercase()
-                .split_whitespace()
-                .map(parse_term)
-                .collect(),
-        )
+        let text = text.to_lowercase();
+        Self(text.split_whitespace().map(parse_term).collect())
     }
 
     /// Returns `true` if the filter has no terms and therefore matches every origin.

@@ -1,9 +1,10 @@
 //! Test fixtures for `watchfire top`: agent responses and key presses.
 
+use ratatui::crossterm::event::KeyCode;
 use watchfire_api::{AgentSummary, MemberStatus, Record, Rows, Screen};
 use watchfire_table::TableVerdict;
 
-use super::model::{KeyPress, Model, UiEvent, update_model};
+use super::model::{Model, UiEvent};
 
 /// Returns an agent response that contains `rows`, each a tuple of origin name, verdict and owner.
 /// Version 1 is a full snapshot.
@@ -96,17 +97,18 @@ pub(super) fn model_with_three_origins() -> Model {
     )
 }
 
-pub(super) fn apply_event(model: Model, event: UiEvent) -> Model {
-    update_model(model, event).0
+pub(super) fn apply_event(mut model: Model, event: UiEvent) -> Model {
+    model.update(event);
+    model
 }
 
 pub(super) fn press_keys(mut model: Model, keys: &str) -> Model {
     for key in keys.chars() {
         let key = match key {
-            '\n' => KeyPress::Enter,
-            '\t' => KeyPress::Tab,
-            '\u{1b}' => KeyPress::Escape,
-            c => KeyPress::Char(c),
+            '\n' => KeyCode::Enter,
+            '\t' => KeyCode::Tab,
+            '\u{1b}' => KeyCode::Esc,
+            c => KeyCode::Char(c),
         };
         model = apply_event(model, UiEvent::Key(key));
     }

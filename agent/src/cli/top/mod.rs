@@ -23,9 +23,9 @@ use nix::sys::signal::{SigSet, Signal};
 use ratatui::backend::{Backend as _, TestBackend};
 use ratatui::crossterm::event::{self, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::{DefaultTerminal, Terminal};
-use watchfire_api::{AdminCall, Screen, ScreenQuery, WhyDetails, WhyQuery};
+use watchfire_api::{AdminCall, Screen, ScreenQuery, WhyDetails, WhyQuery, call_agent};
 
-use self::model::{KeyPress, Model, UiAction, UiEvent, update_model};
+use self::model::{Model, UiAction, UiEvent};
 use self::view::draw_screen;
 use super::client::ClientOptions;
 use super::output::{Failure, print_json};
@@ -77,9 +77,8 @@ struct PanicNotifier(Sender<LoopEvent>);
 impl Drop for PanicNotifier {
     fn drop(&mut self) {
         if thread::panicking() {
-            let _ = self
-                .0
-                .send(LoopEvent::Fatal("a thread panicked".to_owned()));
+            let event = LoopEvent::Fatal("a thread panicked".to_owned());
+            let _ = self.0.send(event);
         }
     }
 }
@@ -87,18 +86,15 @@ impl Drop for PanicNotifier {
 pub(super) fn run_top_command(options: &Options) -> Result<(), Failure> {
     let socket = options.client.agent.resolve_socket_path()?;
     if options.client.format.json {
-        let answer: serde_json::Value =
-            watchfire_api::call_agent(&socket, &AdminCall::Screen(ScreenQuery::default()))?;
-        return print_json(&answer);
+        let call = AdminCall::Screen(ScreenQuery::default());
+        return print_json(&call_agent::<serde_json::Value>(&socket, &call)?);
     }
     let is_screen = io::stdout().is_terminal() && std::env::var("TERM").as_deref() != Ok("dumb");
     if options.once || !is_screen {
         return print_one_frame(&socket);
     }
     // Block the signals before starting any thread, so that only the signal thread receives them.
-    let exit_signals: SigSet = [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT]
-        .into_iter()
-        .collect();
+    let exit_signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT]);
     exit_signals.thread_block()?;
     let (sender, receiver) = bounded(EVENT_QUEUE_CAPACITY);
     spawn_detached_thread("signals", &sender, move |sender| {
@@ -135,28 +131,19 @@ fn run_event_loop(
     let mut model = Model::default();
     loop {
         terminal.draw(|frame| draw_screen(&model, frame))?;
-        let mut wake = receiver.recv()?;
         // Handle all queued events before the next redraw.
-        loop {
+        for wake in std::iter::once(receiver.recv()?).chain(receiver.try_iter()) {
             match wake {
                 LoopEvent::Signal(signal) => return Ok(Some(signal)),
                 LoopEvent::Fatal(why) => return Err(Failure::Error(why)),
                 LoopEvent::Redraw => {}
-                LoopEvent::Event(event) => {
-                    let (next, action) = update_model(model, event);
-                    model = next;
-                    match action {
-                        Some(UiAction::Quit) => return Ok(None),
-                        Some(UiAction::Details(name)) => {
-                            spawn_details_request(socket.to_owned(), name, sender)?
-                        }
-                        None => {}
+                LoopEvent::Event(event) => match model.update(event) {
+                    Some(UiAction::Quit) => return Ok(None),
+                    Some(UiAction::Details(name)) => {
+                        spawn_details_request(socket.to_owned(), name, sender)?
                     }
-                }
-            }
-            match receiver.try_recv() {
-                Ok(next) => wake = next,
-                Err(_) => break,
+                    None => {}
+                },
             }
         }
     }
@@ -164,9 +151,10 @@ fn run_event_loop(
 
 /// Fetches the agent's current state and prints one screen as plain text.
 fn print_one_frame(socket: &Path) -> Result<(), Failure> {
-    let screen = watchfire_api::call_agent(socket, &AdminCall::Screen(ScreenQuery::default()))?;
+    let screen = call_agent(socket, &AdminCall::Screen(ScreenQuery::default()))?;
     // The process ends after this frame, and freeing many origins takes longer than drawing them.
-    let model = ManuallyDrop::new(update_model(Model::default(), UiEvent::Screen(screen)).0);
+    let mut model = ManuallyDrop::new(Model::default());
+    model.update(UiEvent::Screen(screen));
     let (width, height) = match io::stdout().is_terminal() {
         true => ratatui::crossterm::terminal::size().unwrap_or(DEFAULT_FRAME_SIZE),
         false => DEFAULT_FRAME_SIZE,
@@ -190,9 +178,8 @@ fn poll_agent_updates(socket: &Path, sender: &Sender<LoopEvent>) {
         ..ScreenQuery::default()
     };
     loop {
-        let answer = watchfire_api::call_agent(socket, &AdminCall::Screen(request.clone()));
-        let screen: Result<Screen, String> = answer.map_err(|error| error.to_string());
-        let (event, pause) = match screen {
+        let call = AdminCall::Screen(request.clone());
+        let (event, pause) = match call_agent::<Screen>(socket, &call) {
             Ok(screen) => {
                 request.instance = Some(screen.instance.clone());
                 request.version = screen.version;
@@ -201,6 +188,7 @@ fn poll_agent_updates(socket: &Path, sender: &Sender<LoopEvent>) {
                 (UiEvent::Screen(Box::new(screen)), pause)
             }
             Err(error) => {
+                let error = error.to_string();
                 let first = error.lines().next().unwrap_or_default();
                 (UiEvent::Lost(first.to_owned()), RETRY_INTERVAL)
             }
@@ -224,7 +212,7 @@ fn spawn_details_request(
             origin: name.clone(),
             at_ms: None,
         };
-        let lines = match watchfire_api::call_agent(&socket, &AdminCall::Why(request)) {
+        let lines = match call_agent(&socket, &AdminCall::Why(request)) {
             Ok::<WhyDetails, _>(why) => why::format_details(&why, why::HistoryLimits::ALL),
             Err(error) => error.to_string().lines().map(str::to_owned).collect(),
         };
@@ -237,7 +225,7 @@ fn forward_terminal_events(sender: &Sender<LoopEvent>) {
         let wake = match event::read() {
             Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => {
                 match translate_key_event(key) {
-                    Some(key) => LoopEvent::Event(UiEvent::Key(key)),
+                    Some(event) => LoopEvent::Event(event),
                     None => continue,
                 }
             }
@@ -251,27 +239,15 @@ fn forward_terminal_events(sender: &Sender<LoopEvent>) {
     }
 }
 
-fn translate_key_event(key: event::KeyEvent) -> Option<KeyPress> {
+/// Returns `None` for a key that `watchfire top` ignores.
+fn translate_key_event(key: event::KeyEvent) -> Option<UiEvent> {
+    use KeyCode::{Backspace, Char, Down, End, Enter, Esc, Home, PageDown, PageUp, Tab, Up};
     if key.modifiers.contains(KeyModifiers::CONTROL) {
-        return match key.code {
-            KeyCode::Char('c') => Some(KeyPress::Interrupt),
-            _ => None,
-        };
+        return (key.code == Char('c')).then_some(UiEvent::Interrupt);
     }
-    Some(match key.code {
-        KeyCode::Up => KeyPress::Up,
-        KeyCode::Down => KeyPress::Down,
-        KeyCode::PageUp => KeyPress::PageUp,
-        KeyCode::PageDown => KeyPress::PageDown,
-        KeyCode::Home => KeyPress::Home,
-        KeyCode::End => KeyPress::End,
-        KeyCode::Tab => KeyPress::Tab,
-        KeyCode::Enter => KeyPress::Enter,
-        KeyCode::Esc => KeyPress::Escape,
-        KeyCode::Backspace => KeyPress::Backspace,
-        KeyCode::Char(c) => KeyPress::Char(c),
-        _ => return None,
-    })
+    let moves = matches!(key.code, Up | Down | PageUp | PageDown | Home | End);
+    let is_used = moves || matches!(key.code, Tab | Enter | Esc | Backspace | Char(_));
+    is_used.then_some(UiEvent::Key(key.code))
 }
 
 /// Runs `work` on a detached thread called `name`. If the thread panics, the main loop is notified

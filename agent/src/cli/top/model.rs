@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use ratatui::crossterm::event::KeyCode;
 use watchfire_api::{AgentSummary, Latency, MemberStatus, Overview, Record, Screen};
 use watchfire_table::EntryName;
 
@@ -128,24 +129,6 @@ pub(super) struct Model {
     pub(super) shown: Vec<String>,
 }
 
-/// A key press, independent of the terminal library's event types.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum KeyPress {
-    Up,
-    Down,
-    PageUp,
-    PageDown,
-    Home,
-    End,
-    Tab,
-    Enter,
-    Escape,
-    Backspace,
-    /// The user pressed Ctrl-C to quit.
-    Interrupt,
-    Char(char),
-}
-
 /// An input that changes the [`Model`]: a response from the agent, a connection error or a key
 /// press.
 #[derive(Debug)]
@@ -156,7 +139,9 @@ pub(super) enum UiEvent {
     Lost(String),
     /// The details of an origin arrived. Holds the origin's name and the lines to show.
     Details(String, Vec<String>),
-    Key(KeyPress),
+    Key(KeyCode),
+    /// The user pressed Ctrl-C to quit.
+    Interrupt,
 }
 
 /// A side effect that the main loop must perform after an update of the [`Model`].
@@ -167,37 +152,34 @@ pub(super) enum UiAction {
     Details(String),
 }
 
-/// Applies `event` to `model`. Returns the new model, and the action that the main loop must
-/// perform, if any.
-pub(super) fn update_model(mut model: Model, event: UiEvent) -> (Model, Option<UiAction>) {
-    match event {
-        UiEvent::Screen(screen) => model.apply_screen(*screen),
-        UiEvent::Lost(why) => {
-            if !matches!(model.link, ConnectionState::Lost(..)) {
-                model.link = ConnectionState::Lost(model.now_ms, why);
-            }
-        }
-        UiEvent::Details(name, lines) => {
-            if let Focus::Details(details) = &mut model.focus
-                && details.name == name
-            {
-                details.lines = Some(lines);
-            }
-        }
-        UiEvent::Key(key) => {
-            let action = model.handle_key(key);
-            return (model, action);
-        }
-    }
-    (model, None)
-}
-
 /// Returns `true` if `member` is dead, suspect or unable to probe.
 pub(super) fn is_member_unhealthy(member: &MemberStatus) -> bool {
     matches!(member.state.as_str(), "dead" | "suspect") || !member.prober_healthy
 }
 
 impl Model {
+    /// Applies `event`, and returns the action that the main loop must perform, if any.
+    pub(super) fn update(&mut self, event: UiEvent) -> Option<UiAction> {
+        match event {
+            UiEvent::Screen(screen) => self.apply_screen(*screen),
+            UiEvent::Lost(why) => {
+                if !matches!(self.link, ConnectionState::Lost(..)) {
+                    self.link = ConnectionState::Lost(self.now_ms, why);
+                }
+            }
+            UiEvent::Details(name, lines) => {
+                if let Focus::Details(details) = &mut self.focus
+                    && details.name == name
+                {
+                    details.lines = Some(lines);
+                }
+            }
+            UiEvent::Key(key) => return self.handle_key(key),
+            UiEvent::Interrupt => return Some(UiAction::Quit),
+        }
+        None
+    }
+
     fn apply_screen(&mut self, screen: Screen) {
         self.link = ConnectionState::Live;
         if screen.is_complete {
@@ -289,9 +271,12 @@ impl Model {
         {
             self.cursor = place;
         }
-        self.cursor = self
-            .cursor
-            .min(self.active_pane_row_count().saturating_sub(1));
+        self.cursor = self.cursor.min(self.last_row());
+    }
+
+    /// Returns the highest index that the cursor can have.
+    fn last_row(&self) -> usize {
+        self.active_pane_row_count().saturating_sub(1)
     }
 
     /// Returns the number of rows in the pane that has the cursor.
@@ -303,80 +288,63 @@ impl Model {
         }
     }
 
-    fn handle_key(&mut self, key: KeyPress) -> Option<UiAction> {
-        if key == KeyPress::Interrupt {
-            return Some(UiAction::Quit);
-        }
+    fn handle_key(&mut self, key: KeyCode) -> Option<UiAction> {
         match &mut self.focus {
-            Focus::Pane => self.handle_pane_key(key),
-            Focus::Search => {
-                self.handle_search_key(key);
-                None
-            }
+            Focus::Pane => return self.handle_pane_key(key),
+            Focus::Search => self.handle_search_key(key),
             Focus::Details(details) => {
                 let last = details.lines.as_ref().map_or(0, Vec::len).saturating_sub(1);
                 match key {
-                    KeyPress::Escape | KeyPress::Enter | KeyPress::Char('q') => {
-                        self.focus = Focus::Pane
-                    }
-                    KeyPress::Char('r') => {
+                    KeyCode::Esc | KeyCode::Enter | KeyCode::Char('q') => self.focus = Focus::Pane,
+                    KeyCode::Char('r') => {
                         details.lines = None;
                         return Some(UiAction::Details(details.name.clone()));
                     }
                     _ => details.scroll = move_cursor(details.scroll, key, last),
                 }
-                None
             }
-            Focus::Help => {
-                self.focus = Focus::Pane;
-                None
-            }
-        }
-    }
-
-    fn handle_pane_key(&mut self, key: KeyPress) -> Option<UiAction> {
-        match key {
-            KeyPress::Char('q') => return Some(UiAction::Quit),
-            KeyPress::Char('?' | 'h') => self.focus = Focus::Help,
-            KeyPress::Char('/') => self.focus = Focus::Search,
-            KeyPress::Char('s') => {
-                self.sort = self.sort.next();
-                self.cursor = 0;
-                self.rebuild_shown_origins();
-            }
-            KeyPress::Char('a') => {
-                self.all = !self.all;
-                self.rebuild_shown_origins();
-            }
-            KeyPress::Escape => {
-                self.search.clear();
-                self.rebuild_shown_origins();
-            }
-            KeyPress::Tab => {
-                self.pane = self.pane.next();
-                self.cursor = 0;
-            }
-            KeyPress::Enter => return self.open_selected_row(),
-            _ => {
-                self.cursor = move_cursor(
-                    self.cursor,
-                    key,
-                    self.active_pane_row_count().saturating_sub(1),
-                )
-            }
+            Focus::Help => self.focus = Focus::Pane,
         }
         None
     }
 
-    fn handle_search_key(&mut self, key: KeyPress) {
+    fn handle_pane_key(&mut self, key: KeyCode) -> Option<UiAction> {
         match key {
-            KeyPress::Enter => self.focus = Focus::Pane,
-            KeyPress::Escape => {
+            KeyCode::Char('q') => return Some(UiAction::Quit),
+            KeyCode::Char('?' | 'h') => self.focus = Focus::Help,
+            KeyCode::Char('/') => self.focus = Focus::Search,
+            KeyCode::Char('s') => {
+                self.sort = self.sort.next();
+                self.cursor = 0;
+                self.rebuild_shown_origins();
+            }
+            KeyCode::Char('a') => {
+                self.all = !self.all;
+                self.rebuild_shown_origins();
+            }
+            KeyCode::Esc => {
+                self.search.clear();
+                self.rebuild_shown_origins();
+            }
+            KeyCode::Tab => {
+                self.pane = self.pane.next();
+                self.cursor = 0;
+            }
+            KeyCode::Enter => return self.open_selected_row(),
+            _ => self.cursor = move_cursor(self.cursor, key, self.last_row()),
+        }
+        None
+    }
+
+    fn handle_search_key(&mut self, key: KeyCode) {
+        match key {
+            KeyCode::Enter => self.focus = Focus::Pane,
+            KeyCode::Esc => {
                 self.focus = Focus::Pane;
                 self.search.clear();
             }
-            KeyPress::Backspace => drop(self.search.pop()),
-            KeyPress::Char(c) if self.search.chars().count() < MAX_SEARCH_CHARS => {
+            KeyCode::Backspace => drop(self.search.pop()),
+            KeyCode::Char(c) if self.search.chars().count() < MAX_SEARCH_CHARS => {
                 self.search.push(c)
             }
             _ => {}
@@ -437,15 +405,15 @@ impl Model {
 
 /// Returns the row to which `key` moves the cursor from row `at`. The result is at most `last`, the
 /// index of the last row.
-fn move_cursor(at: usize, key: KeyPress, last: usize) -> usize {
+fn move_cursor(at: usize, key: KeyCode, last: usize) -> usize {
     const PAGE: usize = 10;
     let to = match key {
-        KeyPress::Up | KeyPress::Char('k') => at.saturating_sub(1),
-        KeyPress::Down | KeyPress::Char('j') => at + 1,
-        KeyPress::PageUp => at.saturating_sub(PAGE),
-        KeyPress::PageDown => at + PAGE,
-        KeyPress::Home | KeyPress::Char('g') => 0,
-        KeyPress::End | KeyPress::Char('G') => last,
+        KeyCode::Up | KeyCode::Char('k') => at.saturating_sub(1),
+        KeyCode::Down | KeyCode::Char('j') => at + 1,
+        KeyCode::PageUp => at.saturating_sub(PAGE),
+        KeyCode::PageDown => at + PAGE,
+        KeyCode::Home | KeyCode::Char('g') => 0,
+        KeyCode::End | KeyCode::Char('G') => last,
         _ => at,
     };
     to.min(last)
@@ -521,8 +489,8 @@ mod tests {
 
     #[test]
     fn details_view_opens_scrolls_and_closes() {
-        let (model, action) =
-            update_model(model_with_three_origins(), UiEvent::Key(KeyPress::Enter));
+        let mut model = model_with_three_origins();
+        let action = model.update(UiEvent::Key(KeyCode::Enter));
         assert_eq!(action, Some(UiAction::Details("shop-2".into())));
         let late = UiEvent::Details("other".into(), vec!["x".into()]);
         let model = apply_event(model, late);
@@ -532,9 +500,9 @@ mod tests {
             "details of another origin are ignored"
         );
         let response = UiEvent::Details("shop-2".into(), vec!["is down".into(); 30]);
-        let model = press_keys(apply_event(model, response), "jj");
+        let mut model = press_keys(apply_event(model, response), "jj");
         assert_eq!(expect_details(&model).scroll, 2);
-        let (model, action) = update_model(model, UiEvent::Key(KeyPress::Char('q')));
+        let action = model.update(UiEvent::Key(KeyCode::Char('q')));
         assert_eq!(
             (action, model.focus),
             (None, Focus::Pane),
@@ -554,9 +522,9 @@ mod tests {
             ConnectionState::Lost(61_000, "no agent answers".into())
         );
         assert_eq!(model.origins.len(), 3, "the last known origins are kept");
-        let model = apply_event(model, UiEvent::Screen(Box::new(screen_response(2, &[]))));
+        let mut model = apply_event(model, UiEvent::Screen(Box::new(screen_response(2, &[]))));
         assert_eq!(model.link, ConnectionState::Live);
-        let (_, action) = update_model(model, UiEvent::Key(KeyPress::Interrupt));
+        let action = model.update(UiEvent::Interrupt);
         assert_eq!(action, Some(UiAction::Quit));
     }
 
@@ -570,11 +538,11 @@ mod tests {
         for pane in [Pane::Origins, Pane::Members, Pane::Events] {
             model.pane = pane;
             for key in [
-                KeyPress::End,
-                KeyPress::Down,
-                KeyPress::PageDown,
-                KeyPress::Home,
-                KeyPress::Up,
+                KeyCode::End,
+                KeyCode::Down,
+                KeyCode::PageDown,
+                KeyCode::Home,
+                KeyCode::Up,
             ] {
                 model = apply_event(model, UiEvent::Key(key));
                 assert!(model.cursor < model.active_pane_row_count());

@@ -8,11 +8,8 @@ pub(super) fn shorten(name: &str, others: &[&str], width: usize) -> String {
         return name.to_owned();
     }
     let common = |other: &&str| {
-        chars
-            .iter()
-            .zip(other.chars())
-            .take_while(|(a, b)| *a == b)
-            .count()
+        let pairs = chars.iter().zip(other.chars());
+        pairs.take_while(|(a, b)| *a == b).count()
     };
     let differs_at = others.iter().filter(|it| **it != name).map(common).max();
     let (head, rest) = (width / 3, width - width / 3 - 1);

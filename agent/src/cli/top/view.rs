@@ -10,12 +10,14 @@ use watchfire_table::{Flags, TableVerdict};
 
 use super::model::{ConnectionState, Details, Focus, Model, Pane, is_member_unhealthy};
 use super::names::shorten;
-use crate::cli::text::{count_with_noun, format_flags};
+use crate::cli::text::{count_with_noun, format_flags, list_member_conditions};
 
 /// The row limit of an inactive pane in a small window, excluding the header row. In a larger
 /// window, the limit is the window's height divided by `INACTIVE_PANE_DIVISOR`.
 const INACTIVE_PANE_ROWS: u16 = 4;
 const INACTIVE_PANE_DIVISOR: u16 = 7;
+
+const ALARM: Style = Style::new().red().bold();
 
 const HELP: [&str; 16] = [
     "Up, Down, k, j   Move by one row (PgUp, PgDn: by ten rows)",
@@ -86,18 +88,15 @@ fn header_lines(model: &Model) -> Vec<Line<'static>> {
     let pop = &model.pop;
     let link = match &model.link {
         ConnectionState::Connecting => Span::raw("connecting to the agent"),
-        ConnectionState::Live => Span::styled("live", foreground_style(Color::Green)),
-        ConnectionState::Lost(0, why) => Span::styled(
-            format!("DISCONNECTED: {}", sanitize_for_terminal(why)),
-            alarm_style(),
-        ),
-        ConnectionState::Lost(since_ms, _) => Span::styled(
-            format!(
-                "DISCONNECTED since {}; retrying",
-                format_past_time(*since_ms, watchfire_daemon::clock::wall_ms())
-            ),
-            alarm_style(),
-        ),
+        ConnectionState::Live => Span::styled("live", Color::Green),
+        ConnectionState::Lost(0, why) => {
+            let why = sanitize_for_terminal(why);
+            Span::styled(format!("DISCONNECTED: {why}"), ALARM)
+        }
+        ConnectionState::Lost(since_ms, _) => {
+            let since = format_past_time(*since_ms, watchfire_daemon::clock::wall_ms());
+            Span::styled(format!("DISCONNECTED since {since}; retrying"), ALARM)
+        }
     };
     let title = Line::from(vec![
         Span::styled("watchfire ", Style::new().add_modifier(Modifier::BOLD)),
@@ -114,10 +113,8 @@ fn header_lines(model: &Model) -> Vec<Line<'static>> {
         0 => String::new(),
         left => format!(" (plus {left} up, not listed)"),
     };
-    let mut counts = vec![Span::raw(format!(
-        "{}{of}:",
-        count_with_noun(unknown + up + down + draining, "origin")
-    ))];
+    let origins = count_with_noun(unknown + up + down + draining, "origin");
+    let mut counts = vec![Span::raw(format!("{origins}{of}:"))];
     let each = [
         (TableVerdict::Up, up),
         (TableVerdict::Down, down),
@@ -126,17 +123,15 @@ fn header_lines(model: &Model) -> Vec<Line<'static>> {
     ];
     for (verdict, count) in each {
         let text = format!("  {} {count} {verdict}", verdict_symbol(verdict));
-        counts.push(Span::styled(text, foreground_style(verdict_color(verdict))));
+        counts.push(Span::styled(text, verdict_color(verdict)));
     }
     let given: usize = pop.overrides.in_force.values().sum();
     if given > 0 {
         counts.push(Span::raw(format!("  overrides: {given}")));
     }
     if model.lateness.count > 0 {
-        counts.push(Span::raw(format!(
-            "  delay p99 {}",
-            format_us_as_ms(model.lateness.p99_us)
-        )));
+        let delay = format_us_as_ms(model.lateness.p99_us);
+        counts.push(Span::raw(format!("  delay p99 {delay}")));
     }
     vec![title, Line::from(counts)]
 }
@@ -146,45 +141,32 @@ fn overview_lines(model: &Model, rows: usize) -> Vec<Line<'static>> {
     if model.link == ConnectionState::Connecting || model.pop.node.is_empty() {
         return Vec::new();
     }
-    let mut alarms = Vec::from_iter(
-        (!model.is_table_fresh)
-            .then(|| "the table is STALE: its heartbeat has not been updated recently".to_owned()),
-    );
-    // The pane of the origins lists these two kinds.
-    let problems = model
-        .overview
-        .problems
-        .iter()
-        .filter(|problem| !matches!(&*problem.label, "DOWN" | "UNKNOWN"));
-    alarms.extend(problems.map(|problem| {
-        format!(
-            "{}: {}",
-            problem.label,
-            problem.text.lines().next().unwrap_or_default()
-        )
-    }));
-    alarms.extend(
-        model
-            .pop
-            .draining
-            .then(|| "this agent is draining".to_owned()),
-    );
+    let mut alarms = Vec::new();
+    if !model.is_table_fresh {
+        alarms.push("the table is STALE: its heartbeat has not been updated recently".to_owned());
+    }
+    for problem in &model.overview.problems {
+        // The pane of the origins lists these two kinds.
+        if !matches!(&*problem.label, "DOWN" | "UNKNOWN") {
+            let text = problem.text.lines().next().unwrap_or_default();
+            alarms.push(format!("{}: {text}", problem.label));
+        }
+    }
+    if model.pop.draining {
+        alarms.push("this agent is draining".to_owned());
+    }
+    let proxies = model.overview.proxies.clone();
     let mut lines = Vec::new();
-    for (mut texts, style) in [
-        (alarms, alarm_style()),
-        (model.overview.proxies.clone(), Style::new()),
-    ] {
+    for (mut texts, style) in [(alarms, ALARM), (proxies, Style::new())] {
         if texts.len() > rows {
             let rest = texts.split_off(rows - 1).len();
             texts.push(format!(
                 "{rest} more lines, which `watchfire status --all` shows"
             ));
         }
-        lines.extend(
-            texts
-                .iter()
-                .map(|text| Line::styled(sanitize_for_terminal(text), style)),
-        );
+        for text in texts {
+            lines.push(Line::styled(sanitize_for_terminal(&text), style));
+        }
     }
     lines
 }
@@ -195,7 +177,7 @@ fn draw_members(model: &Model, frame: &mut Frame<'_>, area: Rect) {
     let rows = model.pop.members.iter().map(|member| {
         let decided = load.get(member.name.as_str()).copied().unwrap_or(0);
         let style = match is_member_unhealthy(member) {
-            true => foreground_style(Color::Red),
+            true => Style::new().red(),
             false => Style::new(),
         };
         let last_ack = match member.answered_ms_ago {
@@ -204,9 +186,10 @@ fn draw_members(model: &Model, frame: &mut Frame<'_>, area: Rect) {
             None => "never".to_owned(),
         };
         let off = member.clock_off_ms;
+        let state = [vec![member.state.as_str()], list_member_conditions(member)].concat();
         Row::new([
             sanitize_for_terminal(&member.name),
-            format!("{} {}", member_symbol(member), format_member_state(member)),
+            format!("{} {}", member_symbol(member), state.join(", ")),
             format!("{decided:>7} {}", "▪".repeat(decided * 8 / most)),
             last_ack,
             off.map_or_else(String::new, |ms| format!("{ms} ms")),
@@ -221,13 +204,8 @@ fn draw_members(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         Constraint::Length(10),
     ];
     let head = ["MEMBER", "STATE", "OWNED", "LAST ACK", "CLOCK SKEW"];
-    draw_table(
-        model,
-        Pane::Members,
-        (head.into(), rows.collect(), &widths),
-        frame,
-        area,
-    );
+    let table = Table::new(rows, widths);
+    draw_table(model, Pane::Members, &head, table, frame, area);
 }
 
 fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
@@ -236,10 +214,7 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         (true, true) => "All origins",
         (false, true) => "Origins that need attention",
     };
-    let groups = model
-        .shown
-        .iter()
-        .filter(|name| model.groups.contains(*name));
+    let groups = model.shown.iter().filter(|it| model.groups.contains(*it));
     let count = match groups.count() {
         0 => model.shown.len().to_string(),
         groups => {
@@ -289,22 +264,16 @@ fn draw_origins(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         let verdict = format!("{} {}{flags}", verdict_symbol(it.verdict), it.verdict);
         Some(Row::new([
             Cell::from(sanitize_for_terminal(&shorten(name, &names, columns[0]))),
-            Cell::from(verdict).style(foreground_style(verdict_color(it.verdict))),
+            Cell::from(verdict).style(verdict_color(it.verdict)),
             Cell::from(held),
             Cell::from(format_us_as_ms(u64::from(it.latency_us))),
             Cell::from(it.reason.to_string()),
             Cell::from(sanitize_for_terminal(&it.owner)),
         ]))
     });
-    let widths = columns.map(to_length);
+    let table = Table::new(rows, columns.map(to_length));
     let head = ["ORIGIN", "VERDICT", "AGE", "LATENCY", "REASON", "OWNER"];
-    draw_table(
-        model,
-        Pane::Origins,
-        (head.into(), rows.collect(), &widths),
-        frame,
-        area,
-    );
+    draw_table(model, Pane::Origins, &head, table, frame, area);
 }
 
 fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
@@ -319,13 +288,12 @@ fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
     let name_width = usize::from(area.width).saturating_sub(27 + time_width) * 3 / 5;
     let rows = rows.map(|it| {
         let to = parse_verdict(&it.to);
+        let change = format!("{} -> {} {}", it.from, verdict_symbol(to), it.to);
+        let name = shorten(&it.origin, &names, name_width);
         Row::new([
             Cell::from(format_past_time(it.since_ms, model.now_ms)),
-            Cell::from(sanitize_for_terminal(&shorten(
-                &it.origin, &names, name_width,
-            ))),
-            Cell::from(format!("{} -> {} {}", it.from, verdict_symbol(to), it.to))
-                .style(foreground_style(verdict_color(to))),
+            Cell::from(sanitize_for_terminal(&name)),
+            Cell::from(change).style(verdict_color(to)),
             Cell::from(sanitize_for_terminal(&it.reason)),
             Cell::from(sanitize_for_terminal(&it.owner)),
         ])
@@ -338,13 +306,8 @@ fn draw_events(model: &Model, frame: &mut Frame<'_>, area: Rect) {
         Constraint::Fill(1),
     ];
     let head = ["TRANSITIONS", "ORIGIN", "CHANGE", "REASON", "OWNER"];
-    draw_table(
-        model,
-        Pane::Events,
-        (head.into(), rows.collect(), &widths),
-        frame,
-        area,
-    );
+    let table = Table::new(rows, widths);
+    draw_table(model, Pane::Events, &head, table, frame, area);
 }
 
 fn to_length(columns: usize) -> Constraint {
@@ -360,12 +323,11 @@ fn first_visible_row(model: &Model, pane: Pane, visible: usize) -> usize {
     }
 }
 
-type Content<'a> = (Vec<&'a str>, Vec<Row<'a>>, &'a [Constraint]);
-
-fn draw_table(
+fn draw_table<'a>(
     model: &Model,
     pane: Pane,
-    (head, rows, widths): Content<'_>,
+    head: &[&'a str],
+    table: Table<'a>,
     frame: &mut Frame<'_>,
     area: Rect,
 ) {
@@ -382,8 +344,8 @@ fn draw_table(
             model.cursor - first_visible_row(model, pane, visible).min(model.cursor)
         }
     };
-    let table = Table::new(rows, widths)
-        .header(Row::new(head).style(Style::new().add_modifier(bar)))
+    let table = table
+        .header(Row::new(head.iter().copied()).style(Style::new().add_modifier(bar)))
         .row_highlight_style(Style::new().add_modifier(Modifier::BOLD))
         .highlight_symbol("> ")
         .column_spacing(1);
@@ -392,15 +354,13 @@ fn draw_table(
 }
 
 fn help_line(model: &Model) -> Line<'static> {
+    let search = sanitize_for_terminal(&model.search);
     if model.focus == Focus::Search {
-        return Line::raw(format!(
-            "search: {}_   Enter apply  Esc cancel",
-            sanitize_for_terminal(&model.search)
-        ));
+        return Line::raw(format!("search: {search}_   Enter apply  Esc cancel"));
     }
-    let search = match model.search.as_str() {
+    let search = match search.as_str() {
         "" => String::new(),
-        search => format!("  [{}]", sanitize_for_terminal(search)),
+        search => format!("  [{search}]"),
     };
     Line::raw(format!(
         "q quit  ? help  / search  a all  s sort  Tab pane  Enter details{search}"
@@ -410,10 +370,8 @@ fn help_line(model: &Model) -> Line<'static> {
 fn draw_details(details: &Details, frame: &mut Frame<'_>) {
     let area = frame.area();
     frame.render_widget(Clear, area);
-    let title = format!(
-        " {}   Esc back  r refresh  Up/Down scroll ",
-        sanitize_for_terminal(&details.name)
-    );
+    let name = sanitize_for_terminal(&details.name);
+    let title = format!(" {name}   Esc back  r refresh  Up/Down scroll ");
     let lines: Vec<Line<'_>> = match &details.lines {
         None => vec![Line::raw("loading")],
         Some(lines) => lines
@@ -437,17 +395,6 @@ fn centered_rect(area: Rect, width: u16, height: u16) -> Rect {
         width,
         height,
     }
-}
-
-fn format_member_state(member: &MemberStatus) -> String {
-    let more = [
-        (member.draining, "draining"),
-        (member.braked, "braked"),
-        (!member.prober_healthy, "cannot probe"),
-    ];
-    let more = more.into_iter().filter(|(is, _)| *is).map(|(_, word)| word);
-    let words: Vec<&str> = std::iter::once(member.state.as_str()).chain(more).collect();
-    words.join(", ")
 }
 
 fn member_symbol(member: &MemberStatus) -> char {
@@ -483,14 +430,6 @@ const fn verdict_color(verdict: TableVerdict) -> Color {
         TableVerdict::Unknown => Color::Yellow,
         TableVerdict::Draining => Color::Magenta,
     }
-}
-
-fn foreground_style(color: Color) -> Style {
-    Style::new().fg(color)
-}
-
-fn alarm_style() -> Style {
-    foreground_style(Color::Red).add_modifier(Modifier::BOLD)
 }
 
 /// Formats the Unix time `ms`, in milliseconds, as a UTC time of day (`HH:MM:SS`).

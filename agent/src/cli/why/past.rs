@@ -1,32 +1,24 @@
 //! `watchfire why --at`: explains the state that an origin had on this server at an earlier time.
 
 use watchfire_api::{HistorySpan, SpanKind, Why, WhyDetails};
+use watchfire_daemon::explanation::{describe_timeout_advice, op_display_name, owner_or_none};
 
-use super::{
-    HistoryLimits, format_field, format_runbook_field, format_span, format_spans,
-    format_timeout_advice, format_transitions, op_display_name, owner_or_none,
-};
-use crate::cli::probe_history;
+use super::{HistoryLimits, format_field, format_history, format_span};
 use crate::cli::span_events::{describe_state, format_length};
-use crate::cli::text::{format_expiry_suffix, format_reason_suffix};
+use crate::cli::text::{format_expiry_suffix, format_reason_suffix, runbook_reference};
 use crate::cli::time::format_timestamp;
 
 /// Returns the lines that explain the verdict that the origin had at the Unix time `at_ms`.
 pub(super) fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<String> {
     let (why, last) = (&details.why, &details.why.deciding_check);
-    let find = |kind| {
-        details
-            .spans
-            .iter()
-            .find(|it| it.kind == kind && it.contains(at_ms))
-    };
+    let active = details.spans.iter().filter(|it| it.contains(at_ms));
+    let find = |kind| active.clone().find(|it| it.kind == kind);
     let (down, local) = (find(SpanKind::Down), find(SpanKind::LocalDown));
     let mut lines = format_verdict(why, at_ms, down, local);
     lines.push(format_field("owner", owner_or_none(&last.owner)));
-    lines.extend(format_timeout_advice(last));
-    lines.push(format_runbook_field(
-        local.map_or(&last.reason, |it| &it.reason),
-    ));
+    lines.extend(describe_timeout_advice(last).map(|it| format_field(&it.label, &it.text)));
+    let section = local.map_or(&last.reason, |it| &it.reason);
+    lines.push(format_field("runbook", &runbook_reference(section)));
     if details.coverage.as_deref() == Some("partial") {
         lines.push(format_field(
             "no record",
@@ -61,19 +53,7 @@ pub(super) fn format_past_explanation(details: &WhyDetails, at_ms: u64) -> Vec<S
     }
     let mut check = last.clone();
     check.owner = details.present_owner.clone().unwrap_or_default();
-    lines.extend(probe_history::format_probe_history(
-        &check,
-        HistoryLimits::PAGE.probes,
-    ));
-    lines.extend(format_transitions(
-        &why.history,
-        &details.spans,
-        HistoryLimits::PAGE.transitions,
-    ));
-    lines.extend(format_spans(
-        &details.spans,
-        HistoryLimits::PAGE.transitions,
-    ));
+    lines.extend(format_history(details, &check, HistoryLimits::PAGE));
     lines
 }
 
@@ -85,50 +65,31 @@ fn format_verdict(
     local: Option<&HistorySpan>,
 ) -> Vec<String> {
     let (last, at) = (&why.deciding_check, format_timestamp(at_ms));
+    let (origin, verdict, reason) = (&why.origin, &last.verdict, &last.reason);
     let mut lines = match local {
         Some(it) => vec![
-            format!(
-                "{} was {} at {at}: {}",
-                why.origin,
-                describe_state(it),
-                it.reason
-            ),
+            format!("{origin} was {} at {at}: {}", describe_state(it), it.reason),
             format_field("since", &format_timestamp(it.began_ms)),
-            format_field("in the POP", &format!("{}: {}", last.verdict, last.reason)),
+            format_field("in the POP", &format!("{verdict}: {reason}")),
         ],
-        None if last.since_ms == 0 => {
-            vec![format!("{} has no recorded verdict at {at}", why.origin)]
-        }
+        None if last.since_ms == 0 => vec![format!("{origin} has no recorded verdict at {at}")],
         None => vec![
-            format!(
-                "{} was measured {} at {at}: {}",
-                why.origin, last.verdict, last.reason
-            ),
+            format!("{origin} was measured {verdict} at {at}: {reason}"),
             format_field("since", &format_timestamp(last.since_ms)),
         ],
     };
     if let Some(it) = local.or(down) {
-        lines.extend(it.ended_ms.map(|ms| {
-            format_field(
-                "until",
-                &format!(
-                    "{} ({})",
-                    format_timestamp(ms),
-                    format_length(it.began_ms, ms)
-                ),
-            )
-        }));
-        lines.extend(
-            it.first_failure_ms
-                .map(|ms| format_field("first failure", &format_timestamp(ms))),
-        );
+        if let Some(ms) = it.ended_ms {
+            let (time, length) = (format_timestamp(ms), format_length(it.began_ms, ms));
+            lines.push(format_field("until", &format!("{time} ({length})")));
+        }
+        if let Some(ms) = it.first_failure_ms {
+            lines.push(format_field("first failure", &format_timestamp(ms)));
+        }
         let unknown = (it.reason == "bad_status").then_some("status unknown");
-        lines.extend(
-            it.detail
-                .as_deref()
-                .or(unknown)
-                .map(|it| format_field("response", it)),
-        );
+        if let Some(response) = it.detail.as_deref().or(unknown) {
+            lines.push(format_field("response", response));
+        }
     }
     lines
 }

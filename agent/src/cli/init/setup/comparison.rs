@@ -16,10 +16,8 @@ const DESCRIBE: &str = "check the files, and add both --proxy-program and --prox
 /// Returns the files that were `converted`, without the directories and the symlinks that have led to them.
 pub(super) fn list_read_files(converted: &Converted) -> Vec<&Path> {
     let all = &converted.dependencies;
-    let links = Vec::from_iter(
-        all.iter()
-            .filter_map(|file| Some(&file.included_at.as_ref()?.0)),
-    );
+    let includes = all.iter().filter_map(|file| file.included_at.as_ref());
+    let links = Vec::from_iter(includes.map(|include| &include.0));
     let paths = all.iter().map(|file| &file.path);
     let paths = paths.filter(|path| path.is_file() && !links.contains(path));
     paths.map(PathBuf::as_path).collect()
@@ -100,25 +98,22 @@ pub(super) fn compare_includes(
     };
     let pid = instance.process.pid;
     let cause = match own.iter().find(|path| lacks(&given, path)) {
-        Some(path) => format!(
-            "process {pid} includes {}, which was not converted",
-            path.display()
-        ),
+        Some(path) => {
+            let path = path.display();
+            format!("process {pid} includes {path}, which was not converted")
+        }
         None => {
             let path = given.iter().rfind(|path| lacks(&own, path))?.display();
             format!("{path} was converted, but process {pid} does not include it")
         }
     };
-    let remedy = match instance.proxy {
-        Program::Nginx => format!(
-            "run `watchfire init` again with --from {}",
-            format_paths([main])
-        ),
-        _ => format!(
-            "start each included path with `./` or `/`, and run `watchfire init` again with --from {}",
-            format_paths([main])
-        ),
-    };
+    let mut remedy = format!(
+        "run `watchfire init` again with --from {}",
+        format_paths([main])
+    );
+    if instance.proxy != Program::Nginx {
+        remedy.insert_str(0, "start each included path with `./` or `/`, and ");
+    }
     Some(Gap::new(cause, remedy))
 }
 
@@ -153,12 +148,9 @@ pub(super) fn compare_namespaces(instance: &Instance, converted: &Converted) -> 
 }
 
 pub(super) fn describe_other_view(instance: &Instance, path: &Path) -> Gap {
+    let (pid, path) = (instance.process.pid, path.display());
     Gap::new(
-        format!(
-            "process {} has another {} in its mount namespace",
-            instance.process.pid,
-            path.display()
-        ),
+        format!("process {pid} has another {path} in its mount namespace"),
         "give --from the files that the proxy uses, and add --proxy-mount for each of its mounts",
     )
 }
@@ -167,10 +159,9 @@ pub(super) fn describe_other_view(instance: &Instance, path: &Path) -> Gap {
 pub(super) fn check_pid_file(instance: &Instance, converted: &Converted) -> Option<Gap> {
     let file = (instance.arguments.find_directive("pid"))
         .or(converted.layout.nginx.pid.as_deref())
-        .or(instance.nginx.option("--pid-path"));
-    let file = instance
-        .nginx_prefix()
-        .join(file.unwrap_or("logs/nginx.pid"));
+        .or(instance.nginx.option("--pid-path"))
+        .unwrap_or("logs/nginx.pid");
+    let file = instance.nginx_prefix().join(file);
     let pid = instance.process.pid;
     (!file.is_file() || read_file(&file).trim() != pid.to_string()).then(|| {
         Gap::new(

@@ -2,24 +2,26 @@
 
 use std::path::Path;
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::cli::text::shell_quote;
 use crate::cli::transcript::escape_controls;
 
 /// A reason why a command might not address the running proxy.
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
 pub(in crate::cli::init) struct Gap {
     /// A clause that can follow "because".
     cause: String,
+    #[serde(skip)]
     remedy: String,
 }
 
 impl Gap {
     pub(super) fn new(cause: impl AsRef<str>, remedy: impl AsRef<str>) -> Self {
         Self {
-            cause: escape_controls(cause.as_ref().as_bytes()),
-            remedy: escape_controls(remedy.as_ref().as_bytes()),
+            cause: escape_controls(cause.as_ref()),
+            remedy: escape_controls(remedy.as_ref()),
         }
     }
 
@@ -33,12 +35,6 @@ pub(in crate::cli::init) fn explain_gaps(gaps: &[Gap]) -> String {
     let explain = |Gap { cause, remedy }: &Gap| format!("because {cause} (remedy: {remedy})");
     let reasons = Vec::from_iter(gaps.iter().map(explain));
     format!("This step has no commands, {}.", reasons.join(", and "))
-}
-
-impl Serialize for Gap {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.cause)
-    }
 }
 
 /// Returns `paths` as words of a command.

@@ -8,7 +8,7 @@ use std::ffi::CString;
 use nix::unistd::{Uid, User, getgrouplist};
 use watchfire_daemon::links::users::look_up_user;
 
-use super::process::Process;
+use super::process::{Process, split_status_field};
 
 /// The bit of `CAP_NET_BIND_SERVICE`, without which nginx's test cannot bind a port below 1,024.
 const BIND_CAPABILITY: u64 = 1 << 10;
@@ -42,10 +42,7 @@ impl Identity {
 
     /// Returns the identity of a process of the user `uid`, whose file in /proc is `status`.
     pub(in crate::cli::init) fn parse(uid: u32, status: &str) -> Self {
-        let read = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name));
-            line.unwrap_or_default().split_whitespace()
-        };
+        let read = |name: &str| split_status_field(status, name);
         let capabilities = read("CapEff:").find_map(|word| u64::from_str_radix(word, 16).ok());
         Self {
             uid,

@@ -48,9 +48,8 @@ pub(super) fn read_file(path: &Path) -> String {
         .read(true)
         .custom_flags(nix::libc::O_NONBLOCK)
         .open(path);
-    if let Some(file) = file
-        .ok()
-        .filter(|file| file.metadata().is_ok_and(|it| it.is_file()))
+    if let Ok(file) = file
+        && file.metadata().is_ok_and(|it| it.is_file())
     {
         // The caller treats an unreadable file as an unknown one.
         let _ = file.take(FILE_BYTES).read_to_end(&mut bytes);
@@ -69,12 +68,8 @@ pub(in crate::cli::init) struct NginxBuild {
 impl NginxBuild {
     pub(super) fn new(executable: &str) -> Self {
         let parts = executable.split_once("configure arguments:");
-        let line = parts
-            .unwrap_or_default()
-            .1
-            .split(['\n', '\0'])
-            .next()
-            .unwrap_or_default();
+        let (_, rest) = parts.unwrap_or_default();
+        let line = rest.split(['\n', '\0']).next().unwrap_or_default();
         Self {
             is_nginx: parts.is_some(),
             arguments: line.split(' ').map(|word| word.replace('\'', "")).collect(),
@@ -145,17 +140,14 @@ impl Arguments {
         let words = Vec::from_iter(words.map(|word| word.trim_matches(['"', '\'', ';'])));
         // The proxy's name alone could also be that of a user or a directory.
         let is_own_option = |word: &str| {
-            let mut options = self
-                .words
-                .iter()
-                .filter(|own| own.starts_with('-') && *own != "--");
+            let own = self.words.iter();
+            let mut options = own.filter(|own| own.starts_with('-') && *own != "--");
             word.starts_with('$') || options.any(|option| word.starts_with(option.as_str()))
         };
         let is_start = |index: &usize| {
+            let next = words.get(index + 1);
             Path::new(words[*index]).file_name() == Path::new(&self.program).file_name()
-                && words
-                    .get(index + 1)
-                    .map_or(self.words.is_empty(), |next| is_own_option(next))
+                && next.map_or(self.words.is_empty(), |next| is_own_option(next))
         };
         Some(words[(0..words.len()).rfind(is_start)?..].to_vec())
     }

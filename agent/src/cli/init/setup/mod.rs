@@ -73,10 +73,8 @@ fn parse_mount(text: &str) -> Result<(PathBuf, PathBuf), String> {
         .split_once(':')
         .filter(|(_, inner)| inner.starts_with('/') && !inner.contains(':'));
     let (outer, inner) = mount.ok_or("expected two paths, such as /srv/proxy:/etc/nginx")?;
-    Ok((
-        inner.into(),
-        std::path::absolute(outer).map_err(|error| error.to_string())?,
-    ))
+    let outer = std::path::absolute(outer).map_err(|error| error.to_string())?;
+    Ok((inner.into(), outer))
 }
 
 /// The way in which the proxy runs. A field is `None` if it is unknown.
@@ -158,11 +156,8 @@ impl Setup {
         let loaders = trusted.iter();
         let mut loaders =
             Vec::from_iter(loaders.filter(|it| it.loads_any(files) || it.subscribes_to(files[0])));
-        let is_selected = |it: &&Instance| {
-            flags
-                .unit()
-                .is_some_and(|unit| it.process.service() == Some(unit))
-        };
+        let unit = flags.unit();
+        let is_selected = |it: &&Instance| unit.is_some() && it.process.service() == unit;
         if loaders.iter().any(is_selected) {
             loaders.retain(is_selected);
         }
@@ -181,7 +176,7 @@ impl Setup {
                 let rival = others
                     .iter()
                     .find_map(|other| describe_rival(first, other, &all));
-                setup.doubt_files(rival.filter(|_| flags.unit().is_none()), flags, warnings);
+                setup.doubt_files(rival.filter(|_| unit.is_none()), flags, warnings);
             }
         } else if let Some(ignored) = untrusted.iter().find(|it| it.loads_any(files)) {
             let Process { pid, uid, .. } = ignored.process;
@@ -290,9 +285,7 @@ impl Setup {
         // Only the process shows the symlinks in its image, such as /var/run.
         let path = instance.process.resolve(path);
         let names = [&instance.process.canonicalize(&path), &path];
-        let mut found = names
-            .into_iter()
-            .filter_map(|name| self.all_mounts.find(name));
+        let mut found = names.iter().filter_map(|name| self.all_mounts.find(name));
         found.find(|outer| instance.finds(&path, outer))
     }
 
@@ -389,18 +382,11 @@ impl Setup {
     pub(super) fn describe(&self, proxy: Program) -> Option<String> {
         let mut parts = vec![format!("process {}", self.pid?)];
         parts.extend(self.is_in_container.then(|| "in a container".to_owned()));
-        parts.extend(
-            self.program
-                .iter()
-                .map(|it| format!("program {}", it.display())),
-        );
+        let program = self.program.as_deref().map(Path::display);
+        parts.extend(program.map(|it| format!("program {it}")));
         parts.extend(self.user.iter().map(|it| format!("user {it}")));
         parts.extend(self.unit.iter().map(|it| format!("unit {it}")));
-        let parts = Vec::from_iter(
-            parts
-                .iter()
-                .map(|part| escape_for_terminal(part.as_bytes())),
-        );
+        let parts = Vec::from_iter(parts.iter().map(escape_for_terminal));
         Some(format!("found {}: {}", proxy.name(), parts.join(", ")))
     }
 }
@@ -428,12 +414,10 @@ fn describe_rival(first: &Instance, other: &Instance, all: &[Process]) -> Option
     // A reload of HAProxy without a master, and a hot restart of Envoy, start an unrelated process.
     let is_successor =
         matches!(first.proxy, Program::Haproxy | Program::Envoy) && own.cgroup == process.cgroup;
-    (!is_successor && !process.descends_from(own.pid, all)).then(|| {
+    let (own_pid, pid) = (own.pid, process.pid);
+    (!is_successor && !process.descends_from(own_pid, all)).then(|| {
         Gap::new(
-            format!(
-                "both process {} and process {} load this file",
-                own.pid, process.pid
-            ),
+            format!("both process {own_pid} and process {pid} load this file"),
             "select one with --proxy-unit; an edit of the file affects both",
         )
     })

@@ -84,14 +84,10 @@ impl Setup {
         // The packages of nginx.org have the same versions, but another directory.
         let is_debians =
             proxy != Program::Nginx || self.nginx.option("--prefix") == Some("/usr/share/nginx");
+        let release = read_file("/etc/os-release".as_ref());
         self.has_package = is_packaged
             && is_debians
-            && read_file("/etc/os-release".as_ref())
-                .lines()
-                .any(|line| line == "ID=debian")
-            && packaged
-                .versions
-                .iter()
-                .any(|version| executable.contains(version));
+            && release.lines().any(|line| line == "ID=debian")
+            && packaged.versions.iter().any(|it| executable.contains(it));
     }
 }

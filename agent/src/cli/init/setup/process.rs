@@ -1,7 +1,9 @@
 //! Reads the facts about running processes from /proc.
 
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::str::SplitWhitespace;
 
 use watchfire_config::followed::Mounts;
 
@@ -29,8 +31,16 @@ pub(super) fn list() -> Vec<Process> {
     processes
 }
 
-fn read_text(path: &str) -> Option<String> {
-    Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned())
+/// Returns the content of the file `name` in the directory of the process `pid`.
+fn read_text(pid: impl Display, name: &str) -> Option<String> {
+    let bytes = std::fs::read(format!("/proc/{pid}/{name}")).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the words of the field `name` in the text of /proc/PID/status.
+pub(super) fn split_status_field<'a>(status: &'a str, name: &str) -> SplitWhitespace<'a> {
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    line.unwrap_or_default().split_whitespace()
 }
 
 pub(in crate::cli::init) fn is_same_file(left: &Path, right: &Path) -> bool {
@@ -40,15 +50,11 @@ pub(in crate::cli::init) fn is_same_file(left: &Path, right: &Path) -> bool {
 
 impl Process {
     fn read(pid: u32) -> Option<Self> {
-        let read = |name: &str| read_text(&format!("/proc/{pid}/{name}"));
-        let (stat, status) = (read("stat")?, read("status")?);
+        let (stat, status) = (read_text(pid, "stat")?, read_text(pid, "status")?);
         // A process chooses its name, which can contain parentheses.
         let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        let mut uids = status
-            .lines()
-            .find_map(|line| line.strip_prefix("Uid:"))?
-            .split_whitespace();
-        let cgroups = read("cgroup").unwrap_or_default();
+        let mut uids = split_status_field(&status, "Uid:");
+        let cgroups = read_text(pid, "cgroup").unwrap_or_default();
         Some(Self {
             pid,
             parent: fields.nth(1)?.parse().ok()?,
@@ -72,17 +78,15 @@ impl Process {
     }
 
     pub(super) fn command_line(&self) -> Vec<String> {
-        let text = read_text(&format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
-        text.trim_end_matches('\0')
-            .split('\0')
-            .map(str::to_owned)
-            .collect()
+        let text = read_text(self.pid, "cmdline").unwrap_or_default();
+        let words = text.trim_end_matches('\0').split('\0');
+        words.map(str::to_owned).collect()
     }
 
     /// Returns whether the process has replaced its command line with a title that fills all the memory of
     /// its arguments and its environment.
     pub(super) fn has_truncated_title(&self) -> bool {
-        let stat = read_text(&format!("/proc/{}/stat", self.pid)).unwrap_or_default();
+        let stat = read_text(self.pid, "stat").unwrap_or_default();
         // The fields are numbered as in proc_pid_stat(5), and the third follows the name.
         let read = |number: usize| {
             let field = stat.rsplit_once(") ")?.1.split(' ').nth(number - 3)?;
@@ -96,7 +100,7 @@ impl Process {
 
     /// Returns the value that the environment variable `name` had at the start.
     pub(super) fn find_variable(&self, name: &str) -> Option<String> {
-        let text = read_text(&format!("/proc/{}/environ", self.pid))?;
+        let text = read_text(self.pid, "environ")?;
         let mut entries = text.split('\0');
         let value = entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='));
         value.map(str::to_owned)
@@ -142,9 +146,7 @@ impl Process {
 
     /// Returns whether the process is in a nested PID namespace. Any user can read that.
     pub(super) fn has_nested_pid(&self) -> bool {
-        let mut lines = self.status.lines();
-        let pids = lines.find_map(|line| line.strip_prefix("NSpid:"));
-        pids.is_some_and(|pids| pids.split_whitespace().count() > 1)
+        split_status_field(&self.status, "NSpid:").count() > 1
     }
 
     pub(super) fn shares_namespace(&self, kind: &str) -> bool {
@@ -168,20 +170,14 @@ impl Process {
 
     /// Returns the process's mounts of files that this process can reach too.
     pub(super) fn find_mounts(&self) -> Mounts {
-        let read = |pid: &str| {
-            parse_mounts(&read_text(&format!("/proc/{pid}/mountinfo")).unwrap_or_default())
-        };
+        let read = |pid: &str| parse_mounts(&read_text(pid, "mountinfo").unwrap_or_default());
         let own = read("self");
         let locate = |inner: Mount| {
-            let mut outer_paths = own
-                .iter()
-                .filter(|outer| outer.device == inner.device)
-                .filter_map(|outer| {
-                    let rest = inner.root.strip_prefix(&outer.root).ok()?;
-                    Some(PathBuf::from_iter(
-                        outer.point.components().chain(rest.components()),
-                    ))
-                });
+            let on_device = own.iter().filter(|outer| outer.device == inner.device);
+            let mut outer_paths = on_device.filter_map(|outer| {
+                let rest = inner.root.strip_prefix(&outer.root).ok()?;
+                Some(PathBuf::from_iter(outer.point.join(rest).components()))
+            });
             let outer = outer_paths.find(|outer| is_same_file(outer, &self.enter(&inner.point)))?;
             Some((inner.point, outer))
         };

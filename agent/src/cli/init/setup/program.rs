@@ -25,10 +25,7 @@ pub(super) fn find_next(instance: &Instance, unit: Option<&Unit>) -> Result<Path
         Some(extension) if extension == "old" => path.with_extension(""),
         _ => path,
     });
-    let start = unit
-        .map(|unit| unit.find_start(instance))
-        .transpose()?
-        .flatten();
+    let start = unit.map_or(Ok(None), |unit| unit.find_start(instance))?;
     let own = match &start {
         // systemd does not use the first argument or the service's PATH, but a reload of HAProxy does.
         Some(start) if start.is_direct && proxy != Program::Haproxy => start.program.clone(),
@@ -55,11 +52,9 @@ pub(super) fn find_next(instance: &Instance, unit: Option<&Unit>) -> Result<Path
         }
     }
     if !has_same_content(&process.enter(&own), &own) {
+        let path = own.display();
         return Err(Gap::new(
-            format!(
-                "process {pid} has another {} in its mount namespace",
-                own.display()
-            ),
+            format!("process {pid} has another {path} in its mount namespace"),
             "add --proxy-program with the path of that executable on this server",
         ));
     }
@@ -86,9 +81,8 @@ fn find_by_name(instance: &Instance) -> Option<PathBuf> {
 /// Returns whether two regular files are equal, as they are after a package was installed again.
 fn has_same_content(left: &Path, right: &Path) -> bool {
     let open = |path: &Path| {
-        Some(BufReader::new(
-            path.is_file().then(|| File::open(path))?.ok()?,
-        ))
+        let file = path.is_file().then(|| File::open(path))?;
+        file.ok().map(BufReader::new)
     };
     let compare = || {
         let (mut left, mut right) = (open(left)?, open(right)?);

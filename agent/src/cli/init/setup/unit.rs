@@ -75,9 +75,8 @@ impl Unit {
             // The service of an init script has no main process, but neither has that of a boot script
             // which has left the proxy behind.
             _ => {
-                process
-                    .find_leader(all)
-                    .is_some_and(|leader| leader.pid == pid)
+                let leader = process.find_leader(all);
+                leader.is_some_and(|leader| leader.pid == pid)
                     && (has_usual_name || matches!(unit.find_start(instance), Ok(Some(_))))
             }
         };
@@ -134,15 +133,12 @@ impl Unit {
             ));
         }
         // A missing script is not the proxy.
-        let program = path
-            .and_then(|path| identify(instance, &path))
-            .filter(|path| {
-                has_name_of(
-                    instance.proxy,
-                    &path.file_name().unwrap_or_default().to_string_lossy(),
-                )
-            });
-        let Some(program) = program else {
+        let program = path.and_then(|path| identify(instance, &path));
+        let is_proxy = |path: &PathBuf| {
+            let name = path.file_name().unwrap_or_default();
+            has_name_of(instance.proxy, &name.to_string_lossy())
+        };
+        let Some(program) = program.filter(is_proxy) else {
             return Ok(self.find_wrapped_start(instance));
         };
         Ok(Some(Start {

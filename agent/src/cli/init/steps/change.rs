@@ -5,11 +5,12 @@
 
 use std::path::Path;
 
-use super::{Setup, quote_path, shell_quote};
+use super::{Setup, quote_path, quote_words, shell_quote};
 
 /// The start of the paths of the original contents. An `include` pattern could match a copy beside its file.
 const COPY: &str = "/run/watchfire-undo";
 
+#[derive(Default)]
 pub(super) struct Change {
     keeps_times: bool,
     edits: Vec<String>,
@@ -19,12 +20,10 @@ pub(super) struct Change {
 }
 
 impl Change {
-    pub(super) const fn new(setup: &Setup) -> Self {
+    pub(super) fn new(setup: &Setup) -> Self {
         Self {
             keeps_times: setup.keeps_times,
-            edits: Vec::new(),
-            undo: Vec::new(),
-            copies: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -42,11 +41,7 @@ impl Change {
     pub(super) fn substitute(&mut self, file: &Path, scripts: &[String]) {
         let file = quote_path(file);
         let (copy, save) = self.copy(&file);
-        let options = String::from_iter(
-            scripts
-                .iter()
-                .map(|script| format!(" -e {}", shell_quote(script))),
-        );
+        let options = quote_words(scripts.iter().flat_map(|script| ["-e", script.as_str()]));
         self.edits
             .push(format!("{save} && sed{options} {copy} > {file}"));
     }
@@ -54,11 +49,7 @@ impl Change {
     /// Appends `lines` to `path`, or creates it with them.
     pub(super) fn append<'a>(&mut self, path: &Path, lines: impl IntoIterator<Item = &'a str>) {
         let file = quote_path(path);
-        let words = String::from_iter(
-            lines
-                .into_iter()
-                .map(|line| format!(" {}", shell_quote(line))),
-        );
+        let words = quote_words(lines);
         if path.exists() {
             // The file may lack its final newline.
             let save = self.copy(&file).1;
@@ -79,11 +70,9 @@ impl Change {
     pub(super) fn finish(mut self, test: &str, load: &Load) -> Vec<String> {
         let mut clean_up = Vec::new();
         if self.keeps_times {
-            clean_up.extend(
-                self.copies
-                    .iter()
-                    .map(|(copy, file)| format!("touch -r {copy} {file}")),
-            );
+            for (copy, file) in &self.copies {
+                clean_up.push(format!("touch -r {copy} {file}"));
+            }
             self.undo.extend(clean_up.clone());
         }
         let copies = Vec::from_iter(self.copies.iter().map(|(copy, _)| copy.as_str()));
@@ -122,10 +111,8 @@ impl Load {
     }
 
     pub(super) fn restart(unit: &str, is_running: bool) -> Self {
-        let (verb, unit) = (
-            if is_running { "restart" } else { "try-restart" },
-            shell_quote(unit),
-        );
+        let verb = if is_running { "restart" } else { "try-restart" };
+        let unit = shell_quote(unit);
         Self {
             command: format!("systemctl {verb} {unit}"),
             recovery: is_running.then(|| format!("systemctl start {unit}")),

@@ -50,15 +50,12 @@ pub(super) fn plan(
     main: Option<&Path>,
     host: &dyn Host,
 ) -> Vec<Step> {
-    let edits = Vec::from_iter(
-        list_clusters(import)
-            .filter(|(cluster, _)| !cluster.uses_module)
-            .map(|(cluster, is_announced)| Edit {
-                target: "cluster",
-                name: cluster.name.clone(),
-                lines: cluster_lines(cluster, is_announced),
-            }),
-    );
+    let clusters = list_clusters(import).filter(|(cluster, _)| !cluster.uses_module);
+    let edits = Vec::from_iter(clusters.map(|(cluster, is_announced)| Edit {
+        target: "cluster",
+        name: cluster.name.clone(),
+        lines: cluster_lines(cluster, is_announced),
+    }));
     if edits.is_empty() {
         return Vec::new();
     }
@@ -89,26 +86,17 @@ pub(super) fn plan(
         steps.extend(raise_overprovisioning(import));
     }
     let text = "To report failed requests, add this to the `typed_config` of each router filter.";
-    steps.push(Step::manual(
-        Phase::Steering,
-        text.to_owned(),
-        "router",
-        LOGGER.to_owned(),
-    ));
+    let (text, lines) = (text.to_owned(), LOGGER.to_owned());
+    steps.push(Step::manual(Phase::Steering, text, "router", lines));
 
     // Only a bootstrap file can be validated. Envoy itself rejects an invalid CDS file.
     if let Some(((file, program), unit)) = known.filter(|_| import.converted.is_bootstrap) {
         let file = quote_path(file);
         let directory = setup.directory.as_deref().map(quote_path);
         let directory = directory.map_or_else(String::new, |path| format!("env -C {path} "));
-        let test = format!(
-            "{directory}{SEARCH_PATH} {} {file}",
-            format_command(
-                program,
-                &["--mode", "validate", "-c"],
-                setup.master.as_ref()
-            )
-        );
+        let arguments = ["--mode", "validate", "-c"];
+        let envoy = format_command(program, &arguments, setup.master.as_ref());
+        let test = format!("{directory}{SEARCH_PATH} {envoy} {file}");
         let mut change = Change::new(setup);
         change.add_undo(format!(
             "cp {file} {file}.rejected; cp {file}.before-watchfire {file}"
@@ -129,20 +117,12 @@ fn prepare(import: &Import, file: &Path, program: &Path, unit: &str, host: &dyn 
     } else if setup.has_package {
         vec![install_packages(&["envoy-mod-watchfire"])]
     } else {
-        build_with_kit(
-            Program::Envoy,
-            program,
-            Some(MODULES_DIR.as_ref()),
-            setup,
-            host,
-        )
+        let output = Some(Path::new(MODULES_DIR));
+        build_with_kit(Program::Envoy, program, output, setup, host)
     };
     commands.extend(grant_access(setup.user.as_deref().unwrap_or(USER), host));
-    commands.extend(add_drop_in(
-        unit,
-        "watchfire-module",
-        &[format!("Environment={SEARCH_PATH}")],
-    ));
+    let settings = [format!("Environment={SEARCH_PATH}")];
+    commands.extend(add_drop_in(unit, "watchfire-module", &settings));
     commands.push("systemctl daemon-reload".to_owned());
     commands.push(format!("cp {0} {0}.before-watchfire", quote_path(file)));
     let mut text =

@@ -79,24 +79,15 @@ pub(super) fn plan(
             .iter()
             .flat_map(|unit| add_drop_in(unit, "socket", &settings));
         let commands = drop_ins.chain(["systemctl daemon-reload".to_owned()]);
-        steps.push(Step::new(
-            Phase::Trial,
-            "Let Watchfire's units use HAProxy's admin socket.",
-            commands,
-        ));
+        let text = "Let Watchfire's units use HAProxy's admin socket.";
+        steps.push(Step::new(Phase::Trial, text, commands));
     }
     let [trial, sync] = UNITS.map(|unit| [format!("systemctl enable --now {unit}")]);
-    steps.push(Step::new(
-        Phase::Trial,
-        "Compare the verdicts with HAProxy's checks. `watchfire status` shows the result.",
-        trial,
-    ));
-    steps.push(Step::new(
-        Phase::Steering,
-        "Start the sync process, which pauses HAProxy's checks. `show stat` then lists a healthy server as \
-         `no check` instead of `UP`, so first adapt any tool that waits for `UP`.",
-        sync,
-    ));
+    let text = "Compare the verdicts with HAProxy's checks. `watchfire status` shows the result.";
+    steps.push(Step::new(Phase::Trial, text, trial));
+    let text = "Start the sync process, which pauses HAProxy's checks. `show stat` then lists a healthy server as \
+                `no check` instead of `UP`, so first adapt any tool that waits for `UP`.";
+    steps.push(Step::new(Phase::Steering, text, sync));
     steps
 }
 

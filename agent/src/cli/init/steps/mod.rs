@@ -138,9 +138,7 @@ pub(super) fn plan(options: &Options, import: Option<&Import>, is_key_new: bool)
     if let Some(import) = import {
         steps.extend(plan_for_proxy(import, options, &ThisHost));
     }
-    if is_key_new {
-        steps.push(add_servers(options));
-    }
+    steps.extend(is_key_new.then(|| add_servers(options)));
     steps
 }
 
@@ -148,9 +146,7 @@ pub(super) fn plan(options: &Options, import: Option<&Import>, is_key_new: bool)
 pub(super) fn plan_for_own_proxy(options: &Options, is_key_new: bool) -> Vec<Step> {
     let mut steps = vec![start_agent(options)];
     steps.extend(own_proxy::plan(options, &ThisHost));
-    if is_key_new {
-        steps.push(add_servers(options));
-    }
+    steps.extend(is_key_new.then(|| add_servers(options)));
     steps
 }
 
@@ -158,10 +154,8 @@ fn start_agent(options: &Options) -> Step {
     let start = if options.dir == Path::new(PACKAGED_DIR) {
         "systemctl enable --now watchfire".to_owned()
     } else {
-        format!(
-            "watchfire run --config {}",
-            quote_path(&options.dir.join("agent.toml"))
-        )
+        let config = quote_path(&options.dir.join("agent.toml"));
+        format!("watchfire run --config {config}")
     };
     Step::new(Phase::Trial, "Start the agent.", [start])
 }
@@ -190,11 +184,8 @@ fn plan_for_proxy(import: &Import, options: &Options, host: &dyn Host) -> Vec<St
     } else {
         Vec::new()
     };
-    let (converted, setup, main) = (
-        &import.converted,
-        &import.setup,
-        files.first().map(|file| &**file),
-    );
+    let (converted, setup) = (&import.converted, &import.setup);
+    let main = files.first().map(|file| &**file);
     match import.program {
         Program::Haproxy => haproxy::plan(&converted.layout.admin_sockets, &files, setup, host),
         Program::Nginx => nginx::plan(converted, main, setup, host),
@@ -231,32 +222,24 @@ pub(super) fn proxy_lines(import: &Import) -> String {
 pub(super) fn print(steps: &[Step]) {
     let mut number = 0;
     for steps in steps.chunk_by(|a, b| a.phase == b.phase) {
-        outln!(
-            "\n{}",
-            match steps[0].phase {
-                Phase::Trial => "To begin the trial, in which Watchfire steers no requests:",
-                Phase::Steering =>
-                    "To end the trial (if the configuration changes first, run this command again):",
-                Phase::Pop => "To add more servers:",
+        let heading = match steps[0].phase {
+            Phase::Trial => "To begin the trial, in which Watchfire steers no requests:",
+            Phase::Steering => {
+                "To end the trial (if the configuration changes first, run this command again):"
             }
-        );
+            Phase::Pop => "To add more servers:",
+        };
+        outln!("\n{heading}");
         for step in steps {
             number += 1;
             outln!("{number}. {}", wrap(&step.text).join("\n   "));
             for edit in &step.edits {
                 if !edit.name.is_empty() {
-                    outln!(
-                        "   For the {} {}:",
-                        edit.target,
-                        escape_controls(edit.name.as_bytes())
-                    );
+                    let name = escape_controls(&edit.name);
+                    outln!("   For the {} {name}:", edit.target);
                 }
-                let indent = |line: &str| format!("       {}", escape_controls(line.as_bytes()));
-                if !edit.lines.is_empty() {
-                    outln!(
-                        "{}",
-                        Vec::from_iter(edit.lines.lines().map(indent)).join("\n")
-                    );
+                for line in edit.lines.lines() {
+                    outln!("       {}", escape_controls(line));
                 }
             }
             for command in &step.commands {
@@ -282,7 +265,7 @@ fn escape_command(command: &str) -> String {
 
 fn wrap(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ').map(|word| escape_controls(word.as_bytes())) {
+    for word in text.split(' ').map(escape_controls) {
         match lines.last_mut() {
             Some(line) if line.len() + word.len() < TEXT_COLUMNS => *line += &format!(" {word}"),
             _ => lines.push(word),
@@ -296,24 +279,22 @@ fn quote_path(path: &Path) -> String {
     shell_quote(&path.to_string_lossy())
 }
 
+/// Returns `words` as arguments of a command, each preceded by a space.
+fn quote_words<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
+    let quote = |word| format!(" {}", shell_quote(word));
+    words.into_iter().map(quote).collect()
+}
+
 /// Returns the command that runs one of the proxy's programs with `arguments`, as the proxy's `master`.
 fn format_command(program: &Path, arguments: &[&str], master: Option<&Identity>) -> String {
-    let words = arguments
-        .iter()
-        .map(|word| format!(" {}", shell_quote(word)));
     let prefix = master.map(Identity::format_prefix);
-    prefix.unwrap_or_default() + &quote_path(program) + &String::from_iter(words)
+    prefix.unwrap_or_default() + &quote_path(program) + &quote_words(arguments.iter().copied())
 }
 
 /// Returns the command that lets `user` read the table, unless it can already.
 fn grant_access(user: &str, host: &dyn Host) -> Option<String> {
-    if host.is_reader(user) {
-        return None;
-    }
-    Some(format!(
-        "usermod --append --groups {READERS_GROUP} {}",
-        shell_quote(user)
-    ))
+    let name = shell_quote(user);
+    (!host.is_reader(user)).then(|| format!("usermod --append --groups {READERS_GROUP} {name}"))
 }
 
 /// Returns the commands that let `user` read the table. If the `running` process with that identity relies
@@ -334,11 +315,9 @@ fn lacks_group(running: Option<&Identity>, host: &dyn Host) -> bool {
 /// Returns the commands that add `settings` to the section `[Service]` of `unit`.
 fn add_drop_in(unit: &str, name: &str, settings: &[String]) -> [String; 2] {
     let directory = shell_quote(&format!("/etc/systemd/system/{unit}.service.d"));
+    let settings = settings.join(" ");
     [
         format!("mkdir -p {directory}"),
-        format!(
-            "printf '%s\\n' '[Service]' {} > {directory}/{name}.conf",
-            settings.join(" ")
-        ),
+        format!("printf '%s\\n' '[Service]' {settings} > {directory}/{name}.conf"),
     ]
 }

@@ -1,5 +1,6 @@
 //! Builds the commands that install a proxy's module, from its package or with the module kit.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use watchfire_convert::Program;
@@ -8,12 +9,10 @@ use super::{Host, quote_path};
 use crate::cli::init::setup::Setup;
 
 /// Returns the command that installs the module `packages` from the current directory.
-pub(super) fn install_packages(packages: &[&str]) -> String {
+pub(super) fn install_packages(packages: &[impl Display]) -> String {
     let files = packages.iter().map(|package| format!(" ./{package}_*.deb"));
-    format!(
-        "apt-get install -y ./libwatchfire-table_*.deb{}",
-        String::from_iter(files)
-    )
+    let files = String::from_iter(files);
+    format!("apt-get install -y ./libwatchfire-table_*.deb{files}")
 }
 
 /// Returns the commands that build the module of `proxy` for `program`, from the kit in the current
@@ -30,15 +29,13 @@ pub(super) fn build_with_kit(
         env!("CARGO_PKG_VERSION"),
         std::env::consts::ARCH
     );
-    let output = output.map_or_else(String::new, |path| {
-        format!(" --output {}", quote_path(path))
-    });
+    let output = output.map(|path| format!(" --output {}", quote_path(path)));
     let name = proxy.name().to_lowercase();
     let mut commands = Vec::from_iter(install_build_tools(proxy, program, setup, host));
     commands.push(format!("tar -xf {kit}.tar.gz"));
+    let (program, output) = (quote_path(program), output.unwrap_or_default());
     commands.push(format!(
-        "{kit}/build-module {name} --program {}{output}",
-        quote_path(program)
+        "{kit}/build-module {name} --program {program}{output}"
     ));
     commands
 }

@@ -46,12 +46,8 @@ pub(super) fn plan(
              block needs the first two. Run `nginx -t` before you reload nginx. {}",
             explain_manual_step(setup, has_files)
         );
-        return vec![Step::manual(
-            Phase::Steering,
-            text,
-            "http",
-            HTTP_DIRECTIVES.join("\n"),
-        )];
+        let lines = HTTP_DIRECTIVES.join("\n");
+        return vec![Step::manual(Phase::Steering, text, "http", lines)];
     };
 
     let (mut preparations, loaders) = install_modules(layout, &blocks, program, setup, host);
@@ -96,11 +92,8 @@ pub(super) fn plan(
         None if user != configured_user => Identity::of_user(user),
         _ => None,
     };
-    let nginx = format_command(
-        program,
-        &arguments,
-        setup.master.as_ref().or(assumed.as_ref()),
-    );
+    let master = setup.master.as_ref().or(assumed.as_ref());
+    let nginx = format_command(program, &arguments, master);
     let (load, action) = plan_load(&nginx, setup, host);
     let names = Vec::from_iter(blocks.iter().map(|block| format!("`{}`", block.name)));
     let text = format!(
@@ -161,9 +154,7 @@ fn install_modules(
         }
     }
     let commands = if !packages.is_empty() {
-        vec![install_packages(&Vec::from_iter(
-            packages.iter().map(String::as_str),
-        ))]
+        vec![install_packages(&packages)]
     } else if setup.has_package || loaders.is_empty() {
         Vec::new()
     } else {
@@ -206,10 +197,8 @@ fn enable(
         };
         let is_missing = |line: &&&str| {
             let name = line.split([' ', ';']).next();
-            !block
-                .module_directives
-                .iter()
-                .any(|present| Some(&**present) == name)
+            let mut present = block.module_directives.iter();
+            !present.any(|present| Some(&**present) == name)
         };
         let directives = HTTP_DIRECTIVES[..count].iter().filter(is_missing);
         if let Some(file) = find_included_file(layout, block) {
@@ -233,35 +222,21 @@ fn enable(
 
 /// Returns a new file in a directory such as `conf.d`, which `block` and no other context includes.
 fn find_included_file(layout: &NginxLayout, block: &NginxBlock) -> Option<PathBuf> {
-    let candidates = block
-        .includes
-        .iter()
-        .map(|pattern| pattern.with_file_name("watchfire.conf"));
-    candidates.into_iter().find(|file| {
-        let contexts = layout
-            .blocks
-            .iter()
-            .map(|block| &block.includes)
-            .chain([&layout.includes]);
-        let is_for_settings = file.parent().is_some_and(|directory| {
-            directory.is_dir()
-                && directory
-                    .extension()
-                    .is_some_and(|extension| extension == "d")
-        });
-        is_for_settings
+    let includes = block.includes.iter();
+    let mut candidates = includes.map(|pattern| pattern.with_file_name("watchfire.conf"));
+    let is_for_settings = |dir: &Path| dir.is_dir() && dir.extension().is_some_and(|it| it == "d");
+    candidates.find(|file| {
+        let of_blocks = layout.blocks.iter().map(|block| &block.includes);
+        let contexts = of_blocks.chain([&layout.includes]);
+        file.parent().is_some_and(is_for_settings)
             && !file.exists()
             && matches_any(&block.includes, file)
-            && contexts
-                .filter(|patterns| matches_any(patterns, file))
-                .count()
-                == 1
+            && contexts.filter(|it| matches_any(it, file)).count() == 1
     })
 }
 
 fn matches_any(patterns: &[PathBuf], file: &Path) -> bool {
-    let mut patterns = patterns
-        .iter()
-        .filter_map(|pattern| Pattern::new(pattern.to_str()?).ok());
+    let patterns = patterns.iter().filter_map(|pattern| pattern.to_str());
+    let mut patterns = patterns.flat_map(Pattern::new);
     patterns.any(|pattern| pattern.matches_path(file))
 }

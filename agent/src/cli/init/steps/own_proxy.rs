@@ -41,12 +41,7 @@ pub(super) fn plan(options: &Options, host: &dyn Host) -> Vec<Step> {
     let unit = options.setup.proxy_unit.as_deref();
     let restart = unit.map(|unit| format!("systemctl restart {}", shell_quote(unit)));
     steps.push(Step::new(Phase::Steering, text, restart));
-    steps.extend(is_declared.then(|| {
-        Step::new(
-            Phase::Steering,
-            "Check that the healthy servers are Up, and that no pool is refused.",
-            [status],
-        )
-    }));
+    let text = "Check that the healthy servers are Up, and that no pool is refused.";
+    steps.extend(is_declared.then(|| Step::new(Phase::Steering, text, [status])));
     steps
 }

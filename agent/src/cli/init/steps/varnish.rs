@@ -41,12 +41,8 @@ pub(super) fn plan(
              before your own `vcl_init`, and reload Varnish. For a trial, pass `{DRY_RUN}` to `attach()`. {}",
             explain_manual_step(setup, main.is_some())
         );
-        return vec![Step::manual(
-            Phase::Steering,
-            text,
-            "vcl",
-            lines("").join("\n"),
-        )];
+        let lines = lines("").join("\n");
+        return vec![Step::manual(Phase::Steering, text, "vcl", lines)];
     };
     let (test, reload) = plan_load(program, file, unit, setup);
     let mut steps = Vec::new();
@@ -62,10 +58,8 @@ pub(super) fn plan(
         // Directly after the version, the call precedes any `return` in the operator's `vcl_init`.
         let marked = String::from_iter(lines(DRY_RUN).map(|line| format!("\\n{line} {MARK}")));
         let mut change = Change::new(setup);
-        change.substitute(
-            file,
-            &[format!("0,/^\\s*vcl [0-9.]*\\s*;/s//&{marked}\\n/")],
-        );
+        let script = format!("0,/^\\s*vcl [0-9.]*\\s*;/s//&{marked}\\n/");
+        change.substitute(file, &[script]);
         let restart = Load::restart(unit, true);
         let (load, effect) = if lacks_group(worker, host) && !host.supports_acl() {
             (
@@ -82,15 +76,11 @@ pub(super) fn plan(
         steps.push(Step::new(Phase::Trial, text, commands));
     }
     let mut change = Change::new(setup);
-    change.substitute(
-        file,
-        &[format!("s/watchfire.attach({DRY_RUN})/watchfire.attach()/")],
-    );
-    steps.push(Step::new(
-        Phase::Steering,
-        "Let the verdicts decide. Keep the probes, because they define the checks.",
-        change.finish(&test, &reload),
-    ));
+    let script = format!("s/watchfire.attach({DRY_RUN})/watchfire.attach()/");
+    change.substitute(file, &[script]);
+    let text = "Let the verdicts decide. Keep the probes, because they define the checks.";
+    let commands = change.finish(&test, &reload);
+    steps.push(Step::new(Phase::Steering, text, commands));
     steps
 }
 
@@ -110,18 +100,12 @@ fn plan_load(program: &Path, file: &Path, unit: &str, setup: &Setup) -> (String,
     } else {
         "varnishadm"
     };
-    let in_prefix = program
-        .ancestors()
-        .nth(2)
-        .map(|prefix| prefix.join("bin").join(name));
-    let client = in_prefix
-        .filter(|path| path.exists())
-        .unwrap_or_else(|| program.with_file_name(name));
-    let client = format_command(
-        &client,
-        &setup.arguments.select(&["-n"]),
-        setup.master.as_ref(),
-    );
+    let prefix = program.ancestors().nth(2);
+    let in_prefix = prefix.map(|prefix| prefix.join("bin").join(name));
+    let client = in_prefix.filter(|path| path.exists());
+    let client = client.unwrap_or_else(|| program.with_file_name(name));
+    let arguments = setup.arguments.select(&["-n"]);
+    let client = format_command(&client, &arguments, setup.master.as_ref());
     if setup.lacks_reload {
         load.command = format!(
             "vcl=watchfire-$(date +%s%N) && {client} -t 120 vcl.load $vcl {file} && {client} vcl.use $vcl"
