@@ -121,25 +121,19 @@ fn read_token_file(file: &Path) -> Result<String, ConfigError> {
         )
     })?;
     if meta.mode() & 0o077 != 0 {
-        return Err(refuse(
-            "admin.token_file is accessible to other users".into(),
-            "run chmod 600 on the token file",
-        ));
+        let message = "admin.token_file is accessible to other users".into();
+        return Err(refuse(message, "run chmod 600 on the token file"));
     }
     let (text, false) = watchfire_config::decode_text(&bytes) else {
         let message = "admin.token_file is not valid UTF-8".into();
-        return Err(refuse(
-            message,
-            "create a token with `openssl rand -hex 32`",
-        ));
+        let hint = "create a token with `openssl rand -hex 32`";
+        return Err(refuse(message, hint));
     };
     let token = text.lines().next().unwrap_or_default().trim();
-    if token.len() < TOKEN_BYTES {
+    let bytes = token.len();
+    if bytes < TOKEN_BYTES {
         return Err(refuse(
-            format!(
-                "admin.token_file contains a token of {} bytes, which is too short",
-                token.len()
-            ),
+            format!("admin.token_file contains a token of {bytes} bytes, which is too short"),
             "use a token of at least 16 bytes, such as the output of `openssl rand -hex 32`",
         ));
     }

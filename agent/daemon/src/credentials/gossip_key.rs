@@ -1,6 +1,5 @@
 //! Reads and creates the file that holds the POP's gossip keys.
 
-use std::fmt::Write as _;
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
@@ -20,43 +19,33 @@ pub(crate) fn load_key_file(path: Option<&Path>) -> Result<Sealing, ConfigError>
     let Some(path) = path else {
         return Ok(Sealing::Insecure);
     };
-    let is_file = std::fs::metadata(path).map(|meta| meta.is_file());
-    if let Ok(false) = is_file {
-        return Err(ConfigError::for_file(
-            path,
-            "the key file is not a regular file",
-            "set gossip.key_file to a file that was created with `watchfire key new FILE`",
-        ));
-    }
-    let open_to_all = std::fs::metadata(path).is_ok_and(|meta| meta.mode() & 0o007 != 0);
-    if open_to_all {
-        return Err(ConfigError::for_file(
-            path,
-            "the key file is accessible to all users on this host",
-            format!("run chmod 0600 {}", path.display()),
-        ));
+    let refuse = |message: &str, hint: &str| ConfigError::for_file(path, message, hint);
+    if let Ok(meta) = std::fs::metadata(path) {
+        if !meta.is_file() {
+            let hint =
+                "set gossip.key_file to a file that was created with `watchfire key new FILE`";
+            return Err(refuse("the key file is not a regular file", hint));
+        } else if meta.mode() & 0o007 != 0 {
+            let message = "the key file is accessible to all users on this host";
+            let hint = format!("run chmod 0600 {}", path.display());
+            return Err(refuse(message, &hint));
+        }
     }
     let bytes = std::fs::read(path).map_err(|error| {
-        ConfigError::for_file(
-            path,
-            format!("failed to read the key file: {error}"),
-            if error.kind() == std::io::ErrorKind::NotFound {
-                "copy the key file from another server of the POP; for a new POP, create a key \
-                 with `watchfire key new FILE`"
-            } else {
-                "give the agent's user read access; if the agent runs as the user watchfire, run \
-                 chown root:watchfire and chmod 0640 on the key file"
-            },
-        )
+        let hint = if error.kind() == std::io::ErrorKind::NotFound {
+            "copy the key file from another server of the POP; for a new POP, create a key with \
+             `watchfire key new FILE`"
+        } else {
+            "give the agent's user read access; if the agent runs as the user watchfire, run \
+             chown root:watchfire and chmod 0640 on the key file"
+        };
+        refuse(&format!("failed to read the key file: {error}"), hint)
     })?;
     let (text, _) = watchfire_config::decode_text(&bytes);
     KeyRing::parse(&text).map(Sealing::Sealed).map_err(|error| {
-        ConfigError::for_file(
-            path,
-            error.to_string(),
-            "write each key on one line as a numeric id and 64 hexadecimal digits; `watchfire \
-             key new` generates a key in this format",
-        )
+        let hint = "write each key on one line as a numeric id and 64 hexadecimal digits; \
+                    `watchfire key new` generates a key in this format";
+        refuse(&error.to_string(), hint)
     })
 }
 
@@ -108,15 +97,11 @@ pub fn share_with_service(file: &std::fs::File, path: &Path) -> std::io::Result<
 pub fn generate_key_file_text(id: u32) -> String {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).expect("the kernel gives random bytes");
-    let mut text = String::from(
-        "# Watchfire gossip key. Copy this file to every server of the POP, and keep it secret.\n",
-    );
-    write!(text, "{id} ").expect("writing to a string does not fail");
-    for byte in bytes {
-        write!(text, "{byte:02x}").expect("writing to a string does not fail");
-    }
-    text.push('\n');
-    text
+    let digits = bytes.map(|byte| format!("{byte:02x}")).concat();
+    format!(
+        "# Watchfire gossip key. Copy this file to every server of the POP, and keep it secret.\n\
+         {id} {digits}\n"
+    )
 }
 
 #[cfg(test)]

@@ -77,11 +77,8 @@ pub fn read_as_agent<T>(
     let access_error = |file: &PathBuf| {
         let cause = unistd::eaccess(file, AccessFlags::R_OK).err()?.desc();
         let message = format!("failed to read the file as the user {}: {cause}", user.name);
-        Some(ConfigError::for_file(
-            file,
-            message,
-            "give that user read access to the file",
-        ))
+        let hint = "give that user read access to the file";
+        Some(ConfigError::for_file(file, message, hint))
     };
     let errors = run_as(Some(&user), || {
         Vec::from_iter(installed.iter().filter_map(access_error))

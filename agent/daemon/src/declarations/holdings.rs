@@ -21,12 +21,14 @@ pub(super) struct Holdings {
     workers: BTreeMap<usize, Worker>,
 }
 
+#[derive(Default)]
 struct Bucket {
     /// The pools, sorted by their hashes.
     records: Box<[Arc<Record>]>,
     workers: u32,
 }
 
+#[derive(Default)]
 struct Worker {
     rights: Rights,
     /// The digest of each bucket's last known content, by the bucket's index.
@@ -38,6 +40,7 @@ struct Worker {
     unreported: BTreeSet<u8>,
 }
 
+#[derive(Default)]
 struct Awaited {
     digest: u64,
     requested_at: Option<Instant>,
@@ -80,14 +83,7 @@ fn parse(message: &str) -> Option<(Vec<Update<'_>>, HashMap<u64, &str>)> {
 
 impl Holdings {
     pub(super) fn add_worker(&mut self, id: usize, rights: Rights) {
-        let worker = Worker {
-            rights,
-            held: BTreeMap::new(),
-            awaited: BTreeMap::new(),
-            reported: BTreeMap::new(),
-            unreported: BTreeSet::new(),
-        };
-        self.workers.insert(id, worker);
+        self.workers.entry(id).or_default().rights = rights;
     }
 
     pub(super) fn remove_worker(&mut self, id: usize, pools: &mut Pools, now: Instant) {
@@ -117,15 +113,7 @@ impl Holdings {
                         worker.held.get(&index)
                     }
                     _ => {
-                        let requested_at =
-                            worker.awaited.get(&index).and_then(|it| it.requested_at);
-                        worker.awaited.insert(
-                            index,
-                            Awaited {
-                                digest,
-                                requested_at,
-                            },
-                        );
+                        worker.awaited.entry(index).or_default().digest = digest;
                         continue;
                     }
                 };
@@ -140,13 +128,7 @@ impl Holdings {
                 let mut records = kept.map(Some).chain(added).collect::<Option<Box<[_]>>>()?;
                 records.sort_unstable_by_key(|record| record.hash);
                 records.iter().for_each(|record| pools.acquire(record));
-                (self.buckets).insert(
-                    (rights, digest),
-                    Bucket {
-                        records,
-                        workers: 0,
-                    },
-                );
+                self.buckets.entry((rights, digest)).or_default().records = records;
             }
             self.adopt(id, index, digest, pools, now);
         }
@@ -203,7 +185,7 @@ impl Holdings {
         now: Instant,
         is_idle: impl Fn(usize) -> bool,
     ) -> Vec<(usize, String)> {
-        let changed = pools.take_buckets_with_new_problems();
+        let changed = std::mem::take(&mut pools.buckets_with_new_problems);
         let mut requested = HashSet::new();
         for worker in self.workers.values_mut() {
             worker.unreported.extend(&changed);

@@ -96,7 +96,7 @@ impl Declarations {
 
     /// Returns the names of all tenants that have checks.
     pub(crate) fn list_tenants(&self) -> Vec<Arc<str>> {
-        self.lock().tenants().cloned().collect()
+        self.lock().tenants.keys().cloned().collect()
     }
 
     /// Returns the state of the pools, unless there are none.

@@ -31,12 +31,12 @@ pub(super) struct Pools {
     texts: HashMap<(Rights, u64), Arc<str>>,
     /// The size of all versions and texts.
     bytes: usize,
-    tenants: HashMap<Arc<str>, TenantUsage>,
+    pub(super) tenants: HashMap<Arc<str>, TenantUsage>,
     /// The number of pools that have checks, and the number of those checks.
     active_pools: usize,
     active_checks: u64,
     refused: BTreeMap<Arc<str>, Refused>,
-    buckets_with_new_problems: BTreeSet<u8>,
+    pub(super) buckets_with_new_problems: BTreeSet<u8>,
     pub(super) demands: Demands,
     /// Whether the last valid checks of the refused pools have changed since their export.
     is_unsaved: bool,
@@ -180,11 +180,7 @@ impl Pools {
         self.queue.advance(now);
         let [lingering, stopped] = &mut self.closing;
         while let Some((at, name)) = lingering.pop_front_if(|it| now >= it.0 + DECLARATION_LINGER) {
-            if self
-                .pools
-                .get(&name)
-                .is_some_and(|pool| pool.closed_at == Some(at))
-            {
+            if self.pools.get(&name).and_then(|pool| pool.closed_at) == Some(at) {
                 self.queue.push(&name, Lane::Bulk);
                 stopped.push_back((at, name));
             }
@@ -192,11 +188,7 @@ impl Pools {
         while let Some((at, name)) =
             stopped.pop_front_if(|it| now >= it.0 + DECLARED_VERDICT_MEMORY)
         {
-            match self
-                .pools
-                .get(&name)
-                .filter(|pool| pool.closed_at == Some(at))
-            {
+            match self.pools.get(&name).filter(|it| it.closed_at == Some(at)) {
                 // The pool still waits for its last evaluation.
                 Some(pool) if pool.load.is_some() || pool.has_announcement => {
                     stopped.push_front((at, name));
@@ -244,16 +236,8 @@ impl Pools {
         problems.collect()
     }
 
-    pub(super) fn take_buckets_with_new_problems(&mut self) -> BTreeSet<u8> {
-        std::mem::take(&mut self.buckets_with_new_problems)
-    }
-
     pub(super) fn find_tenant(&self, pool: &str) -> Option<&Arc<str>> {
         Some(&self.pools.get(pool)?.load.as_ref()?.tenant)
-    }
-
-    pub(super) fn tenants(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.tenants.keys()
     }
 
     pub(super) fn summarize(&self) -> Option<DeclaredPools> {

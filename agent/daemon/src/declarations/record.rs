@@ -8,7 +8,7 @@ use watchfire_table::link::pools::{Declaration, Value};
 const DEFAULT_TENANT: &str = "declared";
 
 /// A user, and the actions that it may take. Records are shared only between links with equal rights.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Rights {
     pub(crate) user: u32,
     pub(crate) may_declare: bool,

@@ -160,7 +160,9 @@ impl Server {
                 next_save = now + IDLE_TIMEOUT;
                 self.save(declarations);
             }
+            let mut timeout = Duration::ZERO;
             if !has_work {
+                timeout = IDLE_TIMEOUT;
                 std::thread::sleep(ROUND_PAUSE);
                 let is_due = next_trim.take_if(|at| now >= *at).is_some();
                 let is_large = std::mem::take(&mut evaluated) >= HEAP_TRIM_POOLS;
@@ -171,11 +173,6 @@ impl Server {
                     watchfire_probe::heap::release_free_pages();
                 }
             }
-            let timeout = if has_work {
-                Duration::ZERO
-            } else {
-                IDLE_TIMEOUT
-            };
             // Only a signal can cause a failure.
             let _ = self.poll.poll(&mut events, Some(timeout));
         }
@@ -186,10 +183,8 @@ impl Server {
     fn read_inbox(&mut self, declarations: &Declarations) -> bool {
         let mut inbox = declarations.lock_inbox();
         let (links, config) = (std::mem::take(&mut inbox.links), inbox.config.take());
-        let (closes_links, is_running) = (
-            std::mem::take(&mut inbox.closes_links),
-            inbox.waker.is_some(),
-        );
+        let closes_links = std::mem::take(&mut inbox.closes_links);
+        let is_running = inbox.waker.is_some();
         drop(inbox);
         for id in Vec::from_iter(self.connections.keys().copied().filter(|_| closes_links)) {
             self.close(id, declarations);
@@ -215,23 +210,15 @@ impl Server {
         if self.connections.len() >= DECLARER_LINKS {
             return self.recipient.count_rejection();
         }
-        let mut reply = String::new();
-        append_record(
-            &mut reply,
-            "rights",
-            &rights.may_declare.to_string(),
-            rights.may_announce,
-        );
+        let (mut reply, may_declare) = (String::new(), rights.may_declare.to_string());
+        append_record(&mut reply, "rights", &may_declare, rights.may_announce);
         channel.queue(reply.into());
         let _ = channel.flush();
         let (id, interest) = (self.next_id, Interest::READABLE | Interest::WRITABLE);
         let source = &mut SourceFd(&channel.as_fd().as_raw_fd());
+        let registry = self.poll.registry();
         if (rights.may_declare || rights.may_announce)
-            && self
-                .poll
-                .registry()
-                .register(source, Token(id), interest)
-                .is_ok()
+            && registry.register(source, Token(id), interest).is_ok()
         {
             self.next_id += 1;
             self.connections.insert(id, (channel, rights.user));

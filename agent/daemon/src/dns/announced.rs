@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use nix::errno::Errno;
+use socket2::{Domain, Socket, Type};
 use watchfire_config::AgentConfig;
 use watchfire_host::Origins;
 use watchfire_host::dns::AddressFamily;
@@ -14,7 +16,6 @@ use watchfire_host::resolve::ADDRESSES;
 use watchfire_probe_core::CheckSpec;
 use watchfire_wire::CheckId;
 
-use super::route::lacks_route;
 use super::subscriptions::Subscriptions;
 use crate::bridges::Bridges;
 use crate::limits::{ANNOUNCEMENT_WAIT, NAME_CHANGES_PER_TURN};
@@ -101,11 +102,7 @@ impl Announced {
             self.subscriptions.invalidate_all();
         }
         // Counting ticks excludes the time for loading the origins.
-        let elapsed_s = if self.links.is_integration_starting() {
-            0
-        } else {
-            1
-        };
+        let elapsed_s = u64::from(!self.links.is_integration_starting());
         self.awaited.retain(|id, remaining_s| {
             *remaining_s -= elapsed_s;
             if *remaining_s == 0 {
@@ -113,12 +110,9 @@ impl Announced {
             }
             *remaining_s > 0
         });
-        let tested = self
-            .unroutable
-            .iter()
-            .skip(self.next_test)
-            .take(ROUTE_TESTS);
-        let mut tested = tested
+        let untested = self.unroutable.iter().skip(self.next_test);
+        let mut tested = untested
+            .take(ROUTE_TESTS)
             .filter_map(|id| addresses.source(*id))
             .flat_map(|source| &source.unroutable);
         if tested.any(|ip| !lacks_route(SocketAddr::new(*ip, 80))) {
@@ -155,11 +149,9 @@ impl Announced {
     fn derive_source(&self, template: CheckId, spec: &CheckSpec) -> Option<AddressSource> {
         let servers = self.subscriptions.of_template(template);
         let host = spec.name.as_ref()?.as_str();
+        let families = servers.iter().map(|server| server.family);
         let mut source = AddressSource {
-            family: servers
-                .iter()
-                .map(|server| server.family)
-                .reduce(AddressFamily::union)?,
+            family: families.reduce(AddressFamily::union)?,
             ..AddressSource::default()
         };
         if servers.iter().any(|server| server.proxy.is_none()) {
@@ -234,18 +226,11 @@ impl Announced {
         addresses: &CheckAddresses,
     ) {
         for id in templates {
-            let announced = addresses
-                .source(*id)
-                .and_then(|source| source.announced.as_deref())
-                .unwrap_or_default();
-            let Some(checked) = origins
-                .alternates
-                .get(id)
-                .filter(|checked| checked.len() < announced.len())
-            else {
-                continue;
-            };
-            if self.logged.insert(*id) {
+            if let Some(announced) = addresses.source(*id).and_then(|it| it.announced.as_deref())
+                && let Some(checked) = origins.alternates.get(id)
+                && checked.len() < announced.len()
+                && self.logged.insert(*id)
+            {
                 let cause = match checked.len() {
                     ENTRIES => "that is the limit; divide the addresses between several names",
                     _ => "it may not probe the others; see probe.allow and probe.deny",
@@ -268,4 +253,15 @@ fn templates_only_in<'a>(
         .templates()
         .filter(|(id, _)| !other.checks.contains_key(id));
     templates.map(|(id, spec)| (*id, &**spec))
+}
+
+/// Returns `true` only if the kernel reports that it cannot reach `address`. No packet is sent.
+fn lacks_route(address: SocketAddr) -> bool {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None);
+    let result = socket.and_then(|socket| socket.connect(&address.into()));
+    let code = result.err().and_then(|error| error.raw_os_error());
+    matches!(
+        code.map(Errno::from_raw),
+        Some(Errno::ENETUNREACH | Errno::EHOSTUNREACH | Errno::EADDRNOTAVAIL | Errno::EAFNOSUPPORT)
+    )
 }

@@ -5,7 +5,6 @@ mod announced;
 mod join;
 mod lock;
 mod resolver;
-mod route;
 mod servers;
 mod status;
 mod subscriptions;
@@ -15,8 +14,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use tokio::sync::oneshot;
 use watchfire_config::AgentConfig;
-use watchfire_host::dns::check_addresses::{CheckAddresses, ProbePolicy};
+use watchfire_host::dns::check_addresses::CheckAddresses;
 use watchfire_host::resolve::{NameTenants, QueryCounters};
 use watchfire_host::{NameDemand, OriginChange, Origins};
 use watchfire_probe::Families;
@@ -27,8 +27,8 @@ use self::announced::Announced;
 pub(crate) use self::announced::TemplateMarks;
 pub use self::join::{resolve_join_name, resolve_join_version};
 use self::lock::lock_ignoring_poison;
+use self::resolver::SharedCache;
 pub use self::resolver::resolve_once;
-use self::resolver::{Resolver, SharedCache};
 pub(crate) use self::status::{address_entry_name_status, name_status, summarize_names};
 pub(crate) use self::subscriptions::Subscription;
 use crate::clock;
@@ -39,8 +39,9 @@ use crate::state::names::ResolvedNamesFile;
 /// Resolves and persists the host names of an agent's origins. Dropping it ends the resolver
 /// thread.
 pub(crate) struct Names {
-    address_cache: Arc<Mutex<CheckAddresses>>,
-    resolver: Resolver,
+    view: NamesView,
+    /// Ends the resolver thread when it is dropped.
+    _stop: oneshot::Sender<()>,
     announced: Announced,
     names_file: ResolvedNamesFile,
     /// Whether the resolved addresses may differ from the persisted ones.
@@ -61,11 +62,14 @@ impl Names {
     /// Starts the resolver thread, with the addresses that the previous run persisted.
     pub(crate) fn start(config: &AgentConfig, links: Links) -> std::io::Result<Self> {
         let (names_file, remembered) = ResolvedNamesFile::load(&config.state_dir, &config.name);
+        let addresses = CheckAddresses::with_persisted_resolutions(remembered);
+        let (cache, stop) = resolver::start(&config.resolver)?;
         Ok(Self {
-            address_cache: Arc::new(Mutex::new(CheckAddresses::with_persisted_resolutions(
-                remembered,
-            ))),
-            resolver: Resolver::start(&config.resolver)?,
+            view: NamesView {
+                address_cache: Arc::new(Mutex::new(addresses)),
+                cache,
+            },
+            _stop: stop,
             announced: Announced::load(config, links),
             names_file,
             is_dirty: false,
@@ -74,10 +78,7 @@ impl Names {
     }
 
     pub(crate) fn view(&self) -> NamesView {
-        NamesView {
-            address_cache: Arc::clone(&self.address_cache),
-            cache: Arc::clone(self.resolver.cache()),
-        }
+        self.view.clone()
     }
 
     /// Assigns the already resolved addresses to the checks in `origins`, and passes the checks'
@@ -86,21 +87,17 @@ impl Names {
         &mut self,
         previous: &Origins,
         origins: &mut Origins,
-        probe_policy: ProbePolicy<'_>,
+        agent: &AgentConfig,
     ) {
-        let mut address_cache = lock_ignoring_poison(&self.address_cache);
-        let before: Vec<_> = previous
-            .checks
-            .values()
-            .filter_map(|it| it.name.clone())
-            .collect();
+        let policy = agent.refusal_checker();
+        let mut addresses = self.view.lock_resolutions();
+        let before = Vec::from_iter(previous.checks.values().filter_map(|it| it.name.clone()));
+        self.announced.register(previous, origins, &mut addresses);
+        let wanted = addresses.replace_names(&before, origins, &policy);
         self.announced
-            .register(previous, origins, &mut address_cache);
-        let wanted = address_cache.replace_names(&before, origins, probe_policy);
-        self.announced
-            .log_unchecked(origins.alternates.keys(), origins, &address_cache);
+            .log_unchecked(origins.alternates.keys(), origins, &addresses);
         self.is_dirty = true;
-        self.replace_resolved_names(&before, wanted, &address_cache);
+        self.replace_resolved_names(&before, wanted, &addresses);
     }
 
     /// Makes the resolver drop the names `before`, and resolve those of `wanted` that need DNS.
@@ -111,15 +108,12 @@ impl Names {
         addresses: &CheckAddresses,
     ) {
         wanted.retain(|name, _| addresses.family_to_resolve(name).is_some());
-        self.resolver.cache().update(|cache| {
+        self.view.cache.update(|cache| {
             cache.replace_names(before, &wanted, |name| addresses.resolution(name));
             let now = clock::now();
             for name in wanted.keys() {
-                cache.set_family(
-                    now,
-                    name,
-                    addresses.family_to_resolve(name).unwrap_or_default(),
-                );
+                let family = addresses.family_to_resolve(name).unwrap_or_default();
+                cache.set_family(now, name, family);
                 if let Some(demand) = addresses.demand_for(name) {
                     cache.set_demand(now, name, demand);
                 }
@@ -138,8 +132,7 @@ impl Names {
     }
 
     pub(crate) fn tick(&mut self) {
-        self.announced
-            .tick(&lock_ignoring_poison(&self.address_cache));
+        self.announced.tick(&self.view.lock_resolutions());
     }
 
     /// Returns the marks that the gossip thread must receive before the next change of the origins.
@@ -151,20 +144,18 @@ impl Names {
     pub(crate) fn apply_announcements(
         &mut self,
         origins: &mut Origins,
-        probe_policy: ProbePolicy<'_>,
+        agent: &AgentConfig,
     ) -> Option<OriginChange> {
-        let mut addresses = lock_ignoring_poison(&self.address_cache);
+        let mut addresses = self.view.lock_resolutions();
         let changed = self.announced.refresh(origins, &mut addresses);
         changed.first()?;
         let names = NameTenants::from_iter(changed.iter().filter_map(|id| {
-            Some((
-                origins.checks[id].name.clone()?,
-                origins.tenants.get(id).cloned().unwrap_or_default(),
-            ))
+            let tenant = origins.tenants.get(id).cloned().unwrap_or_default();
+            Some((origins.checks[id].name.clone()?, tenant))
         }));
         self.replace_resolved_names(&Vec::from_iter(names.keys().cloned()), names, &addresses);
-        let mut change =
-            log_warnings(addresses.reassign(&changed, origins, probe_policy)).unwrap_or_default();
+        let reassigned = addresses.reassign(&changed, origins, &agent.refusal_checker());
+        let mut change = log_warnings(reassigned).unwrap_or_default();
         self.announced
             .log_unchecked(changed.iter(), origins, &addresses);
         // A mark takes effect when the template's addresses are listed.
@@ -178,16 +169,16 @@ impl Names {
 
     /// See [`Cache::forget_withdrawn`](watchfire_host::dns::Cache::forget_withdrawn).
     pub(crate) fn forget_withdrawn(&self, failing: &BTreeSet<IpAddr>) {
-        self.resolver
-            .cache()
+        self.view
+            .cache
             .update(|cache| cache.forget_withdrawn(clock::now(), failing));
     }
 
     /// Applies `changes`, which specify for each check whether the resolver must keep its host name
     /// resolved.
     pub(crate) fn set_demand(&self, changes: &[(CheckId, NameDemand)], origins: &Origins) {
-        let names = lock_ignoring_poison(&self.address_cache).set_demand(changes, origins);
-        self.resolver.cache().update(|cache| {
+        let names = self.view.lock_resolutions().set_demand(changes, origins);
+        self.view.cache.update(|cache| {
             let now = clock::now();
             for (name, demand) in &names {
                 cache.set_demand(now, name, *demand);
@@ -200,17 +191,13 @@ impl Names {
     pub(crate) fn apply_changes(
         &mut self,
         origins: &mut Origins,
-        probe_policy: ProbePolicy<'_>,
+        agent: &AgentConfig,
     ) -> Option<OriginChange> {
-        let changes = self.resolver.cache().take_changes(NAME_CHANGES_PER_TURN);
+        let changes = self.view.cache.take_changes(NAME_CHANGES_PER_TURN);
         self.is_dirty = true;
-        log_warnings(
-            lock_ignoring_poison(&self.address_cache).apply_name_changes(
-                changes,
-                origins,
-                probe_policy,
-            ),
-        )
+        let policy = agent.refusal_checker();
+        let mut addresses = self.view.lock_resolutions();
+        log_warnings(addresses.apply_name_changes(changes, origins, &policy))
     }
 
     /// Validates the resolved addresses again, because this server may have gained or lost an
@@ -219,14 +206,14 @@ impl Names {
     pub(crate) fn revalidate_egress(
         &mut self,
         origins: &mut Origins,
-        probe_policy: ProbePolicy<'_>,
+        agent: &AgentConfig,
     ) -> Option<OriginChange> {
-        let here = Families::detect();
+        let (here, policy) = (Families::detect(), agent.refusal_checker());
         let same = std::mem::replace(&mut self.families, here) == here;
-        let mut address_cache = lock_ignoring_poison(&self.address_cache);
+        let mut address_cache = self.view.lock_resolutions();
         log_warnings(match same {
-            true => address_cache.reevaluate_egress_checks(origins, probe_policy),
-            false => address_cache.reevaluate_all_checks(origins, probe_policy),
+            true => address_cache.reevaluate_egress_checks(origins, &policy),
+            false => address_cache.reevaluate_all_checks(origins, &policy),
         })
     }
 
@@ -235,8 +222,7 @@ impl Names {
         self.announced.links.expire_announcements();
         self.announced.persist();
         if std::mem::take(&mut self.is_dirty) {
-            self.names_file
-                .store(&lock_ignoring_poison(&self.address_cache));
+            self.names_file.store(&self.view.lock_resolutions());
         }
     }
 }

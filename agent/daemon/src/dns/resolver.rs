@@ -2,6 +2,7 @@
 //! answers. No other thread waits for the network.
 
 use std::collections::HashMap;
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use watchfire_wire::Time;
 
 use super::lock::lock_ignoring_poison;
 use super::servers::NameServers;
-use super::system::SystemFiles;
+use super::system;
 use crate::clock;
 
 /// How often resolv.conf and the hosts file are polled for changes.
@@ -63,34 +64,24 @@ impl SharedCache {
     }
 }
 
-/// The handle of the resolver thread. Dropping it ends the thread.
-#[derive(Debug)]
-pub(super) struct Resolver {
-    cache: Arc<SharedCache>,
-    _stop: oneshot::Sender<()>,
-}
-
-impl Resolver {
-    pub(super) fn start(config: &ResolverConfig) -> std::io::Result<Self> {
-        let runtime = build_runtime()?;
-        let mut driver = QueryDriver::new(config);
-        let cache = Arc::clone(&driver.shared);
-        let (stop, stopped) = oneshot::channel();
-        let run = async move {
-            tokio::select! {
-                () = driver.run() => {}
-                _ = stopped => {}
-            }
-        };
-        std::thread::Builder::new()
-            .name("resolver".into())
-            .spawn(move || runtime.block_on(run))?;
-        Ok(Self { cache, _stop: stop })
-    }
-
-    pub(super) const fn cache(&self) -> &Arc<SharedCache> {
-        &self.cache
-    }
+/// Starts the resolver thread, which ends when the returned sender is dropped.
+pub(super) fn start(
+    config: &ResolverConfig,
+) -> io::Result<(Arc<SharedCache>, oneshot::Sender<()>)> {
+    let runtime = build_runtime()?;
+    let mut driver = QueryDriver::new(config);
+    let cache = Arc::clone(&driver.shared);
+    let (stop, stopped) = oneshot::channel();
+    let run = async move {
+        tokio::select! {
+            () = driver.run() => {}
+            _ = stopped => {}
+        }
+    };
+    std::thread::Builder::new()
+        .name("resolver".into())
+        .spawn(move || runtime.block_on(run))?;
+    Ok((cache, stop))
 }
 
 /// Resolves `name` once on the calling thread, with the same logic as a running agent.
@@ -98,7 +89,7 @@ impl Resolver {
 /// # Errors
 ///
 /// Fails if the Tokio runtime cannot be created.
-pub fn resolve_once(config: &ResolverConfig, name: &HostName) -> std::io::Result<Resolution> {
+pub fn resolve_once(config: &ResolverConfig, name: &HostName) -> io::Result<Resolution> {
     let mut driver = QueryDriver::new(config);
     let shared = Arc::clone(&driver.shared);
     shared.update(|cache| {
@@ -129,7 +120,7 @@ pub fn resolve_once(config: &ResolverConfig, name: &HostName) -> std::io::Result
     Ok(known)
 }
 
-fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+fn build_runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -155,7 +146,7 @@ impl QueryDriver {
             changed: Notify::new(),
         });
         Self {
-            stamps: SystemFiles::current_stamps(config),
+            stamps: system::current_stamps(config),
             servers: load_system_files(config, &shared),
             config: config.clone(),
             shared,
@@ -182,7 +173,7 @@ impl QueryDriver {
                 }
                 () = sleep, if due != Time::NEVER => {}
                 _ = poll_files.tick(), if has_names => {
-                    let stamps = SystemFiles::current_stamps(&self.config);
+                    let stamps = system::current_stamps(&self.config);
                     if std::mem::replace(&mut self.stamps, stamps) != stamps {
                         self.servers = load_system_files(&self.config, &self.shared);
                     }
@@ -217,8 +208,8 @@ impl QueryDriver {
 }
 
 fn load_system_files(config: &ResolverConfig, shared: &SharedCache) -> Arc<NameServers> {
-    let files = SystemFiles::read(config);
-    let servers = NameServers::new(&files.servers, config.timeout, files.conf.use_tcp);
-    lock_ignoring_poison(&shared.cache).set_system_config(clock::now(), files.conf, files.hosts);
+    let (conf, hosts, addresses) = system::read_files(config);
+    let servers = NameServers::new(&addresses, config.timeout, conf.use_tcp);
+    lock_ignoring_poison(&shared.cache).set_system_config(clock::now(), conf, hosts);
     Arc::new(servers)
 }

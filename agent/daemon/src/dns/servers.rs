@@ -3,7 +3,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -58,6 +58,12 @@ struct ServerState {
     timeouts: u32,
     /// The time until which the server is tried last because it was unresponsive.
     deprioritized_until: Option<Instant>,
+}
+
+impl NameServer {
+    fn state(&self) -> MutexGuard<'_, ServerState> {
+        lock_ignoring_poison(&self.state)
+    }
 }
 
 impl ServerState {
@@ -119,20 +125,14 @@ impl NameServers {
     async fn query_in_order(&self, question: &DnsQuestion) -> DnsResponse {
         let now = Instant::now();
         let mut order: Vec<_> = self.servers.iter().collect();
-        order.sort_by_key(|server| {
-            lock_ignoring_poison(&server.state)
-                .deprioritized_until
-                .is_some_and(|until| until > now)
-        });
+        order.sort_by_key(|server| server.state().deprioritized_until > Some(now));
         let mut failure = DnsAnswer::NoResponse("no name server is configured".into());
         for server in order {
             let started = Instant::now();
             let result = self.query_server(server, question).await;
-            lock_ignoring_poison(&server.state).record_query_outcome(
-                started,
-                question,
-                result.is_ok(),
-            );
+            server
+                .state()
+                .record_query_outcome(started, question, result.is_ok());
             let describe = |cause: &dyn std::fmt::Display| -> Arc<str> {
                 format!("name server {}: {cause}", server.address).into()
             };
@@ -153,11 +153,7 @@ impl NameServers {
         server: &NameServer,
         question: &DnsQuestion,
     ) -> io::Result<DnsResponse> {
-        let state = *lock_ignoring_poison(&server.state);
-        if state
-            .without_edns_until
-            .is_some_and(|until| until > Instant::now())
-        {
+        if server.state().without_edns_until > Some(Instant::now()) {
             return self.send_query(server.address, question, false).await;
         }
         let is_error =
@@ -167,20 +163,17 @@ impl NameServers {
             // A server that supports EDNS includes an OPT record in its errors (RFC 6891).
             Ok(DnsResponse::Complete(DnsAnswer::Error(_), has_opt)) => !has_opt,
             Ok(_) => {
-                lock_ignoring_poison(&server.state).accepts_edns = true;
+                server.state().accepts_edns = true;
                 false
             }
-            Err(error) => {
-                error.kind() == ErrorKind::TimedOut
-                    && !lock_ignoring_poison(&server.state).accepts_edns
-            }
+            Err(error) => error.kind() == ErrorKind::TimedOut && !server.state().accepts_edns,
         };
         if !may_lack_edns {
             return result;
         }
         match self.send_query(server.address, question, false).await {
             Ok(plain) if !is_error(&plain) => {
-                let mut state = lock_ignoring_poison(&server.state);
+                let mut state = server.state();
                 state.accepts_edns = false;
                 state.without_edns_until = Some(Instant::now() + WITHOUT_EDNS_FOR);
                 Ok(plain)

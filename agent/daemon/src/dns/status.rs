@@ -20,26 +20,18 @@ pub(crate) fn name_status(
     let known = address_cache.resolution(name);
     let zero_ms = clock::wall_clock_at_monotonic_zero().at_zero_ms;
     let wall = |at: Time| zero_ms.saturating_add(at.as_millis());
-    let of_service = spec.service().is_some();
-    let format_target = |target: SocketAddr| match of_service {
-        true => target.to_string(),
-        false => target.ip().to_string(),
-    };
+    let format_all = |all: &[SocketAddr]| all.iter().copied().map(format_address).collect();
     let parts = spec.parts().map(|part| AddressStatus {
-        address: format_target(part.target),
+        address: format_target(spec, part.target),
         reason: last(&part),
     });
     Some(NameStatus {
         name: name.to_string(),
-        address: spec.has_address().then(|| format_target(spec.target)),
+        address: spec.has_address().then(|| format_target(spec, spec.target)),
         counts: spec.addresses.to_string(),
         probed: parts.collect(),
-        addresses: known
-            .addresses
-            .iter()
-            .map(|it| format_address(*it))
-            .collect(),
-        backups: known.backups.iter().map(|it| format_address(*it)).collect(),
+        addresses: format_all(&known.addresses),
+        backups: format_all(&known.backups),
         source: known.source.as_deref().map(str::to_owned),
         unresolved_target: known.unresolved_target.as_deref().map(str::to_owned),
         left_out: known.left_out,
@@ -68,16 +60,20 @@ pub(crate) fn address_entry_name_status(
         .source(template.id())
         .and_then(|source| source.announced.as_ref())
     {
-        let format = |address: &SocketAddr| {
-            template
-                .service()
-                .map_or(address.ip().to_string(), |_| address.to_string())
-        };
+        let format = |address: &SocketAddr| format_target(template, *address);
         status.addresses = announced.iter().map(format).collect();
         status.backups.clear();
         status.source = Some("the proxy, which announces its addresses".to_owned());
     }
     Some(status)
+}
+
+/// Formats `target` with its port only if `spec` has an SRV name.
+fn format_target(spec: &CheckSpec, target: SocketAddr) -> String {
+    match spec.service() {
+        Some(_) => target.to_string(),
+        None => target.ip().to_string(),
+    }
 }
 
 /// Summarizes the resolution state of all host names.

@@ -100,15 +100,10 @@ impl Subscriptions {
     }
 
     pub(super) fn invalidate_pool(&mut self, pool: &str) {
-        let first = self
-            .by_pool
-            .partition_point(|&index| *self.all[index].pool < *pool);
+        let first = (self.by_pool).partition_point(|&index| *self.all[index].pool < *pool);
         let entries = self.by_pool[first..].iter().map(|&index| &self.all[index]);
-        self.outdated.extend(
-            entries
-                .take_while(|entry| *entry.pool == *pool)
-                .map(|entry| entry.template),
-        );
+        let entries = entries.take_while(|entry| *entry.pool == *pool);
+        self.outdated.extend(entries.map(|entry| entry.template));
     }
 
     pub(super) fn invalidate_all(&mut self) {

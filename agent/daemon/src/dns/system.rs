@@ -10,44 +10,30 @@ use watchfire_host::dns::{Hosts, ResolvConf};
 
 const DNS_PORT: u16 = 53;
 
-/// The system's resolver configuration.
-pub(super) struct SystemFiles {
-    pub(super) conf: ResolvConf,
-    pub(super) hosts: Hosts,
-    /// The name servers to query, in order.
-    pub(super) servers: Vec<SocketAddr>,
+/// Returns the metadata stamps of resolv.conf and the hosts file, which are compared to detect
+/// changes.
+pub(super) fn current_stamps(config: &ResolverConfig) -> [FileStamp; 2] {
+    [&config.resolv_conf, &config.hosts_file].map(|path| FileStamp::read_from_path(path))
 }
 
-impl SystemFiles {
-    /// Returns the metadata stamps of resolv.conf and the hosts file, which are compared to detect
-    /// changes.
-    pub(super) fn current_stamps(config: &ResolverConfig) -> [FileStamp; 2] {
-        [&config.resolv_conf, &config.hosts_file].map(|path| FileStamp::read_from_path(path))
-    }
-
-    /// Reads resolv.conf and the hosts file. Like glibc, applies the environment variables
-    /// `LOCALDOMAIN` and `RES_OPTIONS` on top of resolv.conf.
-    pub(super) fn read(config: &ResolverConfig) -> Self {
-        let mut text = read_text(&config.resolv_conf);
-        for (variable, keyword) in [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")] {
-            if let Ok(value) = std::env::var(variable) {
-                text = format!("{text}\n{keyword} {value}");
-            }
-        }
-        let system = nix::sys::utsname::uname().ok();
-        let host_name = system.as_ref().and_then(|it| it.nodename().to_str());
-        let conf = ResolvConf::parse(&text, host_name.unwrap_or_default());
-        let mut servers = config.nameservers.clone();
-        if servers.is_empty() {
-            let listed = conf.nameservers.iter().take(NAMESERVERS);
-            servers.extend(listed.map(|(ip, zone)| server_address(*ip, zone.as_deref())));
-        }
-        Self {
-            conf,
-            hosts: Hosts::parse(&read_text(&config.hosts_file)),
-            servers,
+/// Reads resolv.conf and the hosts file, and returns them with the name servers to query, in order.
+/// Like glibc, applies the environment variables `LOCALDOMAIN` and `RES_OPTIONS` on top of resolv.conf.
+pub(super) fn read_files(config: &ResolverConfig) -> (ResolvConf, Hosts, Vec<SocketAddr>) {
+    let mut text = read_text(&config.resolv_conf);
+    for (variable, keyword) in [("LOCALDOMAIN", "search"), ("RES_OPTIONS", "options")] {
+        if let Ok(value) = std::env::var(variable) {
+            text = format!("{text}\n{keyword} {value}");
         }
     }
+    let system = nix::sys::utsname::uname().ok();
+    let host_name = system.as_ref().and_then(|it| it.nodename().to_str());
+    let conf = ResolvConf::parse(&text, host_name.unwrap_or_default());
+    let mut servers = config.nameservers.clone();
+    if servers.is_empty() {
+        let listed = conf.nameservers.iter().take(NAMESERVERS);
+        servers.extend(listed.map(|(ip, zone)| server_address(*ip, zone.as_deref())));
+    }
+    (conf, Hosts::parse(&read_text(&config.hosts_file)), servers)
 }
 
 /// Returns the text of a file. Like glibc, it treats an unreadable file as empty.

@@ -38,10 +38,8 @@ impl Announcements {
     }
 
     fn retain(&mut self, proxy: ProxyKind, pool: &str, hosts: &str) {
-        self.retained.insert(
-            (proxy, pool.into()),
-            (hosts.into(), Instant::now() + ANNOUNCEMENT_RETENTION),
-        );
+        let record = (hosts.into(), Instant::now() + ANNOUNCEMENT_RETENTION);
+        self.retained.insert((proxy, pool.into()), record);
     }
 }
 
@@ -51,11 +49,8 @@ impl State {
         proxy: ProxyKind,
         pool: &'a str,
     ) -> impl Iterator<Item = &'a str> {
-        let peers = self
-            .peers
-            .values()
-            .rev()
-            .filter(move |peer| peer.proxy == proxy);
+        let peers = self.peers.values().rev();
+        let peers = peers.filter(move |peer| peer.proxy == proxy);
         peers.filter_map(move |peer| peer.record(Kind::Addresses, pool))
     }
 
@@ -104,18 +99,11 @@ impl Links {
         if records.is_empty() {
             records.push(&state.announcements.retained.get(&(proxy, pool.into()))?.0);
         }
-        let is_host = |name: &str| {
-            name.is_empty()
-                || name
-                    .trim_end_matches('.')
-                    .eq_ignore_ascii_case(host.trim_end_matches('.'))
-        };
-        let mut servers = records
-            .into_iter()
-            .flat_map(parse_hosts)
-            .flatten()
-            .filter(|(name, _)| is_host(name))
-            .peekable();
+        let host = host.trim_end_matches('.');
+        let is_host =
+            |name: &str| name.is_empty() || name.trim_end_matches('.').eq_ignore_ascii_case(host);
+        let servers = records.into_iter().flat_map(parse_hosts).flatten();
+        let mut servers = servers.filter(|(name, _)| is_host(name)).peekable();
         servers.peek()?;
         Some(servers.filter_map(|(_, address)| address).collect())
     }
@@ -139,12 +127,9 @@ impl Links {
 
     /// Returns whether a trusted integration is still sending its first records, which can be large.
     pub(crate) fn is_integration_starting(&self) -> bool {
-        let is_starting = |peer: &Peer| {
-            peer.untrusted_user.is_none()
-                && peer
-                    .silent_since
-                    .is_some_and(|since| since.elapsed() < ANNOUNCEMENT_RETENTION)
-        };
+        let is_recent = |since: Instant| since.elapsed() < ANNOUNCEMENT_RETENTION;
+        let is_starting =
+            |it: &Peer| it.untrusted_user.is_none() && it.silent_since.is_some_and(is_recent);
         self.lock().peers.values().any(is_starting)
     }
 
@@ -154,19 +139,12 @@ impl Links {
     }
 
     pub(crate) fn expire_announcements(&self) {
-        let Announcements {
-            retained,
-            changed_pools,
-            is_unsaved,
-        } = &mut self.lock().announcements;
+        let announcements = &mut self.lock().announcements;
         let now = Instant::now();
-        retained.retain(|(_, pool), (_, expiry)| {
-            if *expiry <= now {
-                changed_pools.insert(pool.clone());
-                *is_unsaved = true;
-            }
-            *expiry > now
-        });
+        for ((_, pool), _) in announcements.retained.extract_if(.., |_, it| it.1 <= now) {
+            announcements.changed_pools.insert(pool);
+            announcements.is_unsaved = true;
+        }
     }
 
     /// Returns all announcements as text, if they have changed since the last call.

@@ -106,12 +106,8 @@ impl Links {
     /// these times.
     pub(crate) fn publish_applied(&self, loads: &[u64]) {
         let mut message = String::new();
-        append_record(
-            &mut message,
-            "applied",
-            "",
-            Vec::from_iter(loads.iter().map(u64::to_string)).join(" "),
-        );
+        let loads = Vec::from_iter(loads.iter().map(u64::to_string)).join(" ");
+        append_record(&mut message, "applied", "", loads);
         let mut state = self.lock();
         state.applied = Some(message.into());
         state.wake_server();
@@ -121,14 +117,11 @@ impl Links {
     pub(crate) fn add_to_statuses(&self, statuses: &mut [IntegrationStatus]) {
         let state = self.lock();
         // The last heartbeat of a discarded VCL outlasts its link.
-        if state
-            .peers
-            .values()
-            .any(|peer| peer.proxy.stock() == Some(Proxy::Varnish))
-        {
-            statuses.iter_mut().for_each(|status| {
-                status.standby = status.kind.as_deref() == Some(Proxy::Varnish.key())
-            });
+        let is_varnish = |peer: &Peer| peer.proxy.stock() == Some(Proxy::Varnish);
+        if state.peers.values().any(is_varnish) {
+            for status in &mut *statuses {
+                status.standby = status.kind.as_deref() == Some(Proxy::Varnish.key());
+            }
         }
         for peer in state.peers.values() {
             if let Some(status) = statuses.iter_mut().find(|status| status.name == peer.name) {
@@ -139,10 +132,8 @@ impl Links {
                     running_per_hour: running,
                     alone_per_hour: alone,
                 });
-                status.empty_pools.extend(
-                    peer.records(Kind::EmptyPool)
-                        .map(|(names, _)| names.to_owned()),
-                );
+                let empty_pools = peer.records(Kind::EmptyPool).map(|it| it.0.to_owned());
+                status.empty_pools.extend(empty_pools);
                 status.disputes.extend(peer.disputes());
                 status.untrusted_user = peer.untrusted_user;
                 status.notice = peer.record(Kind::Property, "notice").map(str::to_owned);

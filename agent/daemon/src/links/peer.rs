@@ -103,28 +103,19 @@ pub(super) fn parse_hosts(value: &str) -> impl Iterator<Item = Option<(&str, Opt
 
 fn parse_times(value: &str) -> Option<(u64, u64)> {
     let (began, ended) = value.split_once(' ')?;
-    began
-        .parse()
-        .ok()
-        .zip(ended.parse().ok())
-        .filter(|(began, ended)| began <= ended)
+    let (began, ended) = (began.parse::<u64>().ok()?, ended.parse::<u64>().ok()?);
+    (began <= ended).then_some((began, ended))
 }
 
 fn parse_dispute((server, value): (&str, &str)) -> Option<Dispute> {
     let mut fields = [server].into_iter().chain(value.split('\t'));
-    let mut dispute = Dispute::default();
-    for field in [
-        &mut dispute.server,
-        &mut dispute.origin,
-        &mut dispute.proxy,
-        &mut dispute.watchfire,
-    ] {
-        *field = fields
-            .next()
-            .filter(|text| !text.contains(char::is_control))?
-            .to_owned();
-    }
-    Some(dispute)
+    let mut next = || fields.next().filter(|it| !it.contains(char::is_control));
+    Some(Dispute {
+        server: next()?.to_owned(),
+        origin: next()?.to_owned(),
+        proxy: next()?.to_owned(),
+        watchfire: next()?.to_owned(),
+    })
 }
 
 pub(super) struct Peer {
@@ -169,11 +160,8 @@ impl Peer {
             }
         }
         // Records arrive in order, which leaves the nodes of a tree half empty.
-        for known in self
-            .records
-            .values_mut()
-            .filter(|known| known.len() <= records.len())
-        {
+        let trees = self.records.values_mut();
+        for known in trees.filter(|known| known.len() <= records.len()) {
             *known = std::mem::take(known).into_iter().collect();
         }
         true
@@ -184,11 +172,8 @@ impl Peer {
     }
 
     pub(super) fn records(&self, kind: Kind) -> impl Iterator<Item = (&str, &str)> {
-        self.records
-            .get(&kind)
-            .into_iter()
-            .flatten()
-            .map(|(key, value)| (&**key, &**value))
+        let records = self.records.get(&kind).into_iter().flatten();
+        records.map(|(key, value)| (&**key, &**value))
     }
 
     pub(super) fn load(&self) -> Option<Load> {
@@ -197,12 +182,10 @@ impl Peer {
         let assumptions = self
             .records(Kind::Variable)
             .map(|(key, value)| (key.to_owned(), value == "true"));
+        let file = self.record(Kind::Property, "file");
         Some(Load {
             proxy: self.proxy.stock()?,
-            instance: self
-                .record(Kind::Property, "file")
-                .unwrap_or(instance)
-                .to_owned(),
+            instance: file.unwrap_or(instance).to_owned(),
             file_id: self.figures("file"),
             is_standby: self.is_standby(),
             began_ms,
@@ -218,14 +201,9 @@ impl Peer {
             return None;
         }
         let announces = self.records(Kind::Addresses).next().is_some();
-        let load = self
-            .records(Kind::Load)
-            .find_map(|(_, times)| parse_times(times));
-        Some((
-            !self.is_standby(),
-            announces,
-            load.map_or(0, |(began_ms, _)| began_ms),
-        ))
+        let load = self.records(Kind::Load).find_map(|it| parse_times(it.1));
+        let (began_ms, _) = load.unwrap_or_default();
+        Some((!self.is_standby(), announces, began_ms))
     }
 
     pub(super) fn is_standby(&self) -> bool {

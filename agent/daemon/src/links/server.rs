@@ -1,7 +1,7 @@
 //! The thread that serves the links. It may block while it looks up a user or reads a file.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, ErrorKind::InvalidData};
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -47,15 +47,10 @@ impl LinkServer {
     /// Listens beside the table, for every user that can read it.
     pub(crate) fn start(agent: &AgentConfig, links: &Links) -> io::Result<Self> {
         let path = socket_path(&agent.table.path);
-        let (listener, file) = listen(SocketSpec::for_readers(
-            "link socket",
-            path,
-            Type::STREAM,
-            &agent.table,
-        ))?;
-        let waker = Arc::new(EventFd::from_flags(
-            EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC,
-        )?);
+        let spec = SocketSpec::for_readers("link socket", path, Type::STREAM, &agent.table);
+        let (listener, file) = listen(spec)?;
+        let flags = EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC;
+        let waker = Arc::new(EventFd::from_flags(flags)?);
         links.configure(agent);
         links.lock().waker = Some(Arc::clone(&waker));
         let context = Context {
@@ -140,22 +135,17 @@ fn serve(mut listener: Socket, mut file: SocketFile, waker: &EventFd, mut contex
         let mut has_received = false;
         connections.retain_mut(|connection| {
             let result = connection.exchange(&context);
-            if result
-                .as_ref()
-                .is_err_and(|error| error.kind() == io::ErrorKind::InvalidData)
-            {
+            if matches!(&result, Err(error) if error.kind() == InvalidData) {
                 context.links.count_rejection();
             }
             has_received |= matches!(result, Ok(true));
             result.is_ok()
                 && (connection.is_trusted || connection.since.elapsed() < UNTRUSTED_LIFETIME)
         });
+        let declarations = &context.links.declarations;
         for connection in connections.extract_if(.., |connection| connection.rights.is_some()) {
             if let Some(rights) = connection.rights {
-                context
-                    .links
-                    .declarations
-                    .accept(connection.channel, rights);
+                declarations.accept(connection.channel, rights);
             }
         }
         close_excess(&mut connections, &context.links);
@@ -189,10 +179,6 @@ fn close_excess(connections: &mut Vec<Connection>, links: &Links) {
         let least = class.iter().min().map(|(_, id)| *id);
         connections.retain(|connection| Some(connection.peer.id) != least);
     }
-}
-
-fn invalid() -> io::Error {
-    io::ErrorKind::InvalidData.into()
 }
 
 struct Connection {
@@ -271,7 +257,7 @@ impl Connection {
                 }
             }
             // The user may have lost its trust, or its lookup may have failed. Both need a new start.
-            (Some(_), _) if self.is_trusted => return Err(invalid()),
+            (Some(_), _) if self.is_trusted => return Err(InvalidData.into()),
             (Some(_), _) => context.links.count_rejection(),
             (None, _) => {}
         }
@@ -303,9 +289,9 @@ impl Connection {
         let sender = message.sender;
         let text = message.into_text(HELLO_BYTES)?;
         let Some(Some(["hello", key, value])) = parse_records(&text).next() else {
-            return Err(invalid());
+            return Err(InvalidData.into());
         };
-        let (name, instance) = value.split_once('\t').ok_or_else(invalid)?;
+        let (name, instance) = value.split_once('\t').ok_or(InvalidData)?;
         if key == pools::HELLO {
             self.rights = Some(context.users.find_rights(sender));
             return Ok(());

@@ -74,15 +74,13 @@ impl State {
         let compared = runs
             .filter(is_counted)
             .filter_map(|other| other.figures("trial"));
-        let totals = self
-            .trials
-            .entry(peer.proxy.key().to_owned())
-            .or_insert_with_key(|kind| {
-                let mut totals = Totals::default();
-                totals.summary.kind.clone_from(kind);
-                totals.summary.since_ms = wall_ms();
-                totals
-            });
+        let totals = self.trials.entry(peer.proxy.key().to_owned());
+        let totals = totals.or_insert_with_key(|kind| {
+            let mut totals = Totals::default();
+            totals.summary.kind.clone_from(kind);
+            totals.summary.since_ms = wall_ms();
+            totals
+        });
         let before = totals.clone();
         totals.summary.compared = compared
             .map(|[_, servers]| servers)

@@ -89,10 +89,7 @@ fn look_up_dynamic(name: &str) -> Option<u32> {
         .next()?
         .ok()?;
     let response: Value = serde_json::from_slice(&response).ok()?;
-    response["parameters"]["record"]["uid"]
-        .as_u64()?
-        .try_into()
-        .ok()
+    u32::try_from(response["parameters"]["record"]["uid"].as_u64()?).ok()
 }
 
 #[cfg(test)]

@@ -80,7 +80,8 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
     let priority: u8 = priority
         .and_then(|it| it.parse().ok())
         .ok_or(Malformed::Header)?;
-    let fields = match rest.strip_prefix(b"1 ") {
+    let header = rest.strip_prefix(b"1 ");
+    let fields = match header {
         Some(header) => match find_element_in_rfc5424(header) {
             // HAProxy sends its alerts, such as "Server is DOWN", to every log target.
             Err(Malformed::NoStructuredData) if priority % 8 < SEVERITY_ERROR => {
@@ -91,9 +92,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
         None => find_element_in_rfc3164(rest)?,
     };
     let mut line = Line::parse(fields)?;
-    line.message_id = rest
-        .strip_prefix(b"1 ")
-        .and_then(|header| header.split(|byte| *byte == b' ').nth(4));
+    line.message_id = header.and_then(|header| header.split(|byte| *byte == b' ').nth(4));
     Ok(Datagram::Line(line))
 }
 
@@ -239,10 +238,8 @@ impl<'a> Line<'a> {
                 let address = parse_address(address).map(|it| it.to_string());
                 let address = address.as_deref().unwrap_or_default().as_bytes();
                 if [origin, server, address].iter().any(|it| !it.is_empty()) {
-                    report(
-                        &Server::new(pool, server, address).with_origin(origin),
-                        is_connect_failure,
-                    );
+                    let server = Server::new(pool, server, address).with_origin(origin);
+                    report(&server, is_connect_failure);
                 }
             }
         }

@@ -83,11 +83,8 @@ impl Intake {
         counters: Arc<IntakeCounters>,
     ) -> Result<Self, ReportsError> {
         let is_stopped = Arc::new(AtomicBool::new(false));
-        let receiver = Receiver::new(
-            Reader::open_unpopulated(table)?,
-            gossip.clone(),
-            Arc::clone(&counters),
-        );
+        let reader = Reader::open_unpopulated(table)?;
+        let receiver = Receiver::new(reader, gossip.clone(), Arc::clone(&counters));
         let spawn = || -> io::Result<_> {
             let (socket, is_stopped) = (socket.datagrams.try_clone()?, Arc::clone(&is_stopped));
             let thread = std::thread::Builder::new().name("reports".into());
@@ -107,12 +104,8 @@ impl Intake {
     pub(crate) fn recreate_if_deleted(&mut self) {
         let recreate = |spec| {
             let (gossip, counters) = (self.gossip.clone(), Arc::clone(&self.counters));
-            Self::start(
-                ReportsSocket::from_spec(spec)?,
-                &self.table,
-                gossip,
-                counters,
-            )
+            let socket = ReportsSocket::from_spec(spec)?;
+            Self::start(socket, &self.table, gossip, counters)
         };
         if let Some(intake) = self.socket.file.recreate_if_deleted(recreate) {
             *self = intake;

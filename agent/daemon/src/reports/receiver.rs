@@ -127,7 +127,7 @@ impl Receiver {
                     match self.table.find_server_origin(server, now_ns) {
                         Some((name, _)) => self.queue_report(now, name.as_bytes(), finding),
                         None => {
-                            let candidates = Candidates(server);
+                            let candidates = format_candidates(server);
                             let cause = format_args!("no origin is named {candidates}");
                             self.drop_report(now, Count::UnknownName, bytes, cause);
                         }
@@ -175,14 +175,12 @@ impl Receiver {
 }
 
 /// Formats the origin names that could match a reported backend server, escaped for the log.
-struct Candidates<'a>(&'a Server<'a>);
-
-impl fmt::Display for Candidates<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, name) in self.0.candidate_names().enumerate() {
+fn format_candidates(server: &Server<'_>) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
+        for (index, name) in server.candidate_names().enumerate() {
             let separator = if index == 0 { "" } else { " or " };
             write!(f, "{separator}\"{}\"", name.as_bytes().escape_ascii())?;
         }
         Ok(())
-    }
+    })
 }

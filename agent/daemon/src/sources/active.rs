@@ -3,6 +3,7 @@
 //! Only the checks that can change by themselves stay in the set, such as those with a host name. A
 //! reload restores the others that it affects from the stored files.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use watchfire_probe_core::demand::{Demand, Limits};
 
 use crate::declarations::Declarations;
 use crate::file_list::{ExaminedFiles, FileList};
+use crate::limits::RATE_LIMIT_WARNINGS_MAX;
 
 #[derive(Default)]
 pub(super) struct ActiveOrigins {
@@ -95,26 +97,14 @@ impl ActiveOrigins {
     }
 
     fn add_fixed(&mut self, checks: &Origins) {
-        let mut names = BTreeSet::new();
-        names.extend(checks.tenants.values());
-        let names: HashMap<_, _> = names
-            .into_iter()
-            .map(|it| (Tenant::from_name(it), it))
-            .collect();
-        for Demand {
-            addr,
-            tenant,
-            interval,
-        } in checks.destination_demands()
-        {
-            let class = self
-                .fixed
-                .entry((tenant, interval))
-                .or_insert_with(|| Destinations {
-                    tenant: names.get(&tenant).copied().cloned(),
-                    addresses: Vec::new(),
-                });
-            class.addresses.push(addr);
+        let names = index_tenants(checks.tenants.values());
+        for demand in checks.destination_demands() {
+            let class = self.fixed.entry((demand.tenant, demand.interval));
+            let class = class.or_insert_with(|| Destinations {
+                tenant: names.get(&demand.tenant).copied().cloned(),
+                addresses: Vec::new(),
+            });
+            class.addresses.push(demand.addr);
         }
     }
 
@@ -155,12 +145,35 @@ impl ActiveOrigins {
         declared.throttle(fixed.chain(variable.iter().copied()), limits)
     }
 
-    /// Returns every tenant that can appear in the result of `rate_limited_destinations`. A tenant
-    /// may be returned more than once.
-    pub(super) fn tenants(&self) -> impl Iterator<Item = &Arc<str>> {
+    /// Logs a warning for each destination and tenant in `throttled`, with the longest interval first.
+    /// `declared` has the tenants of the declared pools.
+    pub(super) fn log_throttled(&self, throttled: &ThrottledDestinations, declared: &[Arc<str>]) {
         let fixed = self.fixed.values().filter_map(|it| it.tenant.as_ref());
-        fixed.chain(self.set.origins.tenants.values())
+        let variable = self.set.origins.tenants.values();
+        let names = index_tenants(fixed.chain(variable).chain(declared));
+        let mut all: Vec<_> = throttled.iter().collect();
+        all.sort_by_key(|&(addr, tenant, gap)| (Reverse(gap), addr, tenant));
+        for (addr, tenant, gap) in all.iter().take(RATE_LIMIT_WARNINGS_MAX) {
+            let tenant_name = names.get(tenant).map_or("nobody", |name| name);
+            tracing::warn!(
+                "the checks for {addr} exceed the POP's probe rate limit for that destination, so \
+                 each check of tenant \"{}\" is probed at most once every {gap:?}",
+                tenant_name.escape_debug()
+            );
+        }
+        if let more @ 1.. = all.len().saturating_sub(RATE_LIMIT_WARNINGS_MAX) {
+            tracing::warn!(
+                "probe rate limits also slow down the checks of {more} more combinations of \
+                 destination and tenant"
+            );
+        }
     }
+}
+
+/// Maps the ID of each tenant to its name. `names` may contain duplicates.
+fn index_tenants<'a>(names: impl Iterator<Item = &'a Arc<str>>) -> HashMap<Tenant, &'a Arc<str>> {
+    let distinct = BTreeSet::from_iter(names).into_iter();
+    distinct.map(|it| (Tenant::from_name(it), it)).collect()
 }
 
 fn sorted_demands(origins: &Origins) -> Vec<(IpAddr, Tenant, Duration)> {

@@ -35,8 +35,8 @@ impl OriginSource for AddedFile {
         vec![self.0.clone()]
     }
 
-    fn removes_by_name(&self) -> bool {
-        true
+    fn is_polled(&self) -> bool {
+        false
     }
 
     fn source_label(&self, _file: &Path) -> Option<String> {
@@ -75,27 +75,18 @@ async fn access_store<T: Send + 'static>(
 
 /// One added origin and its text in the file.
 struct Block {
-    name: String,
-    address: String,
+    origin: AddedOrigin,
     text: String,
 }
 
 impl Block {
     fn new(origin: Toml) -> Result<Arc<Self>, String> {
-        let [name, address] = ["name", "address"].map(|key| {
-            origin
-                .get(key)
-                .and_then(Toml::as_str)
-                .unwrap_or_default()
-                .to_owned()
-        });
+        let text_of = |key| origin.get(key).and_then(Toml::as_str).unwrap_or_default();
+        let [name, address] = ["name", "address"].map(|key| text_of(key).to_owned());
         let table = Table::from_iter([("origin".to_owned(), Toml::Array(vec![origin]))]);
         let text = toml::to_string(&table).map_err(|error| format!("origin {name:?}: {error}"))?;
-        Ok(Arc::new(Self {
-            name,
-            address,
-            text,
-        }))
+        let origin = AddedOrigin { name, address };
+        Ok(Arc::new(Self { origin, text }))
     }
 }
 
@@ -117,11 +108,7 @@ impl AddedOrigins {
     pub(crate) async fn list(&self) -> Result<Vec<AddedOrigin>, String> {
         let store = Arc::clone(&self.store).lock_owned().await;
         let (_, all) = access_store(store, |store| store.read_origins()).await?;
-        let shown = all.iter().map(|origin| AddedOrigin {
-            name: origin.name.clone(),
-            address: origin.address.clone(),
-        });
-        Ok(shown.collect())
+        Ok(all.iter().map(|block| block.origin.clone()).collect())
     }
 
     /// Adds `origin`, or replaces an added origin of the same name. Returns a confirmation message.
@@ -130,16 +117,12 @@ impl AddedOrigins {
     ///
     /// Fails without changing anything if `origin` does not pass the validation of origins files.
     pub(crate) async fn add(&self, origin: NewOrigin) -> Result<String, String> {
-        let NewOrigin {
-            name,
-            address,
-            keys,
-        } = origin;
-        let mut keys = untyped::table_from_json(keys)?;
+        let name = origin.name;
+        let mut keys = untyped::table_from_json(origin.keys)?;
         keys.insert("name".to_owned(), name.clone().into());
-        keys.insert("address".to_owned(), address.into());
+        keys.insert("address".to_owned(), origin.address.into());
         let add = |origins: &mut Vec<Arc<Block>>| {
-            origins.retain(|known| known.name != name);
+            origins.retain(|known| known.origin.name != name);
             origins.push(Block::new(Toml::Table(keys))?);
             Ok(())
         };
@@ -157,7 +140,7 @@ impl AddedOrigins {
     pub(crate) async fn remove(&self, name: &str) -> Result<String, String> {
         let remove = |origins: &mut Vec<Arc<Block>>| {
             let before = origins.len();
-            origins.retain(|known| known.name != name);
+            origins.retain(|known| known.origin.name != name);
             if origins.len() == before {
                 return Err(format!(
                     "no origin named \"{name}\" was added to this agent\n  \
@@ -227,18 +210,16 @@ impl Store {
     }
 
     fn write_origins(&mut self, origins: Vec<Arc<Block>>) -> Result<(), String> {
-        write_promptly(&self.file, render(&origins))
-            .map_err(|error| self.describe_write_error(error))?;
+        write_promptly(&self.file, render(&origins)).map_err(|error| {
+            format!(
+                "{}: {error}\n  \
+                 help: check that the agent's user can write to the state directory \
+                 (node.state_dir)",
+                self.file.display()
+            )
+        })?;
         self.blocks = origins;
         Ok(())
-    }
-
-    fn describe_write_error(&self, error: impl std::fmt::Display) -> String {
-        let file = self.file.display();
-        format!(
-            "{file}: {error}\n  \
-             help: check that the agent's user can write to the state directory (node.state_dir)"
-        )
     }
 }
 

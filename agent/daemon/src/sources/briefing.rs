@@ -33,10 +33,6 @@ const DELIBERATE_KEYS: &str = "body ca_file check combine degraded_status down_a
     server_name service silence starttls steps threshold timeout tls_min_version use user verify \
     verify_as verify_depth verify_name window";
 
-fn is_deliberate(key: &str) -> bool {
-    DELIBERATE_KEYS.split(' ').any(|known| known == key)
-}
-
 /// The time for a vote and for gossip, in addition to the probes that change a verdict.
 const VERDICT_DELAY: Duration = Duration::from_secs(2);
 
@@ -74,10 +70,7 @@ pub(super) fn find_effective_defaults(
         |defaults: &OriginDefaults| GeneratedFile::new(path, defaults).validate(keys).ok();
     let with_all = LazyCell::new(|| validate(defaults));
     let mut effective = Table::new();
-    for (key, value) in defaults
-        .entries()
-        .filter(|(key, _)| !keys.contains_key(*key))
-    {
+    for (key, value) in defaults.entries().filter(|it| !keys.contains_key(it.0)) {
         let takes_effect = NEUTRAL_KEYS.contains(&key) || {
             let without = validate(&defaults.without(key));
             !matches!((&*with_all, &without), (Some(a), Some(b)) if a.has_checks_of(b))
@@ -121,6 +114,7 @@ pub(super) fn describe_check(keys: &Table, settings: &Table) -> ConvertedCheck {
             + VERDICT_DELAY,
     );
     check.fall_ms = to_ms((interval + effective("timeout")) * count("fall") + VERDICT_DELAY);
+    let is_deliberate = |key: &str| DELIBERATE_KEYS.split(' ').any(|known| known == key);
     check.is_adjusted = adjustments
         .iter()
         .any(|(key, value)| is_deliberate(key) && keys.get(key) != Some(value));
@@ -214,11 +208,8 @@ impl Briefing {
         let mut stems = HashSet::new();
         for name in self.files.iter().flat_map(|file| &file.skipped) {
             names.insert(&**name);
-            stems.extend([
-                &**name,
-                name.rsplit_once('/').map_or("", |(pool, _)| pool),
-                "",
-            ]);
+            let pool = name.rsplit_once('/').map_or("", |(pool, _)| pool);
+            stems.extend([&**name, pool, ""]);
         }
         let is_taken = |name: &&Arc<str>| {
             let (stem, last) = name.rsplit_once('/').unwrap_or(("", name));
@@ -238,11 +229,8 @@ impl Briefing {
             let shadowed = self.shadowed.iter().filter(|(path, _)| *path == file.path);
             let shadowed: HashSet<_> = shadowed.map(|(_, name)| name).collect();
             let is_rejected = self.rejected.contains(&file.path);
-            for &(ref name, mut check) in file
-                .checks
-                .iter()
-                .filter(|(name, _)| !shadowed.contains(name))
-            {
+            let active = file.checks.iter().filter(|it| !shadowed.contains(&it.0));
+            for &(ref name, mut check) in active {
                 check.is_unconfirmed |= is_rejected && check.is_followed;
                 if check.is_unconfirmed {
                     unconfirmed.insert(Arc::clone(name));

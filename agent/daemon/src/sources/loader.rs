@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use crossbeam::channel::{Receiver, at, never, select_biased};
 use watchfire_api::Diff;
-use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, FileStamp, OriginSet, Scope};
+use watchfire_config::{AgentConfig, ConfigError, ConfigErrors, FileStamp};
 use watchfire_core::gate::Sealing;
 use watchfire_probe::TrustedRoots;
 
@@ -59,7 +59,7 @@ impl Reading {
 /// Reads all configuration files, and tracks their state to detect changes.
 pub struct Sources {
     origin_sources: OriginSources,
-    files: OriginsFileReader,
+    pub(super) files: OriginsFileReader,
     key: WatchedFile,
     roots: WatchedFile,
     /// The followed files that the last read rejected.
@@ -78,7 +78,7 @@ pub struct Sources {
 impl Sources {
     /// Reads all files for the first time. `last_good` holds the contents that a previous run
     /// persisted, and is `None` for commands that only validate the configuration. Other callers
-    /// receive most origins from [`load_deferred`](Self::load_deferred).
+    /// receive most origins from [`OriginsFileReader::load_deferred`].
     ///
     /// # Errors
     ///
@@ -92,10 +92,8 @@ impl Sources {
         let origin_sources = all_sources(&agent);
         let is_agent = last_good.is_some();
         let mut files = OriginsFileReader::new(&agent, origin_sources.clone(), last_good);
-        if is_agent {
-            files.defer_unrelated_origins();
-        }
         let mode = if is_agent {
+            files.defer_unrelated_origins();
             ReadMode::Start
         } else {
             ReadMode::DryRun
@@ -107,16 +105,12 @@ impl Sources {
             briefing: Briefing::default(),
             files,
             origin_sources,
-            key: WatchedFile::default(),
-            roots: WatchedFile::default(),
+            key: WatchedFile::new(agent.gossip.key_file.as_deref()),
+            roots: WatchedFile::new(TrustedRoots::file(&agent.probe).as_deref()),
             refused: false,
             has_unread_file: false,
             last_poll: Instant::now(),
         };
-        sources.key.record_stamp(agent.gossip.key_file.as_deref());
-        sources
-            .roots
-            .record_stamp(TrustedRoots::file(&agent.probe).as_deref());
         let keys = gossip_key::load_key_file(agent.gossip.key_file.as_deref());
         let trust = load_trusted_roots(&agent);
         let read = sources.files.read(&agent, ReadMode::Start);
@@ -130,16 +124,8 @@ impl Sources {
             return Err(ConfigErrors(errors));
         }
         sources.update_briefing(&agent, &refreshed, read.as_ref());
-        let reading = Reading {
-            briefing: sources.briefing.clone(),
-            agent,
-            read,
-            keys,
-            trust,
-            held: refreshed.held,
-            unwritten: refreshed.unwritten,
-            snapshots: sources.snapshots.comparison(),
-        };
+        let mut reading = sources.to_reading(agent, read, refreshed);
+        (reading.keys, reading.trust) = (keys, trust);
         Ok((sources, reading))
     }
 
@@ -150,23 +136,9 @@ impl Sources {
             self.briefing.record_read(&read.held, &read.origins);
         }
         self.snapshots.compare_with_sources();
-        self.briefing.files = self
-            .snapshots
-            .unedited()
-            .chain(&refreshed.converted)
-            .cloned()
-            .collect();
+        let files = self.snapshots.unedited().chain(&refreshed.converted);
+        self.briefing.files = files.cloned().collect();
         self.briefing.loads.clone_from(&refreshed.loads);
-    }
-
-    /// Passes the origins that are not in `scope`, the scope of the initial read, to `apply`.
-    pub(super) fn load_deferred(
-        &mut self,
-        scope: &Scope,
-        agent: &AgentConfig,
-        apply: impl FnMut(OriginSet),
-    ) {
-        self.files.load_deferred(scope, agent, apply);
     }
 
     pub(crate) fn origin_sources(&self) -> &OriginSources {
@@ -288,77 +260,53 @@ impl Sources {
         if mode != ReadMode::DryRun && !self.has_unread_file {
             self.update_briefing(&agent, &refreshed, read.as_ref());
         }
-        let Refreshed {
-            mut held,
-            unwritten,
-            ..
-        } = refreshed;
         if before.is_some_and(|it| it != FileStamp::read_from_path(&old.file)) {
-            return Err(changed_during_read_error(&old.file).into());
+            let message = "the file changed while the agent was reading it";
+            let hint = "wait until the file is completely written, then reload again";
+            return Err(ConfigError::for_file(&old.file, message, hint).into());
         }
-        let key_file = agent.gossip.key_file.as_deref();
+        let mut reading = self.to_reading(agent, read, refreshed);
+        let key_file = reading.agent.gossip.key_file.as_deref();
+        let load_keys = || gossip_key::load_key_file(key_file);
+        let load_roots = || load_trusted_roots(&reading.agent);
         if mode == ReadMode::DryRun {
-            let keys = gossip_key::load_key_file(key_file).map(drop).err();
-            let trust = load_trusted_roots(&agent).map(drop).err();
-            let errors = keys.into_iter().chain(trust);
-            held.extend(errors.map(|error| HeldFile {
-                file: error.file.clone(),
-                errors: vec![error],
-                since_ms: crate::clock::wall_ms(),
-                has_last_good: true,
-                only_delays_removals: false,
-            }));
-            return Ok(Reading {
-                agent,
-                read,
-                keys: None,
-                briefing: Briefing::default(),
-                trust: None,
-                held,
-                unwritten,
-                snapshots: Comparison::default(),
-            });
+            for error in load_keys().err().into_iter().chain(load_roots().err()) {
+                let held = HeldFile::new(&error.file, vec![error.clone()], true, None);
+                reading.held.push(held);
+            }
+            return Ok(reading);
         }
-        self.held_followed.clone_from(&held);
-        let keys = self.key.reload_if_changed(key_file, is_requested, || {
-            gossip_key::load_key_file(key_file)
-        });
-        held.extend(self.key.held.clone());
-        let roots = TrustedRoots::file(&agent.probe);
-        let trust = self
-            .roots
-            .reload_if_changed(roots.as_deref(), is_requested, || {
-                load_trusted_roots(&agent)
-            });
-        held.extend(self.roots.held.clone());
-        Ok(Reading {
+        self.held_followed.clone_from(&reading.held);
+        reading.keys = self
+            .key
+            .reload_if_changed(key_file, is_requested, load_keys);
+        let roots = TrustedRoots::file(&reading.agent.probe);
+        reading.trust = (self.roots).reload_if_changed(roots.as_deref(), is_requested, load_roots);
+        reading.held.extend(self.key.held.clone());
+        reading.held.extend(self.roots.held.clone());
+        Ok(reading)
+    }
+
+    /// Returns a reading without keys and certificates.
+    fn to_reading(&self, agent: AgentConfig, read: Option<Read>, refreshed: Refreshed) -> Reading {
+        Reading {
             agent,
             read,
-            keys,
-            trust,
-            held,
-            unwritten,
+            keys: None,
+            trust: None,
+            held: refreshed.held,
+            unwritten: refreshed.unwritten,
             snapshots: self.snapshots.comparison(),
             briefing: self.briefing.clone(),
-        })
+        }
     }
-}
-
-fn changed_during_read_error(file: &Path) -> ConfigError {
-    ConfigError::for_file(
-        file,
-        "the file changed while the agent was reading it",
-        "wait until the file is completely written, then reload again",
-    )
 }
 
 fn load_trusted_roots(agent: &AgentConfig) -> Result<TrustedRoots, ConfigError> {
     TrustedRoots::read(&agent.probe).map_err(|error| {
-        ConfigError::for_file(
-            &agent.file,
-            error.to_string(),
-            "correct probe.tls_roots, or remove the setting to trust the system's CA certificates",
-        )
+        let hint =
+            "correct probe.tls_roots, or remove the setting to trust the system's CA certificates";
+        ConfigError::for_file(&agent.file, error.to_string(), hint)
     })
 }
 
@@ -373,10 +321,12 @@ struct WatchedFile {
 
 impl WatchedFile {
     /// Records the current stamp of `path` as the version that was read.
-    fn record_stamp(&mut self, path: Option<&Path>) {
-        self.path = path.map(Path::to_owned);
-        self.seen = path.map(FileStamp::read_from_path);
-        self.pending = None;
+    fn new(path: Option<&Path>) -> Self {
+        Self {
+            path: path.map(Path::to_owned),
+            seen: path.map(FileStamp::read_from_path),
+            ..Self::default()
+        }
     }
 
     /// Calls `load` if the file has changed and is stable, or if `is_requested` is set. If loading
@@ -397,31 +347,21 @@ impl WatchedFile {
             self.pending = stamp;
             return None;
         }
-        self.record_stamp(path);
-        match load() {
-            Ok(value) => {
-                self.held = None;
-                Some(value)
-            }
-            Err(error) => {
-                let errors = vec![error];
-                if self.held.as_ref().is_none_or(|held| held.errors != errors) {
-                    let error = ConfigErrors(errors.clone());
-                    tracing::error!(
-                        "failed to reload a key or certificate file; its previous content stays \
-                         active: {error}"
-                    );
-                    self.held = Some(HeldFile {
-                        file: path.map(Path::to_owned).unwrap_or_default(),
-                        since_ms: crate::clock::wall_ms(),
-                        has_last_good: true,
-                        only_delays_removals: false,
-                        errors,
-                    });
-                }
-                None
-            }
-        }
+        let previous = std::mem::replace(self, Self::new(path)).held;
+        let errors = match load() {
+            Ok(value) => return Some(value),
+            Err(error) => vec![error],
+        };
+        let same = previous.filter(|held| held.errors == errors);
+        self.held = same.or_else(|| {
+            tracing::error!(
+                "failed to reload a key or certificate file; its previous content stays active: {}",
+                ConfigErrors(errors.clone())
+            );
+            let file = path.unwrap_or(Path::new(""));
+            Some(HeldFile::new(file, errors, true, None))
+        });
+        None
     }
 }
 

@@ -17,7 +17,6 @@ mod notices;
 mod patterns;
 mod poller;
 mod proxy;
-mod rate_caps;
 mod read;
 mod read_scheduler;
 mod registry;

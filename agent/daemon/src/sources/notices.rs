@@ -24,10 +24,8 @@ impl Notices {
     /// Records that `target` did not become an origin because of `cause`.
     pub(super) fn record_skipped_target(&mut self, target: &str, cause: &str, remedy: &str) {
         self.skipped_count += 1;
-        insert_notice(
-            &mut self.skipped,
-            &format!("skipped {target:?}: {cause}; {remedy}"),
-        );
+        let message = format!("skipped {target:?}: {cause}; {remedy}");
+        insert_notice(&mut self.skipped, &message);
     }
 
     /// Records that the change of `pool`, which has that many `targets`, was refused because of `cause`.
@@ -47,6 +45,14 @@ impl Notices {
 
     pub(super) fn record_warning(&mut self, message: &str) {
         insert_notice(&mut self.warnings, message);
+    }
+
+    /// Replaces these notices with `new`, and logs the lines that are new under the name `source`.
+    pub(super) fn replace(&mut self, new: Self, source: impl std::fmt::Display) {
+        for line in new.lines().filter(|it| self.lines().all(|old| old != *it)) {
+            tracing::warn!("{source}: {line}");
+        }
+        *self = new;
     }
 
     /// Returns one printable line for each notice.

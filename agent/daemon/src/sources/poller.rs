@@ -6,7 +6,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use watchfire_api::{SourceStatus, Status};
@@ -16,7 +16,7 @@ use watchfire_config::{ConfigError, ConfigErrors, OriginDefaults};
 
 use super::files::HeldFile;
 use super::notices::Notices;
-use super::source::ActiveFile;
+use super::source::{ActiveFile, lock};
 use crate::state::write_promptly;
 
 /// A client that fetches origins from one kind of provider, such as a control plane or a proxy.
@@ -129,7 +129,7 @@ impl<F: Fetcher> Poller<F> {
         settings: Option<&F::Settings>,
         defaults: &OriginDefaults,
     ) -> io::Result<()> {
-        let mut state = self.lock();
+        let mut state = lock(&self.0.state);
         let (kind, label) = settings.map(F::kind_and_address).unwrap_or_default();
         if state.progress.label != label {
             state.progress = Progress {
@@ -152,7 +152,7 @@ impl<F: Fetcher> Poller<F> {
 
     /// Returns the provider's address, if one is configured.
     pub(super) fn provider_address(&self) -> Option<String> {
-        let state = self.lock();
+        let state = lock(&self.0.state);
         state.settings.as_ref()?;
         Some(state.progress.label.clone())
     }
@@ -163,7 +163,7 @@ impl<F: Fetcher> Poller<F> {
         active: &ActiveFile,
         status: &'a mut Status,
     ) -> Option<&'a SourceStatus> {
-        let state = self.lock();
+        let state = lock(&self.0.state);
         state.settings.as_ref()?;
         let progress = &state.progress;
         let held = progress.held.as_ref();
@@ -182,7 +182,7 @@ impl<F: Fetcher> Poller<F> {
 
     fn run_poll_loop(&self) {
         let (mut fetcher, mut previous_revision) = (F::default(), 0);
-        let mut state = self.lock();
+        let mut state = lock(&self.0.state);
         while let Some((settings, defaults)) = state.settings.clone() {
             let revision = state.revision;
             drop(state);
@@ -200,7 +200,8 @@ impl<F: Fetcher> Poller<F> {
                 pause = F::poll_interval(&settings);
             }
             let is_current = |state: &mut State<_>| state.revision == revision;
-            let wait = (self.0.reconfigured).wait_timeout_while(self.lock(), pause, is_current);
+            let wait =
+                (self.0.reconfigured).wait_timeout_while(lock(&self.0.state), pause, is_current);
             state = wait.unwrap_or_else(PoisonError::into_inner).0;
         }
         state.has_thread = false;
@@ -217,7 +218,7 @@ impl<F: Fetcher> Poller<F> {
         let path = &self.0.file;
         let mut file = GeneratedFile::new(path, defaults);
         let notices = fetcher.fetch(settings, &mut file)?;
-        if notices.is_none() || self.lock().revision != revision {
+        if notices.is_none() || lock(&self.0.state).revision != revision {
             return Ok(None);
         }
         let text = file.render(&F::kind_and_address(settings).1);
@@ -243,7 +244,7 @@ impl<F: Fetcher> Poller<F> {
     /// Records the outcome of a fetch, and logs what differs from the previous outcome.
     fn record_fetch_outcome(&self, outcome: Result<Option<Notices>, FetchError>, revision: u64) {
         let has_last_good = self.0.file.exists();
-        let mut state = self.lock();
+        let mut state = lock(&self.0.state);
         if state.revision != revision {
             return;
         }
@@ -259,12 +260,9 @@ impl<F: Fetcher> Poller<F> {
                         "fetching origins from {provider} succeeds again"
                     );
                 }
-                let Some(notices) = notices else { return };
-                let is_new = |line: &&String| progress.notices.lines().all(|old| old != *line);
-                for line in notices.lines().filter(is_new) {
-                    tracing::warn!("{source}: {line}");
+                if let Some(notices) = notices {
+                    progress.notices.replace(notices, source);
                 }
-                progress.notices = notices;
             }
             Err(FetchError { message, hint }) => {
                 let hint =
@@ -275,18 +273,9 @@ impl<F: Fetcher> Poller<F> {
                     let error = ConfigErrors(errors.clone());
                     tracing::error!("failed to fetch origins from {error}");
                 }
-                progress.held = Some(HeldFile {
-                    file: PathBuf::from(source),
-                    errors,
-                    since_ms: before.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
-                    has_last_good,
-                    only_delays_removals: false,
-                });
+                let held = HeldFile::new(Path::new(source), errors, has_last_good, before.as_ref());
+                progress.held = Some(held);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<F::Settings>> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,6 +1,6 @@
 //! The reason for a read of the configuration, and the files that it rejects.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use watchfire_api::HeldStatus;
 use watchfire_config::{ConfigError, ConfigErrors};
@@ -36,6 +36,24 @@ pub struct HeldFile {
     pub(crate) has_last_good: bool,
     /// Whether the file's other changes are active, and only its removals are delayed.
     pub(crate) only_delays_removals: bool,
+}
+
+impl HeldFile {
+    /// Creates a rejection of the whole `file`. It continues the `previous` one, if there is one.
+    pub(super) fn new(
+        file: &Path,
+        errors: Vec<ConfigError>,
+        has_last_good: bool,
+        previous: Option<&Self>,
+    ) -> Self {
+        Self {
+            file: file.to_owned(),
+            errors,
+            since_ms: previous.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
+            has_last_good,
+            only_delays_removals: false,
+        }
+    }
 }
 
 impl From<&HeldFile> for HeldStatus {

@@ -124,10 +124,8 @@ impl ReadScheduler {
             return Ok(FinishedRead::Interrupted);
         };
         if mode == ReadMode::DryRun {
-            return Ok(FinishedRead::Planned(
-                result,
-                std::mem::take(&mut self.plans),
-            ));
+            let replies = std::mem::take(&mut self.plans);
+            return Ok(FinishedRead::Planned(result, replies));
         }
         let waits = requests.into_iter();
         let waits = waits.filter_map(|it| Some((it.scope, it.reply?)));
@@ -176,18 +174,12 @@ async fn time_out_requests(all: impl Iterator<Item = &mut ReloadRequest>) -> Inf
 
 /// Returns the one read mode that satisfies all `requests`.
 fn combined_read_mode(requests: &[ReloadRequest]) -> ReadMode {
-    let mut mode = ReadMode::GeneratedFile;
-    for it in requests {
-        mode = match (mode, &it.scope) {
-            (mode, ReloadScope::File(_)) => mode,
-            (
-                ReadMode::Reload {
-                    allow_removals: true,
-                },
-                _,
-            ) => mode,
-            (_, &ReloadScope::All { allow_removals }) => ReadMode::Reload { allow_removals },
-        };
+    let full = requests.iter().filter_map(|request| match request.scope {
+        ReloadScope::All { allow_removals } => Some(allow_removals),
+        ReloadScope::File(_) => None,
+    });
+    match full.max() {
+        Some(allow_removals) => ReadMode::Reload { allow_removals },
+        None => ReadMode::GeneratedFile,
     }
-    mode
 }

@@ -1,8 +1,6 @@
 //! Holds the active configuration and applies reloads to it. Each file is applied completely or
 //! not at all, independently of the other files.
 
-mod addresses;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,8 +11,9 @@ use watchfire_api::Status;
 use watchfire_config::{AgentConfig, ConfigErrors, OriginSet, QuotaUsage, Scope};
 use watchfire_core::gate::Sealing;
 use watchfire_host::limits::CHANGES_PER_TURN;
-use watchfire_host::{OriginChange, Origins};
+use watchfire_host::{NameDemand, OriginChange, Origins};
 use watchfire_probe::{ThrottledDestinations, TrustedRoots, heap};
+use watchfire_wire::CheckId;
 
 use super::active::ActiveOrigins;
 use super::briefing::Briefing;
@@ -24,13 +23,14 @@ use super::follow::snapshot::Comparison;
 use super::loader::{Reading, Sources};
 use super::read_scheduler::{FinishedRead, ReadScheduler};
 use super::request::{DiffReply, ReloadScope, Reply};
+use super::restart;
 use super::source::{Generated, OriginSources};
-use super::{rate_caps, restart};
-use crate::dns::{Names, TemplateMarks};
+use crate::dns::{Names, NamesView, TemplateMarks};
 use crate::file_list::ExaminedFiles;
 use crate::gossip::command::{Command, CommandSender};
 use crate::labels::Labels;
 use crate::limits::HEAP_TRIM_DELAYS;
+use crate::links::Links;
 use crate::sync_monitor::SyncMonitor;
 
 /// The number of origins that a reload must examine before its memory is worth releasing.
@@ -40,7 +40,8 @@ const HEAP_TRIM_ORIGINS: usize = 1_000;
 pub(crate) struct Configuration {
     agent: AgentConfig,
     active: ActiveOrigins,
-    keys: Option<Sealing>,
+    /// The description of the active gossip keys.
+    key_ids: Option<String>,
     trust: Option<TrustedRoots>,
     state: watch::Sender<ConfigState>,
     readings: ReadScheduler,
@@ -51,6 +52,7 @@ pub(crate) struct Configuration {
     names: Names,
     labels: Labels,
     origin_sources: OriginSources,
+    links: Links,
     /// The destinations whose checks exceed the POP's probe rate limit.
     throttled_destinations: Arc<ThrottledDestinations>,
     /// Whether resolved addresses or the limits have changed since `throttled_destinations` was
@@ -107,14 +109,15 @@ impl Configuration {
             (read.origins, read.held, read.generated, read.usage);
         names.subscribe(reading.briefing.subscriptions());
         let register = |names: &mut Names, origins: &mut Origins| {
-            names.register_origins(&Origins::default(), origins, &agent.refusal_checker());
+            names.register_origins(&Origins::default(), origins, &agent);
         };
         register(&mut names, &mut origins.origins);
         let mut denied = std::mem::take(&mut origins.denied);
         let mut step = OriginChange::between(Some(&Origins::default()), &origins.origins);
         labels.set_files(&read.files);
         active.replace(OriginSet::default(), origins, &read.files);
-        sources.load_deferred(&read.scope, &agent, |mut part| {
+        let reader = &mut sources.files;
+        reader.load_deferred(&read.scope, &agent, |mut part| {
             step.more = true;
             configure(names.take_marks(), &step);
             denied.append(&mut part.denied);
@@ -140,10 +143,11 @@ impl Configuration {
         Self {
             agent,
             active,
-            keys: reading.keys,
+            key_ids: reading.keys.as_ref().map(describe_key_ids),
             trust: reading.trust,
             state: watch::Sender::new(state),
             origin_sources: sources.origin_sources().clone(),
+            links: sources.origin_sources().sync_monitor.links.clone(),
             readings: ReadScheduler::new(sources),
             refused: None,
             held_origins: held,
@@ -165,25 +169,15 @@ impl Configuration {
     /// logs it and sends it to the gossip thread.
     pub(crate) async fn update_rate_limits(&mut self, gossip: &CommandSender) {
         self.addresses_changed = false;
-        let declared = self.sync_monitor().links.declarations;
-        let throttled_destinations = self
-            .active
-            .rate_limited_destinations(&declared, &self.agent.probe.rate_limits());
-        if throttled_destinations == *self.throttled_destinations {
-            return;
+        let declared = self.links.declarations.clone();
+        let limits = self.agent.probe.rate_limits();
+        let throttled = self.active.rate_limited_destinations(&declared, &limits);
+        if throttled != *self.throttled_destinations {
+            let throttled = Arc::new(throttled);
+            (self.active).log_throttled(&throttled, &declared.list_tenants());
+            self.throttled_destinations = Arc::clone(&throttled);
+            gossip.send(Command::ThrottledDestinations(throttled)).await;
         }
-        let declared = declared.list_tenants();
-        for line in rate_caps::format_warnings(
-            &throttled_destinations,
-            self.active.tenants().chain(&declared),
-        ) {
-            tracing::warn!("{line}");
-        }
-        self.throttled_destinations = Arc::new(throttled_destinations);
-        let throttled_destinations = Arc::clone(&self.throttled_destinations);
-        gossip
-            .send(Command::ThrottledDestinations(throttled_destinations))
-            .await;
     }
 
     /// Sends the tenants' quotas for triggered probes to the gossip thread. An agent without a
@@ -198,7 +192,6 @@ impl Configuration {
         self.state.subscribe()
     }
 
-    /// Returns the number of active origins.
     pub(crate) fn origin_count(&self) -> usize {
         self.active.origin_count
     }
@@ -228,44 +221,36 @@ impl Configuration {
     /// Sends the converted checks to the integrations, and returns the unconfirmed origins.
     fn publish_checks(&self) -> BTreeSet<Arc<str>> {
         let (message, unconfirmed) = self.briefing.render();
-        self.sync_monitor().links.publish_checks(message);
+        self.links.publish_checks(message);
         unconfirmed
     }
 
     /// Notifies the integrations as soon as the table agrees with the published checks.
     async fn confirm_checks(&self, unconfirmed: BTreeSet<Arc<str>>, gossip: &CommandSender) {
-        gossip
-            .send(Command::Adjusted(self.briefing.list_adjusted()))
-            .await;
-        gossip
-            .send(Command::Unprobed(self.briefing.list_skipped()))
-            .await;
-        let timeouts = self.briefing.list_connect_timeouts();
-        gossip.send(Command::ConnectTimeouts(timeouts)).await;
+        for command in [
+            Command::Adjusted(self.briefing.list_adjusted()),
+            Command::Unprobed(self.briefing.list_skipped()),
+            Command::ConnectTimeouts(self.briefing.list_connect_timeouts()),
+        ] {
+            gossip.send(command).await;
+        }
         gossip
             .send_and_await_reply(|reply| Command::Unconfirmed(unconfirmed, reply))
             .await;
-        self.sync_monitor()
-            .links
-            .publish_applied(&self.briefing.loads);
+        self.links.publish_applied(&self.briefing.loads);
     }
 
     /// Validates the checks again, because this server may have gained or lost an address or
     /// interface that they need. Sends any change to the gossip thread.
     pub(crate) async fn revalidate_egress(&mut self, gossip: &CommandSender) {
         let origins = &mut self.active.set.origins;
-        let change = self
-            .names
-            .revalidate_egress(origins, &self.agent.refusal_checker());
+        let change = self.names.revalidate_egress(origins, &self.agent);
         self.send_address_change(change, gossip).await;
-        if self.addresses_changed || self.sync_monitor().links.declarations.has_new_demands() {
+        if self.addresses_changed || self.links.declarations.has_new_demands() {
             self.update_rate_limits(gossip).await;
         }
-        let judged = self
-            .active
-            .set
-            .reevaluate_refusals(&self.agent.refusal_checker());
-        let Some((origins, lines)) = judged else {
+        let set = &mut self.active.set;
+        let Some((origins, lines)) = set.reevaluate_refusals(&self.agent.refusal_checker()) else {
             return;
         };
         for line in lines {
@@ -274,6 +259,73 @@ impl Configuration {
         let change = OriginChange::between(Some(&self.active.set.origins), &origins);
         send_origin_change(change, &self.active.set.origins, gossip).await;
         self.active.set.origins = origins;
+    }
+
+    /// Returns a read-only handle to the DNS results.
+    pub(crate) fn names_view(&self) -> NamesView {
+        self.names.view()
+    }
+
+    /// Persists the resolved addresses of host names for the next start.
+    pub(crate) fn persist_resolved_names(&mut self) {
+        self.names.persist_addresses();
+    }
+
+    /// Applies `changes`, which specify for each check whether the resolver must keep its host name
+    /// resolved.
+    pub(crate) fn set_name_demand(&self, changes: &[(CheckId, NameDemand)]) {
+        self.names.set_demand(changes, &self.active.set.origins);
+    }
+
+    /// Applies the resolver's results to the checks.
+    pub(crate) async fn apply_name_changes(&mut self, gossip: &CommandSender) {
+        let origins = &mut self.active.set.origins;
+        let change = self.names.apply_changes(origins, &self.agent);
+        self.send_address_change(change, gossip).await;
+    }
+
+    async fn send_address_change(&mut self, change: Option<OriginChange>, gossip: &CommandSender) {
+        if let Some(change) = change {
+            self.addresses_changed = true;
+            if change.alternates.len() >= HEAP_TRIM_ORIGINS {
+                self.release_free_memory();
+            }
+            send_origin_change(change, &self.active.set.origins, gossip).await;
+        }
+    }
+
+    pub(crate) fn expects_announcements(&self) -> bool {
+        self.names.has_subscriptions()
+    }
+
+    pub(crate) async fn apply_announcements(&mut self, gossip: &CommandSender) {
+        let origins = &mut self.active.set.origins;
+        let change = self.names.apply_announcements(origins, &self.agent);
+        self.send_template_marks(gossip).await;
+        self.send_address_change(change, gossip).await;
+    }
+
+    /// Handles the announcements that are overdue or have expired. Call it once a second.
+    pub(crate) async fn review_announcements(&mut self, gossip: &CommandSender) {
+        self.names.tick();
+        self.apply_announcements(gossip).await;
+    }
+
+    async fn send_template_marks(&mut self, gossip: &CommandSender) {
+        let marks = self.names.take_marks();
+        if !marks.is_empty() {
+            gossip.send(Command::Announced(marks)).await;
+        }
+    }
+
+    /// Removes the address entries that are Down, and that DNS no longer returns.
+    pub(crate) async fn forget_withdrawn_addresses(&self, gossip: &CommandSender) {
+        if !self.active.set.origins.alternates.is_empty()
+            && let Some(failing) = gossip.send_and_await_reply(Command::FailingAddresses).await
+            && !failing.is_empty()
+        {
+            self.names.forget_withdrawn(&failing);
+        }
     }
 
     /// Waits for the running read to finish. Never returns if no read is running.
@@ -319,13 +371,10 @@ impl Configuration {
     /// Returns the result of the last read for `file`, ignoring the errors of other origins files.
     fn reload_result_for_file(&self, file: &Path) -> Result<String, String> {
         let held = self.held_origins.iter().find(|held| held.file == file);
-        match (
-            held.map(std::slice::from_ref).and_then(format_file_errors),
-            &self.refused,
-        ) {
-            (Some(error), _) => Err(error),
-            (None, Some(refused)) => Err(refused.clone()),
-            (None, None) => Ok("the change is active".to_owned()),
+        let error = held.map(std::slice::from_ref).and_then(format_file_errors);
+        match error.or_else(|| self.refused.clone()) {
+            Some(error) => Err(error),
+            None => Ok("the change is active".to_owned()),
         }
     }
 
@@ -349,20 +398,14 @@ impl Configuration {
         mode: ReadMode,
         gossip: &CommandSender,
     ) -> Result<String, String> {
-        let mut notes = Vec::new();
+        let mut restart = Vec::new();
         let took = reading.read.is_some() || mode != ReadMode::Poll;
         let mut generated = None;
         self.apply_gossip_keys(reading.keys, gossip).await;
         self.apply_trusted_roots(reading.trust, gossip).await;
         // This comes first, so that the addresses of names are validated against the new policy.
         if matches!(mode, ReadMode::Reload { .. }) {
-            let restart = restart::keys_needing_restart(&self.agent, &reading.agent);
-            if !restart.is_empty() {
-                notes.push(format!(
-                    "restart the agent to apply: {}",
-                    restart.join(", ")
-                ));
-            }
+            restart = restart::keys_needing_restart(&self.agent, &reading.agent);
             self.apply_agent_config(reading.agent, gossip).await;
         }
         let mut waiting = Vec::new();
@@ -382,10 +425,8 @@ impl Configuration {
             generated = Some(read.generated);
             self.held_origins = read.held;
             self.usage = read.usage;
-            summary = Some(
-                self.apply_origins((read.origins, read.scope), read.files, gossip)
-                    .await,
-            );
+            let applied = self.apply_origins(read.origins, read.scope, read.files, gossip);
+            summary = Some(applied.await);
         }
         if self.briefing.find_taken_names(&[&self.active.set]) {
             unconfirmed = Some(self.publish_checks());
@@ -402,7 +443,7 @@ impl Configuration {
             if took {
                 state.loaded_ms = crate::clock::wall_ms();
             }
-            state.error = format_file_errors(&held);
+            state.error.clone_from(&errors);
             state.held = held;
             state.snapshots = reading.snapshots;
             if let Some(generated) = generated {
@@ -410,11 +451,12 @@ impl Configuration {
             }
         });
         self.refused = None;
-        let Some(summary) = summary else {
+        let Some(mut summary) = summary else {
             return Ok("nothing has changed".into());
         };
-        let summary = std::iter::once(summary).chain(notes);
-        let summary = summary.collect::<Vec<_>>().join("; ");
+        if !restart.is_empty() {
+            summary += &format!("; restart the agent to apply: {}", restart.join(", "));
+        }
         tracing::info!(summary, "configuration read");
         if !waiting.is_empty() {
             let names = waiting.iter().map(|path| path.display().to_string());
@@ -436,17 +478,15 @@ impl Configuration {
     /// Applies `origins`, which are the merged `scope` of `files`, and returns a summary.
     async fn apply_origins(
         &mut self,
-        (mut origins, scope): (OriginSet, Scope),
+        mut origins: OriginSet,
+        scope: Scope,
         files: ExaminedFiles,
         gossip: &CommandSender,
     ) -> String {
         self.labels.set_files(&files);
         let previous = self.active.select(&scope, &files);
-        self.names.register_origins(
-            &previous.origins,
-            &mut origins.origins,
-            &self.agent.refusal_checker(),
-        );
+        self.names
+            .register_origins(&previous.origins, &mut origins.origins, &self.agent);
         let change = OriginChange::between(Some(&previous.origins), &origins.origins);
         let set = change.names_set.iter();
         let set = set.filter(|(name, _)| !origins.is_group(name)).count();
@@ -493,11 +533,10 @@ impl Configuration {
     async fn apply_gossip_keys(&mut self, keys: Option<Sealing>, gossip: &CommandSender) {
         let Some(keys) = keys else { return };
         let words = describe_key_ids(&keys);
-        let old = self.keys.as_ref().map(describe_key_ids);
-        if old.as_ref() != Some(&words) {
+        if self.key_ids.as_ref() != Some(&words) {
             tracing::info!("the gossip keys have changed: {words}");
         }
-        self.keys = Some(keys.clone());
+        self.key_ids = Some(words);
         gossip.send(Command::Keys(keys)).await;
     }
 
@@ -521,10 +560,7 @@ impl Configuration {
         self.origin_sources.reconfigure(&agent);
         self.addresses_changed |= agent.probe.rate_limits() != self.agent.probe.rate_limits();
         restart::apply_reloadable_settings(&mut self.agent, agent);
-        self.sync_monitor()
-            .links
-            .declarations
-            .configure(&self.agent);
+        self.links.declarations.configure(&self.agent);
     }
 }
 

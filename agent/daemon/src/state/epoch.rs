@@ -31,21 +31,16 @@ pub(crate) fn log_if_clock_is_behind(last: u64, wall_ms: u64) {
 /// Queues a write of `epoch`. A failure is only logged, because the wall clock and the other
 /// members still ensure that the next epoch is higher.
 pub(crate) fn store(dir: &Path, node: &str, epoch: u64) {
-    let shown = dir.display().to_string();
-    background::write(
-        &epoch_path(dir, node),
-        format!("{epoch}\n"),
-        move |result| {
-            if let Err(error) = result {
-                tracing::warn!(
-                    dir = %shown,
-                    %error,
-                    "failed to persist the epoch; check that node.state_dir is writable and has free \
-                     space"
-                );
-            }
-        },
-    );
+    let (file, shown) = (epoch_path(dir, node), dir.display().to_string());
+    background::write(&file, format!("{epoch}\n"), move |result| {
+        if let Err(error) = result {
+            tracing::warn!(
+                dir = %shown, %error,
+                "failed to persist the epoch; check that node.state_dir is writable and has free \
+                 space"
+            );
+        }
+    });
 }
 
 fn epoch_path(dir: &Path, node: &str) -> PathBuf {

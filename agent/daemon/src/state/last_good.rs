@@ -7,13 +7,11 @@
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use watchfire_config::Source;
 
-use super::{background, write_atomically};
+use super::{WriteFailures, background, write_atomically};
 
 /// The prefix of the first line of each persisted copy of an origins file. The original file's path
 /// follows the prefix.
@@ -23,8 +21,7 @@ const HEADER_PREFIX: &str = "# last good content of ";
 #[derive(Clone, Debug)]
 pub struct LastGood {
     folder: PathBuf,
-    /// Whether a write failure has been logged since the last successful write.
-    has_logged_failure: Arc<AtomicBool>,
+    failures: WriteFailures,
 }
 
 impl LastGood {
@@ -33,15 +30,13 @@ impl LastGood {
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
             folder: state_dir.join(format!("{node}.origins")),
-            has_logged_failure: Arc::default(),
+            failures: WriteFailures::default(),
         }
     }
 
     /// Returns the text of all copies, keyed by original path. Unreadable copies are skipped.
     pub(crate) fn load(&self) -> BTreeMap<PathBuf, String> {
-        let Ok(entries) = fs::read_dir(&self.folder) else {
-            return BTreeMap::new();
-        };
+        let entries = fs::read_dir(&self.folder).into_iter().flatten();
         let read = entries.flatten().filter_map(|entry| {
             let source = Source::read(&entry.path())
                 .ok()
@@ -94,10 +89,7 @@ impl LastGood {
     }
 
     fn log_first_failure(&self, result: io::Result<()>) {
-        let is_known = self
-            .has_logged_failure
-            .swap(result.is_err(), Ordering::Relaxed);
-        if let (Err(error), false) = (result, is_known) {
+        if let Some(error) = self.failures.take_first(result.err()) {
             tracing::warn!(
                 folder = %self.folder.display(), %error,
                 "failed to persist the last valid content of an origins file; check that \

@@ -10,10 +10,7 @@ use nix::fcntl::{Flock, FlockArg};
 
 /// The lock on the state directory, held while the agent runs. The kernel releases it when the
 /// process exits for any reason.
-#[derive(Debug)]
-pub(crate) struct StateLock(
-    #[expect(dead_code, reason = "it is held, not read")] Option<Flock<File>>,
-);
+pub(crate) type StateLock = Option<Flock<File>>;
 
 /// Locks `state_dir` for `node`. Succeeds without a lock if the lock file cannot be created,
 /// because the agent then cannot overwrite another agent's state either.
@@ -24,30 +21,25 @@ pub(crate) struct StateLock(
 pub(crate) fn lock_state_dir(state_dir: &Path, node: &str) -> Result<StateLock, String> {
     let file = state_dir.join(format!("{node}.lock"));
     // The file is private, because any user who can open it could lock it and block startup.
-    let options = || {
-        File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&file)
-    };
-    let make_private = |made: File| {
+    let open = || -> std::io::Result<File> {
+        fs::create_dir_all(state_dir)?;
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let made = options.open(&file)?;
         made.set_permissions(Permissions::from_mode(0o600))?;
         Ok(made)
     };
-    let made = fs::create_dir_all(state_dir).and_then(|()| options().and_then(make_private));
-    let Ok(made) = made else {
-        return Ok(StateLock(None));
+    let Ok(made) = open() else {
+        return Ok(None);
     };
     match Flock::lock(made, FlockArg::LockExclusiveNonblock) {
-        Ok(lock) => Ok(StateLock(Some(lock))),
+        Ok(lock) => Ok(Some(lock)),
         Err((_, Errno::EWOULDBLOCK)) => Err(format!(
             "another agent named \"{node}\" is already using the state directory {}\n  \
              help: give each agent its own node.state_dir, or stop the other agent first",
             state_dir.display()
         )),
-        Err(_) => Ok(StateLock(None)),
+        Err(_) => Ok(None),
     }
 }
 

@@ -29,4 +29,19 @@ pub(crate) mod names;
 pub(crate) mod overrides;
 pub(crate) mod peers;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 pub use self::atomic_write::{write_atomically, write_promptly};
+
+/// Remembers whether the last write of a file has failed, so that a series of failures is logged once.
+#[derive(Clone, Debug, Default)]
+struct WriteFailures(Arc<AtomicBool>);
+
+impl WriteFailures {
+    /// Records the `error` of a write, and returns it unless the previous write has failed too.
+    fn take_first<E>(&self, error: Option<E>) -> Option<E> {
+        let is_known = self.0.swap(error.is_some(), Ordering::Relaxed);
+        error.filter(|_| !is_known)
+    }
+}

@@ -9,13 +9,12 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use watchfire_host::dns::check_addresses::CheckAddresses;
 use watchfire_host::resolve::Resolution;
 use watchfire_probe_core::HostName;
 
-use super::background;
+use super::{WriteFailures, background};
 
 const LOCAL: &str = "local:";
 
@@ -24,8 +23,7 @@ const LOCAL: &str = "local:";
 pub(crate) struct ResolvedNamesFile {
     file: PathBuf,
     written: String,
-    /// Whether a write failure has been logged since the last successful write.
-    has_logged_failure: Arc<AtomicBool>,
+    failures: WriteFailures,
 }
 
 impl ResolvedNamesFile {
@@ -37,7 +35,7 @@ impl ResolvedNamesFile {
         let kept = Self {
             file,
             written,
-            has_logged_failure: Arc::default(),
+            failures: WriteFailures::default(),
         };
         (kept, remembered)
     }
@@ -63,10 +61,9 @@ impl ResolvedNamesFile {
         if text == self.written {
             return;
         }
-        let (file, has_logged) = (self.file.clone(), Arc::clone(&self.has_logged_failure));
+        let (file, failures) = (self.file.clone(), self.failures.clone());
         background::write(&self.file, text.as_str(), move |result| {
-            let is_known = has_logged.swap(result.is_err(), Ordering::Relaxed);
-            if let (Err(error), false) = (result, is_known) {
+            if let Some(error) = failures.take_first(result.err()) {
                 tracing::warn!(
                     file = %file.display(), %error,
                     "failed to persist resolved DNS addresses for the next start; check that \

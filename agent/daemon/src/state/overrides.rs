@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
@@ -11,14 +10,13 @@ use watchfire_core::overrides::{Op, Override, OverrideId, PersistedOverrides};
 use watchfire_wire::message::overrides as wire;
 use watchfire_wire::{Actor, NodeId};
 
-use super::{background, write_atomically};
+use super::{WriteFailures, background, write_atomically};
 
 /// The file that persists the overrides known to one agent.
 #[derive(Clone, Debug)]
 pub(crate) struct OverridesFile {
     path: PathBuf,
-    /// Whether a write failure has been logged since the last successful write.
-    has_logged_failure: Arc<AtomicBool>,
+    failures: WriteFailures,
 }
 
 /// The result of the latest attempt to persist the overrides.
@@ -57,11 +55,10 @@ struct Row {
 const VERSION: u32 = 1;
 
 impl OverridesFile {
-    /// Creates a handle for the overrides file of `node` in `state_dir`.
     pub(crate) fn new(state_dir: &Path, node: &str) -> Self {
         Self {
             path: state_dir.join(format!("{node}.overrides")),
-            has_logged_failure: Arc::default(),
+            failures: WriteFailures::default(),
         }
     }
 
@@ -69,30 +66,28 @@ impl OverridesFile {
     /// returns none, because other members still have them. An invalid file is renamed to
     /// `.overrides.bad`.
     pub(crate) fn load(&self) -> PersistedOverrides {
-        let text = match fs::read(&self.path) {
-            // Invalid UTF-8 is left to the JSON parser.
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return PersistedOverrides::default();
-            }
-            Err(error) => {
-                self.log_load_failure(&error.to_string());
-                return PersistedOverrides::default();
-            }
+        self.try_load().unwrap_or_else(|error| {
+            tracing::error!(
+                file = %self.path.display(), error,
+                "failed to load the persisted overrides; this agent will recover only those that \
+                 other members still have"
+            );
+            PersistedOverrides::default()
+        })
+    }
+
+    fn try_load(&self) -> Result<PersistedOverrides, String> {
+        let bytes = match fs::read(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
+            result => result.map_err(|error| error.to_string())?,
         };
-        match parse_overrides(&text) {
-            Ok(kept) => kept,
-            Err(error) => {
-                let aside = self.path.with_extension("overrides.bad");
-                // If the rename fails, the next write replaces the file.
-                let _ = fs::rename(&self.path, &aside);
-                self.log_load_failure(&format!(
-                    "{error}; the file was renamed to {}",
-                    aside.display()
-                ));
-                PersistedOverrides::default()
-            }
-        }
+        // Invalid UTF-8 is left to the JSON parser.
+        parse_overrides(&String::from_utf8_lossy(&bytes)).map_err(|error| {
+            let aside = self.path.with_extension("overrides.bad");
+            // If the rename fails, the next write replaces the file.
+            let _ = fs::rename(&self.path, &aside);
+            format!("{error}; the file was renamed to {}", aside.display())
+        })
     }
 
     /// Queues a write of the overrides in `kept`, which sends its result to `results`.
@@ -110,10 +105,7 @@ impl OverridesFile {
     /// Atomically replaces the file with the overrides in `kept`, and returns the result.
     fn store(&self, kept: &PersistedOverrides) -> PersistResult {
         let error = self.try_store(kept).err().map(|error| error.to_string());
-        let is_known = self
-            .has_logged_failure
-            .swap(error.is_some(), Ordering::Relaxed);
-        if let Some(error) = error.as_ref().filter(|_| !is_known) {
+        if let Some(error) = self.failures.take_first(error.as_ref()) {
             tracing::error!(
                 file = %self.path.display(), error,
                 "failed to persist overrides for the next start; check that node.state_dir is \
@@ -130,14 +122,6 @@ impl OverridesFile {
         write_atomically(&self.path, serde_json::to_vec(&to_file_content(kept))?)?;
         // Sync the directory, so that the rename survives a power failure.
         fs::File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
-    }
-
-    fn log_load_failure(&self, error: &str) {
-        tracing::error!(
-            file = %self.path.display(), error,
-            "failed to load the persisted overrides; this agent will recover only those that \
-             other members still have"
-        );
     }
 }
 

@@ -187,19 +187,13 @@ fn parse_peers(text: &str, header: &str) -> Option<Vec<Peer>> {
         let addr = address.parse().ok()?;
         let node = text.lines().find_map(|line| {
             let (id, at) = line.strip_prefix(NODE_PREFIX)?.split_once(' ')?;
-            u64::from_str_radix(id, 16)
-                .ok()
-                .filter(|_| at == address)
-                .map(NodeId)
+            let id = u64::from_str_radix(id, 16).ok()?;
+            (at == address).then_some(NodeId(id))
         });
         Some(Peer { addr, node })
     };
-    (!has_moved).then(|| {
-        text.lines()
-            .filter_map(parse_peer)
-            .take(PEERS_MAX)
-            .collect()
-    })
+    let peers = text.lines().filter_map(parse_peer).take(PEERS_MAX);
+    (!has_moved).then(|| peers.collect())
 }
 
 #[cfg(test)]

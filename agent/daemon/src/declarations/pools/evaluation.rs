@@ -53,8 +53,7 @@ type ServerList<'a> = Vec<(SocketAddr, Option<&'a str>)>;
 /// The checks of one version.
 struct Checked {
     servers: Vec<DeclaredServer>,
-    tenant: Arc<str>,
-    usage: TenantUsage,
+    load: Load,
     /// The quota or the limit that the checks exceed.
     excess: Option<String>,
 }
@@ -111,12 +110,8 @@ impl Pools {
         for version in &mut pool.versions {
             let record = Arc::clone(&version.record);
             let declaration = record.parse();
-            for (address, host) in declaration
-                .servers
-                .iter()
-                .filter(|_| record.rights.may_announce)
-            {
-                if let Some(host) = host {
+            for (address, host) in &declaration.servers {
+                if let Some(host) = host.filter(|_| record.rights.may_announce) {
                     let _ = write!(hosts, "\t{host} {address}");
                 }
             }
@@ -140,21 +135,18 @@ impl Pools {
                 });
             }
             // The newest version stands for the pool, so a reload needs no second quota.
-            if let Some(mut checked) = checked.filter(|checked| !checked.servers.is_empty()) {
-                let (tenant, usage) = (Arc::clone(&checked.tenant), checked.usage);
-                (pool.load, demands) = (Some(Load { tenant, usage }), checked.list_demands());
-                servers.append(&mut checked.servers);
+            if let Some(checked) = checked.filter(|checked| !checked.servers.is_empty()) {
+                demands = checked.list_demands();
+                pool.load = Some(checked.load);
+                servers.extend(checked.servers);
             }
         }
         if let Some(load) = &pool.load {
             self.add_load(load);
         }
         self.demands.replace(name, &demands);
-        for load in previous
-            .iter()
-            .chain(&pool.load)
-            .filter(|_| !settings.quotas.is_empty())
-        {
+        let loads = previous.iter().chain(&pool.load);
+        for load in loads.filter(|_| !settings.quotas.is_empty()) {
             let used = self.tenants.get(&load.tenant);
             let quota = used.and_then(|used| settings.quotas.trigger_quota(&load.tenant, *used));
             (batch.trigger_quotas).push((Tenant::from_name(&load.tenant), quota));
@@ -279,8 +271,7 @@ impl Pools {
         };
         Ok(Checked {
             servers: servers.iter().zip(parsed).map(build).collect(),
-            tenant,
-            usage,
+            load: Load { tenant, usage },
             excess,
         })
     }
@@ -308,7 +299,7 @@ impl Pools {
 
 impl Checked {
     fn list_demands(&self) -> Vec<Demand> {
-        let tenant = Tenant::from_name(&self.tenant);
+        let tenant = Tenant::from_name(&self.load.tenant);
         let specs = self.servers.iter().flat_map(|server| &server.specs);
         let permitted =
             specs.filter(|(_, it)| it.as_ref().is_none_or(|it| it.accepts_peer_verdicts()));
@@ -323,10 +314,7 @@ impl Checked {
     /// Returns the reason why this agent does not probe one of the servers, and whether that can end by itself.
     fn find_unprobed(&self) -> Option<(Invalid, bool)> {
         self.servers.iter().find_map(|server| {
-            let refusal = server
-                .specs
-                .iter()
-                .find_map(|(_, refusal)| refusal.as_ref())?;
+            let refusal = server.specs.iter().find_map(|it| it.1.as_ref())?;
             let reason = format!("{} is not probed: {}", server.address, refusal.because);
             Some((reason.into(), refusal.reason != Unmeasured::Denied))
         })

@@ -2,20 +2,53 @@
 //! content, or none.
 
 use std::collections::{HashMap, HashSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use watchfire_config::delayed::{self, FileVersion};
 use watchfire_config::{
-    ConfigError, FileStamp, OriginDefaults, ReferencedFiles, Scope, StoredOrigins,
+    ConfigError, FileOrigins, FileStamp, OriginDefaults, ReferencedFiles, Scope, Source,
+    StoredOrigins,
 };
 use watchfire_probe_core::check::CheckPacker;
 
 use super::HeldFile;
-use super::content::{ValidContent, parse_text};
+
+/// The content of an origins file that was parsed without errors.
+#[derive(Clone, Debug)]
+pub(super) struct ValidContent {
+    pub(super) stored: Arc<StoredOrigins>,
+    /// The origins that are in the scope of the current reload.
+    pub(super) origins: Arc<FileOrigins>,
+}
+
+impl ValidContent {
+    pub(super) fn new(stored: &Arc<StoredOrigins>, scope: &Scope) -> Self {
+        Self {
+            stored: Arc::clone(stored),
+            origins: Arc::new(stored.select(scope)),
+        }
+    }
+
+    /// Returns the names of the origins in the scope.
+    pub(super) fn names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.origins.origins.iter().map(|origin| &origin.name)
+    }
+}
+
+/// Parses `text` as the origins file at `path`, applying `defaults`.
+pub(super) fn parse_text(
+    path: &Path,
+    text: String,
+    defaults: &OriginDefaults,
+    packer: &mut CheckPacker,
+) -> Result<Arc<StoredOrigins>, Vec<ConfigError>> {
+    let source = Source::from_text(path, text);
+    StoredOrigins::parse(&source, defaults, None, packer).map(Arc::new)
+}
 
 /// The new and the last valid content of one origins file, between which a reload chooses.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Candidate {
     pub(super) path: PathBuf,
     /// The file's metadata stamp, if the file was examined in this read.
@@ -53,18 +86,10 @@ impl Candidate {
     ) -> Self {
         Self {
             path,
-            seen: None,
-            named: None,
-            new: None,
             old,
-            is_removed: false,
-            is_unterminated: false,
-            has_explicit_removals: false,
             previous_rejection: held.clone(),
             held,
-            is_excluded: false,
-            is_whole: false,
-            needs_whole: false,
+            ..Self::default()
         }
     }
 
@@ -93,16 +118,17 @@ impl Candidate {
     /// Returns the content that will be active: the new content, or else the last valid content.
     /// Returns `None` if the file is excluded or its deletion was accepted.
     pub(super) fn selected_content(&self) -> Option<&ValidContent> {
-        if self.is_excluded || self.is_removed && self.held.is_none() {
-            return None;
-        }
-        self.new.as_ref().or(self.old.as_ref())
+        let content = self.new.as_ref().or(self.old.as_ref());
+        content.filter(|_| !self.is_gone())
     }
 
     /// Returns the last valid content, unless the file is excluded or its deletion was accepted.
     pub(super) fn retained_content(&self) -> Option<&ValidContent> {
-        let is_gone = self.is_excluded || self.is_removed && self.held.is_none();
-        self.old.as_ref().filter(|_| !is_gone)
+        self.old.as_ref().filter(|_| !self.is_gone())
+    }
+
+    const fn is_gone(&self) -> bool {
+        self.is_excluded || self.is_removed && self.held.is_none()
     }
 
     /// Returns whether the file was already rejected before this read.
@@ -115,16 +141,12 @@ impl Candidate {
     /// file without new content ranks first, then one that already defined `name`, and a previously
     /// rejected file ranks last.
     pub(super) fn name_priority(&self, name: Option<&Arc<str>>) -> u8 {
-        let has = |good: &ValidContent| {
-            let mut origins = good.origins.origins.iter();
-            origins.any(|entry| name.is_some_and(|name| entry.name == *name))
-        };
         let first = self
             .selected_content()
             .and_then(|content| content.origins.origins.first());
         let seniority = match &self.old {
             _ if self.new.is_none() => 3,
-            Some(old) if !self.is_excluded && has(old) => 2,
+            Some(old) if !self.is_excluded && old.names().any(|it| Some(it) == name) => 2,
             _ if !self.was_rejected_before() => 1,
             _ => 0,
         };
@@ -138,17 +160,10 @@ impl Candidate {
     /// Rejects the file's change because of `errors`, so that its last valid content, if any, stays
     /// active.
     pub(super) fn reject(&mut self, errors: Vec<ConfigError>) {
-        let same = self
-            .previous_rejection
-            .as_ref()
-            .filter(|held| held.errors == errors);
-        self.held = Some(HeldFile {
-            file: self.path.clone(),
-            since_ms: same.map_or_else(crate::clock::wall_ms, |held| held.since_ms),
-            has_last_good: self.old.is_some() && !self.is_excluded,
-            only_delays_removals: false,
-            errors,
-        });
+        let previous = self.previous_rejection.as_ref();
+        let same = previous.filter(|held| held.errors == errors);
+        let has_last_good = self.old.is_some() && !self.is_excluded;
+        self.held = Some(HeldFile::new(&self.path, errors, has_last_good, same));
         self.new = None;
         self.needs_whole = !self.is_whole;
     }
@@ -158,11 +173,12 @@ impl Candidate {
     /// `size` is the size of the file to which the limit on removals refers.
     pub(super) fn delay_removals(
         &mut self,
-        kept: &HashSet<&str>,
+        kept: &[Arc<str>],
         size: usize,
         mut error: ConfigError,
         defaults: &OriginDefaults,
     ) {
+        let kept: HashSet<&str> = kept.iter().map(|name| &**name).collect();
         let merge = |(old, new): (&ValidContent, &ValidContent)| {
             let texts = [old.stored.text(), new.stored.text()];
             let [before, after] =
@@ -170,25 +186,15 @@ impl Candidate {
                     text,
                     origins: &it.origins,
                 });
-            let text = delayed::delay_removals(before, after, kept, size)?;
+            let text = delayed::delay_removals(before, after, &kept, size)?;
             let merged =
                 parse_text(&self.path, text, defaults, &mut CheckPacker::default()).ok()?;
             let merged = ValidContent::new(&merged, &Scope::everything());
-            let by_name: HashMap<_, _> = merged
-                .origins
-                .origins
-                .iter()
-                .map(|it| (&it.name, it))
-                .collect();
-            let mut kept = old
-                .origins
-                .origins
-                .iter()
-                .filter(|it| kept.contains(&*it.name));
-            let is_intact = kept.all(|it| {
-                by_name
-                    .get(&it.name)
-                    .is_some_and(|now| now.has_definition_of(it))
+            let (was, now) = (&old.origins.origins, &merged.origins.origins);
+            let by_name: HashMap<_, _> = now.iter().map(|it| (&it.name, it)).collect();
+            let is_intact = was.iter().filter(|it| kept.contains(&*it.name)).all(|it| {
+                let now = by_name.get(&it.name);
+                now.is_some_and(|now| now.has_definition_of(it))
             });
             is_intact.then_some(merged)
         };

@@ -6,7 +6,6 @@
 //! and on the persisted last valid content.
 
 mod candidate;
-mod content;
 mod deferred;
 mod quota;
 mod revise;
@@ -25,13 +24,13 @@ use watchfire_config::{
 };
 use watchfire_probe_core::check::CheckPacker;
 
-use self::content::parse_text;
+use self::candidate::parse_text;
 use self::revise::Baseline;
 use self::select::Selection;
 use self::watch::PatternWatch;
 use self::writers::Writers;
 pub use super::read::{HeldFile, ReadMode};
-use super::source::{Generated, Listing, OriginSources};
+use super::source::{Generated, OriginSources};
 use crate::file_list::ExaminedFiles;
 use crate::limits::ORIGINS_FILES_POLLED;
 use crate::state::last_good::LastGood;
@@ -164,14 +163,12 @@ impl OriginsFileReader {
             // Skip a persisted copy that no longer parses.
             if let Ok(good) = parse_text(&path, text, &agent.defaults, &mut packer) {
                 index.replace(None, Some(&good));
-                known.insert(
-                    path,
-                    FileState {
-                        named: good.referenced_files().clone(),
-                        good: Some(good),
-                        ..FileState::default()
-                    },
-                );
+                let file = FileState {
+                    named: good.referenced_files().clone(),
+                    good: Some(good),
+                    ..FileState::default()
+                };
+                known.insert(path, file);
             }
         }
         Self {
@@ -245,16 +242,11 @@ impl OriginsFileReader {
             }
         }
         let changed = self.parse_changes(stable, reparsed, agent);
-        let allow_removals = matches!(
-            mode,
-            ReadMode::Reload {
-                allow_removals: true
-            }
-        );
+        let allow_removals = matches!(mode, ReadMode::Reload { allow_removals } if allow_removals);
         let (selection, scope) = self.select_changes(changed, agent, allow_removals);
         self.defers = false;
         if mode == ReadMode::Start {
-            require_any_valid_file(&selection, &self.sources.polled_files(agent))?;
+            require_any_valid_file(&selection, &self.sources.select_generated(agent, true))?;
         }
         let held = self.held_files(&selection.candidates);
         // The first read leaves origins to `load_deferred`, but its caller needs all files.
@@ -265,7 +257,8 @@ impl OriginsFileReader {
         } else {
             self.commit_selection(&selection, agent);
         }
-        let generated = self.active_generated_files(agent, &selection.set);
+        let content_of = |path: &Path| self.content_of(path);
+        let generated = (self.sources).pair_generated_files(agent, &selection.set, content_of);
         if mode != ReadMode::DryRun {
             generated.notify_sources(&selection.totals.usage);
         }
@@ -288,10 +281,9 @@ impl OriginsFileReader {
     /// Returns the active origins files that were converted from a proxy's configuration, each with
     /// the description of that configuration.
     pub(crate) fn converted_files(&self) -> Vec<(Arc<StoredOrigins>, String)> {
-        let with_content = |(path, source): (_, &String)| {
-            Some((self.known.get(path)?.good.clone()?, source.clone()))
-        };
-        self.converted.iter().filter_map(with_content).collect()
+        let files = self.converted.iter();
+        let files = files.filter_map(|(path, from)| Some((self.content_of(path)?, from.clone())));
+        files.collect()
     }
 
     /// Returns whether a detected change has not been applied yet, or a directory is missing.
@@ -355,21 +347,14 @@ impl OriginsFileReader {
         agent: &AgentConfig,
         mode: ReadMode,
     ) -> Result<Option<Paths>, ConfigErrors> {
-        let Listing {
-            files: mut paths,
-            skipped,
-            failed,
-        } = self.sources.list_files(agent);
-        let is_lost = !failed.is_empty();
-        for (pattern, error) in failed {
+        let listing = self.sources.list_files(agent);
+        let (mut paths, skipped) = (listing.files, listing.skipped);
+        let is_lost = !listing.failed.is_empty();
+        for (pattern, error) in listing.failed {
             let folder = parent_directory(&pattern);
             let before = paths.len();
-            let known = self.known.keys();
-            paths.extend(
-                known
-                    .filter(|path| parent_directory(path) == folder)
-                    .cloned(),
-            );
+            let is_in_folder = |path: &&PathBuf| parent_directory(path) == folder;
+            paths.extend(self.known.keys().filter(is_in_folder).cloned());
             if mode != ReadMode::Poll && paths.len() == before {
                 return Err(error.into());
             }
@@ -439,8 +424,7 @@ impl OriginsFileReader {
         mode: ReadMode,
     ) -> (Vec<(PathBuf, PendingChange)>, Vec<PathBuf>) {
         let wall = crate::clock::since_unix_epoch();
-        let (mut stable, mut waiting) = (Vec::new(), Vec::new());
-        for (path, pending) in &self.pending {
+        let stable = self.pending.extract_if(.., |path, pending| {
             let known = self.known.get(path);
             let is_known =
                 known.is_some_and(|known| known.is_unchanged(pending.stamp, &pending.named));
@@ -460,17 +444,10 @@ impl OriginsFileReader {
                 && mode != ReadMode::Start
                 && !is_known
                 && pending.since.elapsed() < UNTERMINATED_GRACE;
-            if never_was || looked_twice && !may_return && !may_grow && !is_written {
-                stable.push(path.clone());
-            } else {
-                waiting.push(path.clone());
-            }
-        }
-        let stable = stable
-            .into_iter()
-            .filter_map(|path| self.pending.remove_entry(&path))
-            .collect();
-        (stable, waiting)
+            never_was || looked_twice && !may_return && !may_grow && !is_written
+        });
+        let stable = stable.collect();
+        (stable, self.pending.keys().cloned().collect())
     }
 
     fn warn_about_unstable_files(&mut self, waiting: &[PathBuf]) {
@@ -495,12 +472,7 @@ impl OriginsFileReader {
     }
 
     fn examined_files(&self, selection: &Selection, is_complete: bool) -> ExaminedFiles {
-        let with_content = |path: &PathBuf| {
-            (
-                path.clone(),
-                self.known.get(path).and_then(|known| known.good.clone()),
-            )
-        };
+        let with_content = |path: &PathBuf| (path.clone(), self.content_of(path));
         let files = match is_complete {
             true => self.known.keys().map(with_content).collect(),
             false => (selection.candidates.iter())
@@ -510,10 +482,8 @@ impl OriginsFileReader {
         ExaminedFiles { files, is_complete }
     }
 
-    /// Returns the active content of the origins files that the agent generates.
-    fn active_generated_files(&self, agent: &AgentConfig, set: &OriginSet) -> Generated {
-        self.sources
-            .pair_generated_files(agent, set, |path: &Path| self.known.get(path)?.good.clone())
+    fn content_of(&self, path: &Path) -> Option<Arc<StoredOrigins>> {
+        self.known.get(path)?.good.clone()
     }
 }
 
@@ -528,16 +498,11 @@ fn parent_directory(path: &Path) -> PathBuf {
 /// can replace them.
 fn require_any_valid_file(decided: &Selection, polled: &[PathBuf]) -> Result<(), ConfigErrors> {
     let candidates = &decided.candidates;
-    if candidates
-        .iter()
-        .any(|one| one.selected_content().is_some())
-    {
-        return Ok(());
-    }
+    let has_content = candidates.iter().any(|it| it.selected_content().is_some());
     let held = candidates.iter().filter_map(|one| one.held.as_ref());
     let held = held.filter(|held| !polled.contains(&held.file));
     let errors: Vec<_> = held.flat_map(|held| held.errors.clone()).collect();
-    if errors.is_empty() {
+    if has_content || errors.is_empty() {
         return Ok(());
     }
     Err(ConfigErrors(errors))

@@ -4,8 +4,7 @@
 
 use watchfire_config::{Charge, ConfigError, QuotaUsage, Quotas};
 
-use super::candidate::Candidate;
-use super::content::ValidContent;
+use super::candidate::{Candidate, ValidContent};
 
 /// Rejects the files whose new content would put a tenant over its quota. `outside` is the usage of
 /// the origins that are not in the scope.
@@ -63,15 +62,10 @@ pub(super) fn add_usage(
         let message = quotas.add_usage(usage, entry);
         if let (Some(message), None) = (message, &over) {
             let (tenant, name) = (&entry.tenant, &entry.name);
-            over = Some(ConfigError {
-                line: Some(entry.line()),
-                ..ConfigError::for_file(
-                    &origins.path,
-                    format!("origin \"{name}\": tenant \"{tenant}\" {message}"),
-                    "remove checks, lengthen their intervals, or raise the tenant's quota under \
-                     [tenants] in agent.toml",
-                )
-            });
+            let message = format!("origin \"{name}\": tenant \"{tenant}\" {message}");
+            let hint = "remove checks, lengthen their intervals, or raise the tenant's quota under \
+                        [tenants] in agent.toml";
+            over = Some(ConfigError::for_file(&origins.path, message, hint).at_line(entry.line()));
         }
     }
     over

@@ -10,11 +10,9 @@ use watchfire_config::{
 };
 use watchfire_probe_core::policy::Policy;
 
-use super::HeldFile;
-use super::candidate::Candidate;
-use super::content::ValidContent;
+use super::candidate::{Candidate, ValidContent};
 use super::select::{Selection, Totals, select_contents};
-use super::{FileState, OriginsFileReader, PendingChange};
+use super::{FileState, HeldFile, OriginsFileReader, PendingChange};
 
 /// The settings and the totals of the last read. While these settings stay the same, the
 /// next read need not examine the unchanged origins again.
@@ -85,7 +83,7 @@ impl OriginsFileReader {
             candidate.old = Some(unselected(&stored));
             changed.insert(path, candidate);
         }
-        let by_name = self.sources.files_with_explicit_removals(agent);
+        let by_name = self.sources.select_generated(agent, false);
         for (path, pending) in stable {
             let candidate = changed
                 .entry(path)
@@ -152,20 +150,9 @@ impl OriginsFileReader {
                 scope = Scope::everything();
                 continue;
             };
-            let selection = select_contents(
-                all,
-                agent,
-                outside,
-                allow_removals,
-                &agent.refusal_checker(),
-            );
-
-            let mut partial = selection
-                .candidates
-                .iter()
-                .filter(|it| it.needs_whole)
-                .peekable();
-            if partial.peek().is_none() {
+            let selection = select_contents(all, agent, outside, allow_removals);
+            let partial = Vec::from_iter(selection.candidates.iter().filter(|it| it.needs_whole));
+            if partial.is_empty() {
                 return (selection, scope);
             }
             if defers {
@@ -224,14 +211,10 @@ impl OriginsFileReader {
 
     /// Returns the files that are rejected if `candidates` are applied.
     pub(super) fn held_files(&self, candidates: &[Candidate]) -> Vec<HeldFile> {
-        let is_other = |it: &HeldFile| {
-            candidates
-                .binary_search_by(|one| one.path.cmp(&it.file))
-                .is_err()
-        };
-        let others = (self.unwatched.iter())
-            .filter_map(|path| self.known.get(path)?.held.clone())
-            .filter(is_other);
+        let is_other =
+            |path: &&PathBuf| candidates.binary_search_by(|it| it.path.cmp(path)).is_err();
+        let others = self.unwatched.iter().filter(is_other);
+        let others = others.filter_map(|path| self.known.get(path)?.held.clone());
         let mut held: Vec<_> = others
             .chain(candidates.iter().filter_map(|it| it.held.clone()))
             .collect();
@@ -297,10 +280,8 @@ impl OriginsFileReader {
 /// Logs if the file was newly rejected, has different errors than `before`, or was corrected.
 fn log_rejection_change(candidate: &Candidate, before: Option<&HeldFile>) {
     match (&candidate.held, before) {
-        (Some(held), before) => {
-            if before.is_some_and(|before| before.errors == held.errors) {
-                return;
-            }
+        (Some(held), Some(before)) if before.errors == held.errors => {}
+        (Some(held), _) => {
             let errors = ConfigErrors(held.errors.clone());
             if candidate.new.is_some() {
                 tracing::error!("kept origins that an origins file no longer has: {errors}");

@@ -13,8 +13,7 @@ use watchfire_host::Refusal;
 use watchfire_probe_core::CheckSpec;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::candidate::Candidate;
-use super::content::ValidContent;
+use super::candidate::{Candidate, ValidContent};
 use super::quota;
 
 const ALLOW_REMOVALS: &str = "if the removal is intended, run `watchfire reload --allow-removals`";
@@ -57,12 +56,11 @@ impl Totals {
 
     /// Returns these totals without the last valid origins of `candidates`.
     pub(super) fn without(&self, candidates: &[Candidate]) -> Self {
-        let (old, mut usage) = (
-            candidates.iter().map(|it| it.old.as_ref()),
-            self.usage.clone(),
-        );
-        old.clone()
-            .for_each(|it| quota::subtract_usage(&mut usage, it));
+        let old = candidates.iter().map(|it| it.old.as_ref());
+        let mut usage = self.usage.clone();
+        for content in old.clone() {
+            quota::subtract_usage(&mut usage, content);
+        }
         let names = self.names - count_names(old);
         Self { names, usage }
     }
@@ -70,29 +68,29 @@ impl Totals {
 
 /// Returns the number of distinct origin names in `contents`.
 fn count_names<'a>(contents: impl Iterator<Item = Option<&'a ValidContent>>) -> usize {
-    let origins = contents.flatten().flat_map(|it| &it.origins.origins);
-    let mut hashes: Vec<_> = origins.map(|it| xxh3_128(it.name.as_bytes())).collect();
+    let names = contents.flatten().flat_map(ValidContent::names);
+    let mut hashes: Vec<_> = names.map(|name| xxh3_128(name.as_bytes())).collect();
     hashes.sort_unstable();
     hashes.dedup();
     hashes.len()
 }
 
 /// Selects the content of every file and merges the origins. Each error rejects only one file.
-/// `refusal_for` returns the reason why this agent cannot probe a check, if any. `allow_removals`
-/// disables the limits on removals. `outside` covers the origins that are not in the scope.
+/// `allow_removals` disables the limits on removals. `outside` covers the origins that are not in the
+/// scope.
 pub(super) fn select_contents(
     mut candidates: Vec<Candidate>,
     agent: &AgentConfig,
     outside: Totals,
     allow_removals: bool,
-    refusal_for: &dyn Fn(&CheckSpec) -> Option<Refusal>,
 ) -> Selection {
+    let refusal_for = agent.refusal_checker();
     quota::reject_over_quota(&mut candidates, &agent.quotas, &outside.usage);
-    let mut set = merge_resolving_conflicts(&mut candidates, refusal_for);
+    let mut set = merge_resolving_conflicts(&mut candidates, &refusal_for);
     for delay in [delay_pool_removals, delay_origin_removals] {
         if !allow_removals && delay(&mut candidates, &set, outside.names, agent) {
             quota::reject_over_quota(&mut candidates, &agent.quotas, &outside.usage);
-            set = merge_resolving_conflicts(&mut candidates, refusal_for);
+            set = merge_resolving_conflicts(&mut candidates, &refusal_for);
         }
     }
     let (selected, mut totals) = (candidates.iter().map(Candidate::selected_content), outside);
@@ -178,15 +176,11 @@ fn delay_pool_removals(
             true => &*candidates,
             false => std::slice::from_ref(candidate),
         };
-        let successors: Vec<_> = (successors
-            .iter()
-            .filter_map(|it| pool_names(it.selected_content())))
-        .collect();
+        let successors = successors.iter().map(Candidate::selected_content);
+        let successors: Vec<_> = successors.filter_map(pool_names).collect();
         // A pool is not lost if other files define all of its origins.
-        let names = candidate.old.iter().flat_map(|it| &it.origins.origins);
-        let missing = names
-            .map(|it| &it.name)
-            .filter(|it| !set.origins.names.contains_key(*it));
+        let names = || candidate.old.iter().flat_map(ValidContent::names);
+        let missing = names().filter(|it| !set.origins.names.contains_key(*it));
         let incomplete: HashSet<_> = missing.flat_map(|it| possible_pools(it)).collect();
         let is_lost = |pool: &&String| {
             incomplete.contains(pool.as_str()) && successors.iter().all(|it| !it.contains(*pool))
@@ -208,9 +202,7 @@ fn delay_pool_removals(
             possible_pools(name)
                 .any(|pool| lost.binary_search_by(|it| it.as_str().cmp(pool)).is_ok())
         };
-        let names = candidate.old.iter().flat_map(|it| &it.origins.origins);
-        let kept: Vec<_> = (names.map(|it| &it.name).filter(is_in_lost_pool).cloned()).collect();
-        let kept = kept.iter().map(|it| &**it).collect();
+        let kept: Vec<_> = names().filter(is_in_lost_pool).cloned().collect();
         candidates[index].delay_removals(&kept, had, error, &agent.defaults);
         held = true;
     }
@@ -250,12 +242,8 @@ fn delay_origin_removals(
                 && !old.has_departed(name)
                 && !replaced.contains(&***name)
         };
-        old.origins
-            .iter()
-            .map(|it| &it.name)
-            .filter(is_lost)
-            .cloned()
-            .collect()
+        let names = candidate.old.iter().flat_map(ValidContent::names);
+        names.filter(is_lost).cloned().collect()
     };
     let size_of = |it: &Candidate| it.old.as_ref().map_or(0, |old| old.stored.origin_count());
     let lost: HashSet<_> = candidates.iter().flat_map(&lost_of).collect();
@@ -271,10 +259,8 @@ fn delay_origin_removals(
     let mut held = false;
     for candidate in candidates {
         let kept = lost_of(candidate);
-        let (own, had) = (
-            kept.len(),
-            size_before_removals(candidate, size_of(candidate)),
-        );
+        let own = kept.len();
+        let had = size_before_removals(candidate, size_of(candidate));
         if own == 0 || !candidate.has_accepted_change() {
             continue;
         }
@@ -294,22 +280,15 @@ fn delay_origin_removals(
                 lost.len(),
                 agent.removals_max_percent
             )
-        } else if candidate
-            .new
-            .as_ref()
-            .is_some_and(|new| new.stored.origin_count() == 0)
+        } else if let Some(new) = &candidate.new
+            && new.stored.origin_count() == 0
         {
             format!("the reload would remove all {had} origins of this file")
         } else {
             continue;
         };
         let error = ConfigError::for_file(&candidate.path, message, ALLOW_REMOVALS);
-        candidate.delay_removals(
-            &kept.iter().map(|it| &**it).collect(),
-            had,
-            error,
-            &agent.defaults,
-        );
+        candidate.delay_removals(&kept, had, error, &agent.defaults);
         held = true;
     }
     held

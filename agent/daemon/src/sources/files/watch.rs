@@ -85,15 +85,11 @@ impl PatternWatch {
             for event in events {
                 // An event without a name is an overflow of the queue, or concerns a directory.
                 let name = event.name.filter(|_| touched.len() < EVENTS_PER_POLL)?;
-                let matches = |it: &&WatchedDirectory| {
-                    it.watch == event.wd && it.names.matches(&name.to_string_lossy())
-                };
-                touched.extend(
-                    self.folders
-                        .iter()
-                        .filter(matches)
-                        .map(|it| it.path.join(&name)),
-                );
+                for folder in self.folders.iter().filter(|it| it.watch == event.wd) {
+                    if folder.names.matches(&name.to_string_lossy()) {
+                        touched.push(folder.path.join(&name));
+                    }
+                }
             }
         }
         Some(touched)

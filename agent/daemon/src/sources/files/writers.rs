@@ -57,11 +57,9 @@ impl Writers {
                 | AddWatchFlags::IN_MOVE
                 | AddWatchFlags::IN_DELETE
                 | AddWatchFlags::IN_ONLYDIR;
-            let added = self
-                .inotify
-                .as_ref()
-                .and_then(|inotify| inotify.add_watch(folder, message).ok());
-            if let Some(watch) = added {
+            if let Some(inotify) = &self.inotify
+                && let Ok(watch) = inotify.add_watch(folder, message)
+            {
                 self.folders.insert(watch, folder.to_owned());
                 self.watched.insert(folder.to_owned());
             }
@@ -71,10 +69,9 @@ impl Writers {
     /// Processes all queued inotify events, and forgets writers that have been idle for too long.
     pub(crate) fn process_events(&mut self) {
         self.moving.clear();
-        while let Some(Ok(events)) = self.inotify.as_ref().map(Inotify::read_events) {
-            if events.is_empty() {
-                break;
-            }
+        while let Some(Ok(events)) = self.inotify.as_ref().map(Inotify::read_events)
+            && !events.is_empty()
+        {
             for event in events {
                 self.handle_event(event);
             }

@@ -95,15 +95,13 @@ pub fn convert(proxy: &ProxyFiles, checks: Checks) -> Result<Converted, ConfigEr
     // Opening a FIFO would block.
     let is_special = |path: &&PathBuf| path.exists() && !path.is_file() && !path.is_dir();
     if let Some(path) = proxy.files.iter().find(is_special) {
+        let message = "the path is not a regular file";
         let hint = "specify the file that the proxy loads";
-        return Err(ConfigError::for_file(
-            path,
-            "the path is not a regular file",
-            hint,
-        ));
+        return Err(ConfigError::for_file(path, message, hint));
     }
     let all = [Program::Nginx, Program::Envoy, Program::Varnish];
     let program = all.into_iter().find(|it| proxy_of(*it) == proxy.kind);
+    let program = program.unwrap_or(Program::Haproxy);
     let mut options = Options {
         variables: Some(proxy.env.clone()),
         checks,
@@ -114,14 +112,12 @@ pub fn convert(proxy: &ProxyFiles, checks: Checks) -> Result<Converted, ConfigEr
     let mut omitted: Vec<ConfigError> = Vec::new();
     loop {
         let input = Input::read_without(&proxy.files, &omitted);
-        let error = match input
-            .and_then(|input| input.convert_with(program.unwrap_or(Program::Haproxy), &options))
-        {
+        let error = match input.and_then(|input| input.convert_with(program, &options)) {
             Ok(converted) => return Ok(converted),
             Err(error) => error,
         };
         let is_separable =
-            program.is_none() && error.file != proxy.files[0] && error.file.is_file();
+            proxy.kind == Proxy::Haproxy && error.file != proxy.files[0] && error.file.is_file();
         if !is_separable || is_operators_file(&error.file) || omitted.len() == OMITTED_FILES {
             return Err(error);
         }
@@ -280,32 +276,28 @@ impl Server {
             check: &origin.checks,
             tenant,
         });
-        let pool = Some(&origin.server.pool).filter(|it| !it.is_empty());
+        let server = &origin.server;
+        let pool = Some(&server.pool).filter(|it| !it.is_empty());
+        let has_host_name = server.host.parse::<std::net::IpAddr>().is_err();
+        let period_ms = server.resolve_period.unwrap_or_default().as_millis();
         Self {
             name: origin.name.clone(),
             pool: pool.unwrap_or(&origin.name).clone(),
             keys,
-            has_check: !origin.server.is_unchecked,
+            has_check: !server.is_unchecked,
             defect: origin.disabled_reason.clone(),
-            resolution: origin
-                .server
-                .host
-                .parse::<std::net::IpAddr>()
-                .is_err()
-                .then(|| Resolution {
-                    port: origin.server.port.unwrap_or(0),
-                    family: origin.server.family.key().to_owned(),
-                    is_announced: !origin.server.hides_addresses,
-                    period_ms: origin.server.resolve_period.map_or(0, |period| {
-                        u32::try_from(period.as_millis()).unwrap_or(u32::MAX)
-                    }),
-                }),
-            can_avoid: origin.server.avoidance_obstacle.is_none(),
-            can_avoid_by_moving: origin.server.is_avoidable_by_moving_clients(),
-            has_init_state: origin.server.has_init_state,
-            has_fallback: origin.server.has_fallback,
-            probe_signature: origin.server.probe_signature,
-            guesses: origin.server.guessed_variables.clone(),
+            resolution: has_host_name.then(|| Resolution {
+                port: server.port.unwrap_or(0),
+                family: server.family.key().to_owned(),
+                is_announced: !server.hides_addresses,
+                period_ms: u32::try_from(period_ms).unwrap_or(u32::MAX),
+            }),
+            can_avoid: server.avoidance_obstacle.is_none(),
+            can_avoid_by_moving: server.is_avoidable_by_moving_clients(),
+            has_init_state: server.has_init_state,
+            has_fallback: server.has_fallback,
+            probe_signature: server.probe_signature,
+            guesses: server.guessed_variables.clone(),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use watchfire_api::{Coverage, Status, UncoveredServer};
+use watchfire_api::{Coverage, IntegrationStatus, Status, UncoveredServer};
 use watchfire_config::followed::Proxy;
 use watchfire_config::proxy_source::PoolTemplate;
 use watchfire_table::{
@@ -124,10 +124,7 @@ impl Inventory {
         let mut replaceable = HashSet::new();
         if proxy == Proxy::Envoy {
             // A host that the configuration takes out of service needs no check.
-            for (server, cause) in causes
-                .iter()
-                .filter(|(server, _)| !server.details.is_disabled)
-            {
+            for (server, cause) in causes.iter().filter(|it| !it.0.details.is_disabled) {
                 let Some(cause) = cause else {
                     replaceable.insert(server.pool);
                     continue;
@@ -215,11 +212,9 @@ impl Inventory {
                 }
             }
             let found = server.find_origin(agent, &resolve);
-            let entry = found.as_ref().and_then(|found| found.lookup.entry());
-            if let Some((found, entry)) = found
-                .as_ref()
-                .zip(entry)
-                .filter(|_| server.details.has_health_path)
+            if server.details.has_health_path
+                && let Some(found) = &found
+                && let Some(entry) = found.lookup.entry()
             {
                 let is_degraded = entry.flags.contains(Flags::DEGRADED);
                 coverage
@@ -271,13 +266,10 @@ impl Inventory {
         };
         // A running module knows better which hosts match, because its settings can name their origins, and a host
         // name can have no address.
-        let mut modules = status
-            .integrations
-            .iter()
-            .filter(|integration| integration.kind.as_deref() == Some(Proxy::Envoy.key()))
-            .peekable();
+        let is_envoy = |it: &&IntegrationStatus| it.kind.as_deref() == Some(Proxy::Envoy.key());
+        let modules = Vec::from_iter(status.integrations.iter().filter(is_envoy));
         let are_all_matched =
-            modules.peek().is_some() && modules.all(|module| module.matched >= module.servers);
+            !modules.is_empty() && modules.iter().all(|it| it.matched >= it.servers);
         for (host, obstacle) in self.evaluate(Proxy::Envoy, &agent).unchecked_hosts {
             if obstacle == Obstacle::Address || !are_all_matched {
                 status.local.unchecked_hosts.push(host);
@@ -324,34 +316,19 @@ impl Listed<'_> {
         agent: &Agent<'_>,
         resolve: &dyn Fn(&str, u16) -> SocketAddr,
     ) -> Option<ServerMatch> {
-        let address = self
-            .details
-            .port
-            .map(|port| resolve(self.host, port).to_string());
-        let check = self
-            .check
-            .map(|(host, port)| resolve(host, port).to_string());
-        let address = address.unwrap_or_default();
-        let check = check.unwrap_or_default();
-        let server = Server::new(
-            self.pool.as_bytes(),
-            self.name.as_bytes(),
-            address.as_bytes(),
-        )
-        .with_origin(self.explicit_origin.as_bytes())
-        .with_check_address(check.as_bytes());
+        let [address, check] = [self.details.port.map(|port| (self.host, port)), self.check]
+            .map(|it| it.map_or_else(String::new, |(host, port)| resolve(host, port).to_string()));
+        let (pool, name) = (self.pool.as_bytes(), self.name.as_bytes());
+        let server = Server::new(pool, name, address.as_bytes())
+            .with_origin(self.explicit_origin.as_bytes())
+            .with_check_address(check.as_bytes());
         (agent.match_server)(&server)
     }
 
     fn is_skipped(&self, pools: &PoolIndex<'_>, agent: &Agent<'_>) -> bool {
-        let pool = if self.pool.is_empty() {
-            self.origin
-        } else {
-            self.pool
-        };
-        pools
-            .find(pool)
-            .is_some_and(|index| agent.pools[index].skip)
+        let pool = Some(self.pool).filter(|pool| !pool.is_empty());
+        let index = pools.find(pool.unwrap_or(self.origin));
+        index.is_some_and(|index| agent.pools[index].skip)
     }
 
     fn explain_missing_origin(&self, proxy: Proxy, is_skipped: bool) -> Cause {

@@ -94,10 +94,9 @@ impl Follower {
         let mut is_new_load = self.loaded.update(evidence, is_reporting);
         let is_reload = matches!(mode, ReadMode::Reload { .. });
         let find_uses = |pool: &str| evidence.links.find_pool_uses(followed.proxy.kind, pool);
-        self.file_id = evidence
-            .reported
-            .as_ref()
-            .map_or(self.file_id, |load| load.file_id);
+        if let Some(load) = &evidence.reported {
+            self.file_id = load.file_id;
+        }
         let have_bridges_changed = self.bridges.update();
         let is_forced = self.retained.update(Instant::now(), find_uses)
             || have_bridges_changed
@@ -153,29 +152,24 @@ impl Follower {
     ) {
         let mut versions = Versions::default();
         let applies = evidence.reported.is_none() || !self.loaded_file.exists();
-        let json = match applies && versions.update(&followed.proxy, true) {
-            true => versions.current.map(|it| Ok(it.json?.decompress())),
-            false => self
-                .error
-                .clone()
-                .map(Err)
-                .or_else(|| std::fs::read(&self.loaded_file).ok().map(Ok)),
+        let json = if applies && versions.update(&followed.proxy, true) {
+            versions.current.map(|it| Ok(it.json?.decompress()))
+        } else if let Some(error) = &self.error {
+            Some(Err(error.clone()))
+        } else {
+            std::fs::read(&self.loaded_file).ok().map(Ok)
         };
-        let rendered =
-            json.map(|json| self.render(&json?, followed, agent, &mut RenderCache::default()));
-        let new = match rendered {
-            Some(Ok((_, rendered))) => {
-                refreshed
-                    .held
-                    .extend(self.to_held(rendered.rejections, wall_ms()));
-                parse_origins(&rendered.text)
-            }
-            Some(Err(error)) => return refreshed.held.extend(self.to_held(vec![error], wall_ms())),
-            None => return,
+        let Some(json) = json else { return };
+        let memo = &mut RenderCache::default();
+        let rendered = match json.and_then(|json| self.render(&json, followed, agent, memo)) {
+            Ok((_, rendered)) => rendered,
+            Err(error) => return refreshed.held.extend(self.to_held(vec![error], None)),
         };
+        let held = self.to_held(rendered.rejections, None);
+        refreshed.held.extend(held);
         let mut old =
             parse_origins(&std::fs::read_to_string(&self.origins_file).unwrap_or_default());
-        for (name, keys) in new {
+        for (name, keys) in parse_origins(&rendered.text) {
             match old.remove(&name) {
                 None => refreshed.unwritten.added.push(name),
                 Some(before) if before != keys => refreshed.unwritten.changed.push(name),
@@ -212,20 +206,15 @@ impl Follower {
     ) -> (Vec<u8>, bool) {
         let mut json = std::fs::read(&self.loaded_file).unwrap_or_default();
         let mut is_new = false;
-        let selected = self.loaded.select(
-            &self.versions,
-            is_new_load,
-            followed.proxy.kind == Proxy::Haproxy,
-        );
+        let is_haproxy = followed.proxy.kind == Proxy::Haproxy;
+        let selected = self.loaded.select(&self.versions, is_new_load, is_haproxy);
         // The error of a version that is no longer known lasts until the next load.
         self.error.take_if(|_| is_new_load);
         let replaces_saved = |current: &&Version| {
             json.is_empty()
                 || mode == ReadMode::Start
-                    && current
-                        .json
-                        .as_ref()
-                        .is_ok_and(|current| differ_only_by_release(&json, &current.decompress()))
+                    && (current.json.as_ref())
+                        .is_ok_and(|it| differ_only_by_release(&json, &it.decompress()))
         };
         if let Some(version) =
             selected.or_else(|| self.versions.current.as_ref().filter(replaces_saved))
@@ -242,11 +231,9 @@ impl Follower {
                         self.retained.replace(&old, &new, find_uses);
                     }
                     is_new = true;
-                    version
-                        .remarks
-                        .iter()
-                        .take(NOTICES_PER_SOURCE)
-                        .for_each(|remark| tracing::warn!("{remark}"));
+                    for remark in version.remarks.iter().take(NOTICES_PER_SOURCE) {
+                        tracing::warn!("{remark}");
+                    }
                     write_if_changed(&self.loaded_file, &json).err()
                 }
                 other => other.as_ref().err().cloned(),
@@ -289,34 +276,24 @@ impl Follower {
             xxh3_64_with_seed(conversion.servers[index].pool.as_bytes(), check.fingerprint)
         };
         self.loaded.agreed_paths.get_or_insert_with(|| {
-            let with_path = rendered
-                .checks
-                .iter()
-                .filter(|(_, check)| !check.is_followed);
-            with_path
-                .map(|(index, check)| key_of(*index, check))
-                .collect()
+            let with_path = rendered.checks.iter().filter(|it| !it.1.is_followed);
+            with_path.map(|(at, check)| key_of(*at, check)).collect()
         });
+        let env = &followed.proxy.env;
         let checks = rendered.checks.into_iter().map(|(index, mut check)| {
             let server = &conversion.servers[index];
             let agreed = self.loaded.agreed_paths.as_ref();
             check.is_agreed = agreed.is_some_and(|keys| keys.contains(&key_of(index, &check)));
             check.has_fallback = server.has_fallback;
             check.signature = server.probe_signature.unwrap_or(0);
-            let period_ms = server
-                .resolution
-                .as_ref()
-                .map_or(0, |resolution| resolution.period_ms);
+            let period_ms = server.resolution.as_ref().map_or(0, |it| it.period_ms);
             check.runs_while_down = period_ms > check.down_interval_ms;
             if check.is_followed
-                && let Some(cause) =
-                    self.loaded
-                        .doubt_about(server, &conversion, &followed.proxy.env)
+                && let Some(cause) = self.loaded.doubt_about(server, &conversion, env)
             {
                 check.is_unconfirmed = true;
-                rendered
-                    .notices
-                    .record_warning(&format!("the proxy's own checks run, because {cause}"));
+                let warning = format!("the proxy's own checks run, because {cause}");
+                rendered.notices.record_warning(&warning);
             }
             (server.name.as_str().into(), check)
         });
@@ -331,13 +308,9 @@ impl Follower {
             subscriptions: rendered.subscriptions.into(),
             assumptions: conversion.assumptions.into_values().collect(),
         });
-        let is_new = |line: &&String| self.notices.lines().all(|old| old != *line);
-        for line in rendered.notices.lines().filter(is_new) {
-            tracing::warn!("{}: {line}", followed.proxy);
-        }
         self.is_bootstrap = conversion.is_bootstrap;
         self.has_defects = rendered.notices.skipped_count > 0;
-        self.notices = rendered.notices;
+        self.notices.replace(rendered.notices, &followed.proxy);
         self.rejections = rendered.rejections;
         Ok(has_changed)
     }
@@ -353,11 +326,8 @@ impl Follower {
 
     fn update_held(&mut self) {
         let before = self.held.take();
-        let since_ms = before.as_ref().map_or_else(wall_ms, |it| it.since_ms);
-        self.held = self.to_held(
-            self.error.iter().chain(&self.rejections).cloned().collect(),
-            since_ms,
-        );
+        let errors = self.error.iter().chain(&self.rejections).cloned().collect();
+        self.held = self.to_held(errors, before.as_ref());
         if let Some(held) = &self.held
             && before.is_none_or(|it| it.errors != held.errors)
         {
@@ -366,14 +336,9 @@ impl Follower {
         }
     }
 
-    fn to_held(&self, errors: Vec<ConfigError>, since_ms: u64) -> Option<HeldFile> {
-        Some(HeldFile {
-            file: errors.first()?.file.clone(),
-            errors,
-            since_ms,
-            has_last_good: self.origins_file.exists(),
-            only_delays_removals: false,
-        })
+    fn to_held(&self, errors: Vec<ConfigError>, before: Option<&HeldFile>) -> Option<HeldFile> {
+        let (file, has_last_good) = (errors.first()?.file.clone(), self.origins_file.exists());
+        Some(HeldFile::new(&file, errors, has_last_good, before))
     }
 
     /// Describes the proxy as if it had neither an integration nor an active origin.

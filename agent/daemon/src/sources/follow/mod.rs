@@ -20,7 +20,7 @@ mod version;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use watchfire_api::{FollowedProxy, IntegrationStatus, SourceStatus, Status};
@@ -33,7 +33,7 @@ use self::coverage::Inventory;
 use self::follower::Follower;
 use self::loaded::Evidence;
 use super::files::ReadMode;
-use super::source::{ActiveFile, OriginSource, Refreshed};
+use super::source::{ActiveFile, OriginSource, Refreshed, lock};
 use crate::bridges::Bridges;
 use crate::links::Load;
 use crate::sync_monitor::SyncMonitor;
@@ -75,16 +75,10 @@ impl FollowerState {
 
 /// Returns the main file of a load of nginx that belongs to no section, if there is one.
 fn find_ignored_file(agent: &AgentConfig, loads: &[Load]) -> Option<String> {
-    let is_ignored = |load: &&Load| {
-        let is_of = |section: &Followed| {
-            load.has_path_of(&section.proxy) || load.has_inode_of(&section.proxy)
-        };
-        load.proxy == Proxy::Nginx && !agent.followed.iter().any(is_of)
-    };
-    loads
-        .iter()
-        .find(is_ignored)
-        .map(|load| load.instance.clone())
+    let is_of = |load: &Load, proxy| load.has_path_of(proxy) || load.has_inode_of(proxy);
+    let mut loads = loads.iter().filter(|load| load.proxy == Proxy::Nginx);
+    let ignored = loads.find(|load| !agent.followed.iter().any(|it| is_of(load, &it.proxy)))?;
+    Some(ignored.instance.clone())
 }
 
 /// Returns the file beside `table` whose modification time is the last time at which `proxy` loaded
@@ -108,15 +102,8 @@ pub fn are_files(paths: &[PathBuf]) -> bool {
 /// Returns the origins file that an agent without state would generate from `conversion`.
 pub fn preview(conversion: &Conversion, followed: &Followed, defaults: &OriginDefaults) -> String {
     let (strikes, memo) = (HashMap::new(), &mut render_cache::RenderCache::default());
-    origins::render(
-        conversion,
-        followed,
-        Path::new(""),
-        defaults,
-        &strikes,
-        memo,
-    )
-    .text
+    let path = Path::new("");
+    origins::render(conversion, followed, path, defaults, &strikes, memo).text
 }
 
 impl FollowedFiles {
@@ -149,19 +136,15 @@ impl FollowedFiles {
                 || load.file_id.is_some() && load.file_id == follower.file_id
         };
         let has_file = |load: &Load| is_same_file(load) || load.has_path_of(&followed.proxy);
-        let loads = loads
-            .iter()
-            .filter(|load| load.proxy == proxy)
-            .filter(|load| match proxy {
-                Proxy::Haproxy => followed
-                    .socket
-                    .as_ref()
-                    .is_none_or(|socket| *socket == load.instance),
-                Proxy::Nginx => has_file(load),
-                // The active VCL can be a copy, and a VCL that another one selects by its label is never active.
-                Proxy::Varnish => !load.is_standby || has_file(load),
-                _ => true,
-            });
+        let socket = followed.socket.as_deref();
+        let loads = loads.iter().filter(|load| match proxy {
+            _ if load.proxy != proxy => false,
+            Proxy::Haproxy => socket.is_none_or(|socket| socket == load.instance),
+            Proxy::Nginx => has_file(load),
+            // The active VCL can be a copy, and a VCL that another one selects by its label is never active.
+            Proxy::Varnish => !load.is_standby || has_file(load),
+            _ => true,
+        });
         let is_certain = |load: &Load| !load.is_standby && has_file(load);
         // Two containers can have different files at the same path.
         let is_in_own_container =
@@ -173,18 +156,14 @@ impl FollowedFiles {
         if proxy == Proxy::Envoy
             && let Some(load) = &mut reported
         {
-            load.began_ms = if is_bootstrap {
-                load.began_ms
-            } else {
-                load.ended_ms
-            };
+            if !is_bootstrap {
+                load.began_ms = load.ended_ms;
+            }
             load.ended_ms = load.began_ms;
         }
         // The heartbeats cover a sync process whose user is not trusted.
         if reported.is_none() && proxy == Proxy::Haproxy {
-            let began_ms = self
-                .sync_monitor
-                .haproxy_start_ms(followed.socket.as_deref());
+            let began_ms = self.sync_monitor.haproxy_start_ms(socket);
             reported = began_ms.map(|began_ms| Load {
                 proxy,
                 instance: String::new(),
@@ -213,16 +192,11 @@ impl OriginSource for FollowedFiles {
         sections.map(|it| self.origins_file_path(it)).collect()
     }
 
-    fn is_polled(&self) -> bool {
-        true
-    }
-
     fn refresh(&self, agent: &AgentConfig, mode: ReadMode, refreshed: &mut Refreshed) {
         let (mut followers, paths) = (lock(&self.followers), self.generated_files(agent));
         if mode != ReadMode::DryRun {
-            let removed = followers.iter().filter(|(path, _)| !paths.contains(path));
+            let removed = followers.extract_if(.., |path, _| !paths.contains(path));
             removed.for_each(|(_, follower)| follower.discard());
-            followers.retain(|path, _| paths.contains(path));
         }
         let links = &self.sync_monitor.links;
         let loads = links.loads();
@@ -251,15 +225,13 @@ impl OriginSource for FollowedFiles {
                 proxy.ignored_file =
                     find_ignored_file(agent, &loads).filter(|_| evidence.reported.is_none());
             }
+            let mut defaults = agent.defaults.entries();
             let described = FollowerState {
                 source: follower.status(followed),
                 proxy,
                 followed: Arc::new(followed.clone()),
                 inventory: follower.inventory.clone(),
-                avoids_by_default: agent
-                    .defaults
-                    .entries()
-                    .any(|entry| entry == ("avoid", &true.into())),
+                avoids_by_default: defaults.any(|entry| entry == ("avoid", &true.into())),
             };
             lock(&self.statuses).insert(path, described);
         }
@@ -289,12 +261,8 @@ impl OriginSource for FollowedFiles {
         if let Some(integration) =
             own.min_by_key(|integration| (integration.standby, integration.dry_run))
         {
-            proxy.state = if integration.dry_run {
-                "trial"
-            } else {
-                "steering"
-            }
-            .into();
+            let is_trial = integration.dry_run;
+            proxy.state = if is_trial { "trial" } else { "steering" }.into();
         }
         // Such a process has its own alert.
         let socket = described.followed.socket.as_ref();
@@ -331,20 +299,16 @@ impl OriginSource for FollowedFiles {
         let Some(proxy) = proxies.find(|proxy| proxy.source == described.proxy.source) else {
             return;
         };
-        let has_integration = status
-            .integrations
-            .iter()
-            .any(|integration| described.has(integration));
-        if described.proxy.state == "steering" && !has_integration {
+        let own = Vec::from_iter(status.integrations.iter().filter(|it| described.has(it)));
+        if described.proxy.state == "steering" && own.is_empty() {
             // HAProxy uses agent-check, whose names are not in the inventory.
             return;
         }
-        let own = Vec::from_iter(status.integrations.iter().filter(|it| described.has(it)));
         // Such a module of nginx has never seen a server.
         let is_inactive = |it: &&IntegrationStatus| it.problem.is_some() && it.servers == 0;
-        let is_module_inactive = described.followed.proxy.kind == Proxy::Nginx
-            && has_integration
-            && own.iter().all(is_inactive);
+        let kind = described.followed.proxy.kind;
+        let is_module_inactive =
+            kind == Proxy::Nginx && !own.is_empty() && own.iter().all(is_inactive);
         // A failure leaves the last table in use.
         let _ = table.refresh();
         let now_ns = monotonic_ns();
@@ -358,15 +322,9 @@ impl OriginSource for FollowedFiles {
             is_module_inactive,
             bridges: Bridges::current(),
         };
-        let mut coverage = inventory
-            .evaluate(described.followed.proxy.kind, &agent)
-            .coverage;
+        let mut coverage = inventory.evaluate(kind, &agent).coverage;
         coverage.without_status_500 =
             inventory.list_pools_without_status_500(agent.pools, described.avoids_by_default);
         proxy.coverage = Some(coverage);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

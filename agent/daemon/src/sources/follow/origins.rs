@@ -69,10 +69,7 @@ pub(super) fn render_within_quotas(
         // A lowered quota does not withdraw active content.
         let is_exempt = agent.quotas.is_empty()
             || std::fs::read_to_string(path).is_ok_and(|old| old == rendered.text);
-        let source = match is_exempt {
-            true => None,
-            false => Some(Source::from_text(path, rendered.text.clone())),
-        };
+        let source = (!is_exempt).then(|| Source::from_text(path, rendered.text.clone()));
         let file = source.and_then(|source| watchfire_config::parse(&source, &agent.defaults).ok());
         let origins = file.map(|file| file.origins).unwrap_or_default();
         let mut usage = QuotaUsage::default();
@@ -96,10 +93,7 @@ pub(super) fn render_within_quotas(
             rendered.rejections = rejections.into_values().collect();
             return rendered;
         }
-        for origin in origins
-            .iter()
-            .filter(|origin| exceeded.contains(&origin.tenant))
-        {
+        for origin in origins.iter().filter(|it| exceeded.contains(&it.tenant)) {
             *strikes.entry(origin.name.clone()).or_default() += 1;
         }
     }
@@ -230,23 +224,17 @@ fn keep_last_check(
     file: &GeneratedFile<'_>,
     defaults: &OriginDefaults,
 ) -> Option<ValidOrigin> {
-    let mut keys = move_check(last, server);
+    let mut keys = last.clone();
+    // The address and the tenant are the server's current ones.
+    keys.remove("addresses");
+    let is_current = |key: &str| matches!(key, "address" | "addresses" | "tenant");
+    let current = server.keys.to_table().into_iter();
+    keys.extend(current.filter(|(key, _)| is_current(key)));
     replace_port(&mut keys, template.and_then(|template| template.port));
     restrict_avoidance(server, template, &mut keys, defaults);
     let origin = file.validate(&keys).ok()?;
     restrict_tenant(server, &keys, &origin, defaults).ok()?;
     Some(origin)
-}
-
-/// Returns the keys of the check `last`, with the current address and tenant of `server`.
-fn move_check(last: &Table, server: &Server) -> Table {
-    let mut keys = last.clone();
-    keys.remove("addresses");
-    let current = server.keys.to_table().into_iter();
-    keys.extend(
-        current.filter(|(key, _)| ["address", "addresses", "tenant"].contains(&key.as_str())),
-    );
-    keys
 }
 
 fn can_avoid(server: &Server, template: Option<&PoolTemplate>) -> bool {
@@ -282,9 +270,8 @@ fn validate(
     warnings: &mut Vec<String>,
 ) -> Result<Outcome, String> {
     let no_keys = Table::new();
-    let (settings, port) = template.map_or((&no_keys, None), |template| {
-        (template.keys(), template.port)
-    });
+    let settings = template.map_or(&no_keys, |template| template.keys());
+    let port = template.and_then(|template| template.port);
     let defines_check = template.is_some_and(defines_check);
     if !server.has_check && proxy != Proxy::Nginx && !defines_check {
         let pool = &server.pool;
@@ -372,11 +359,8 @@ fn restrict_tenant(
     };
     let checks = keys.get("check").and_then(Value::as_array);
     let is_set = |key: &&str| {
-        keys.contains_key(*key)
-            || checks
-                .into_iter()
-                .flatten()
-                .any(|it| it.get(*key).is_some())
+        let mut checks = checks.into_iter().flatten();
+        keys.contains_key(*key) || checks.any(|check| check.get(*key).is_some())
     };
     let is_inherited =
         |key: &&str| defaults.sets(key) && (origin.kind != "tcp" || checks.is_some());

@@ -14,12 +14,7 @@ pub struct PoolIndex<'a> {
 impl<'a> PoolIndex<'a> {
     pub fn new(templates: &'a [PoolTemplate]) -> Self {
         let all = templates.iter().enumerate();
-        let all = all.flat_map(|(index, template)| {
-            template
-                .patterns
-                .iter()
-                .map(move |pattern| (index, pattern))
-        });
+        let all = all.flat_map(|(at, it)| it.patterns.iter().map(move |pattern| (at, pattern)));
         Self {
             by_text: all
                 .clone()
@@ -34,15 +29,8 @@ impl<'a> PoolIndex<'a> {
 
     /// Returns the index of the first template that matches `pool`.
     pub fn find(&self, pool: &str) -> Option<usize> {
-        let wildcard = self
-            .wildcards
-            .iter()
-            .find(|(_, pattern)| pattern.matches(pool));
-        wildcard
-            .map(|(index, _)| index)
-            .into_iter()
-            .chain(self.by_text.get(pool))
-            .min()
-            .copied()
+        let wildcard = self.wildcards.iter().find(|it| it.1.matches(pool));
+        let literal = self.by_text.get(pool).copied();
+        wildcard.map(|it| it.0).into_iter().chain(literal).min()
     }
 }

@@ -84,18 +84,12 @@ struct Cluster {
 impl Cluster {
     /// Returns whether a process runs each of `versions`, and updates `is_rejected`.
     fn find_used_versions(&mut self, uses: &[PoolUse]) -> Vec<bool> {
-        let earlier = Vec::from_iter(
-            self.versions
-                .iter()
-                .map(|version| Endpoints::new(&version.servers)),
-        );
+        let earlier = Vec::from_iter(self.versions.iter().map(|it| Endpoints::new(&it.servers)));
         let mut is_used = vec![false; earlier.len()];
         self.is_rejected = self.newest.is_some() && !uses.is_empty();
         for PoolUse { hosts, is_replaced } in uses {
-            let newest = self
-                .newest
-                .as_ref()
-                .map_or(HostMatch::None, |newest| newest.compare(hosts));
+            let newest = self.newest.as_ref().map(|newest| newest.compare(hosts));
+            let newest = newest.unwrap_or(HostMatch::None);
             let fits = Vec::from_iter(earlier.iter().map(|version| version.compare(hosts)));
             let best = fits.iter().copied().max().unwrap_or(HostMatch::None);
             let runs_earlier = best > newest || *is_replaced && best == HostMatch::Possible;
@@ -184,23 +178,14 @@ impl Retained {
             return;
         }
         let is_rejected = |pool: &str| self.0.get(pool).is_some_and(|cluster| cluster.is_rejected);
-        conversion
-            .servers
-            .retain(|server| !is_rejected(&server.pool));
-        let mut names: HashSet<_> = conversion
-            .servers
-            .iter()
-            .map(|server| server.name.clone())
-            .collect();
+        let servers = &mut conversion.servers;
+        servers.retain(|server| !is_rejected(&server.pool));
+        let mut names: HashSet<_> = servers.iter().map(|server| server.name.clone()).collect();
         for (pool, cluster) in &self.0 {
             conversion.pools.insert(pool.clone());
-            let servers = cluster
-                .versions
-                .iter()
-                .rev()
-                .flat_map(|version| &version.servers);
-            let further = servers.filter(|server| names.insert(server.name.clone()));
-            conversion.servers.extend(further.cloned());
+            let earlier = cluster.versions.iter().rev().flat_map(|it| &it.servers);
+            let further = earlier.filter(|server| names.insert(server.name.clone()));
+            servers.extend(further.cloned());
             if cluster.is_rejected {
                 conversion.warnings.push(format!(
                     "Envoy still runs an earlier version of the cluster {pool:?}, so its origins are \

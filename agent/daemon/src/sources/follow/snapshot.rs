@@ -368,10 +368,7 @@ impl Snapshot {
                 is_newer
             }
         };
-        let changed = self
-            .unedited
-            .as_ref()
-            .map(|unedited| &*unedited.file.changed);
+        let changed = self.unedited.as_ref().map(|it| &*it.file.changed);
         let effect = match changed.unwrap_or_default() {
             [] if !is_outdated => return None,
             [] => String::new(),
@@ -399,7 +396,6 @@ pub(crate) struct Comparison {
     pub(crate) envoy_hosts: Vec<Arc<Inventory>>,
 }
 
-/// The active snapshots.
 #[derive(Default)]
 pub(crate) struct Snapshots {
     files: Vec<Snapshot>,
@@ -421,10 +417,8 @@ impl Snapshots {
             known.clear();
         }
         for (content, comment) in files {
-            if let Some(index) = known
-                .iter()
-                .position(|it| Arc::ptr_eq(&it.content, &content))
-            {
+            let is_same = |it: &Snapshot| Arc::ptr_eq(&it.content, &content);
+            if let Some(index) = known.iter().position(is_same) {
                 let mut snapshot = known.swap_remove(index);
                 if snapshot.warning.is_some() {
                     snapshot.stamps = Stamps::default();
@@ -471,15 +465,10 @@ impl Snapshots {
 
     pub(crate) fn comparison(&self) -> Comparison {
         let mut comparison = Comparison::default();
-        for Snapshot {
-            record,
-            stamps,
-            warning,
-            ..
-        } in &self.files
-        {
-            comparison.warnings.extend(warning.clone());
-            if record.proxy.kind == Proxy::Envoy && stamps.uses_module {
+        for snapshot in &self.files {
+            let stamps = &snapshot.stamps;
+            comparison.warnings.extend(snapshot.warning.clone());
+            if snapshot.record.proxy.kind == Proxy::Envoy && stamps.uses_module {
                 comparison.envoy_hosts.extend(stamps.inventory.clone());
             }
         }

@@ -146,12 +146,10 @@ impl Versions {
                 // there is no earlier observation.
                 let earliest_ms = old
                     .as_ref()
-                    .filter(|old| old.json.is_ok())
-                    .map(|old| old.seen_ms);
-                let paths = self
-                    .stamps
-                    .paths()
-                    .filter(|path| earliest_ms.is_none() || !path.is_dir());
+                    .filter(|it| it.json.is_ok())
+                    .map(|it| it.seen_ms);
+                let counts = |path: &&Path| earliest_ms.is_none() || !path.is_dir();
+                let paths = self.stamps.paths().filter(counts);
                 self.previous = old;
                 paths
                     .map(content_ms)
@@ -190,11 +188,8 @@ impl Versions {
 
     /// Returns the files that have changed after `time_ms`, if there are any and all are tenants'.
     pub(super) fn tenants_changed_after(&self, time_ms: u64) -> Option<Vec<String>> {
-        let late = Vec::from_iter(
-            self.stamps
-                .paths()
-                .filter(|path| !path.is_dir() && changed_ms(path) > time_ms),
-        );
+        let is_late = |path: &&Path| !path.is_dir() && changed_ms(path) > time_ms;
+        let late = Vec::from_iter(self.stamps.paths().filter(is_late));
         let are_tenants = !late.is_empty() && !late.iter().any(|path| is_operators_file(path));
         are_tenants.then(|| late.into_iter().map(label).collect())
     }

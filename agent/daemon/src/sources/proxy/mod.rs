@@ -2,22 +2,23 @@
 //! thread and origins file, so an unreachable proxy does not affect the others.
 
 mod envoy;
-mod fetch;
 mod haproxy;
 mod servers;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
+use std::time::Duration;
 
 use watchfire_api::Status;
 use watchfire_config::AgentConfig;
-use watchfire_config::proxy_source::ProxySource;
+use watchfire_config::generated::GeneratedFile;
+use watchfire_config::proxy_source::{ProxyKind, ProxySource};
 
-use self::fetch::ProxyFetcher;
-use super::poller::Poller;
-use super::source::{ActiveFile, OriginSource};
+use super::notices::Notices;
+use super::poller::{FetchError, Fetcher, Poller};
+use super::source::{ActiveFile, OriginSource, lock};
 
 /// The source of origins that polls the server list of each proxy in `[[origins.proxy]]`.
 pub(super) struct FollowedProxies {
@@ -43,10 +44,6 @@ impl FollowedProxies {
         let name = format!("{}.{}-{hash:016x}.toml", self.node, proxy.kind.key());
         self.state_dir.join(name)
     }
-
-    fn lock_pollers(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Poller<ProxyFetcher>>> {
-        self.pollers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl OriginSource for FollowedProxies {
@@ -59,17 +56,12 @@ impl OriginSource for FollowedProxies {
         proxies.map(|proxy| self.origins_file_path(proxy)).collect()
     }
 
-    fn is_polled(&self) -> bool {
-        true
-    }
-
     fn configure(&self, agent: &AgentConfig) -> io::Result<()> {
-        let mut pollers = self.lock_pollers();
+        let mut pollers = lock(&self.pollers);
         let files = self.generated_files(agent);
-        for (_, removed) in pollers.iter().filter(|(file, _)| !files.contains(file)) {
+        for (_, removed) in pollers.extract_if(.., |file, _| !files.contains(file)) {
             removed.configure(None, &agent.defaults)?;
         }
-        pollers.retain(|file, _| files.contains(file));
         for (file, proxy) in files.into_iter().zip(&agent.proxy_sources) {
             let poller = pollers.entry(file);
             let poller = poller.or_insert_with_key(|file| Poller::new(file.clone()));
@@ -79,12 +71,54 @@ impl OriginSource for FollowedProxies {
     }
 
     fn source_label(&self, file: &Path) -> Option<String> {
-        self.lock_pollers().get(file)?.provider_address()
+        lock(&self.pollers).get(file)?.provider_address()
     }
 
     fn add_to_status(&self, active: &ActiveFile, status: &mut Status) {
-        if let Some(poller) = self.lock_pollers().get(&active.path) {
+        if let Some(poller) = lock(&self.pollers).get(&active.path) {
             poller.add_to_status(active, status);
         }
+    }
+}
+
+#[derive(Default)]
+struct ProxyFetcher {
+    /// The server list from which the current origins file was generated.
+    previous: Option<Vec<servers::Server>>,
+}
+
+impl Fetcher for ProxyFetcher {
+    type Settings = ProxySource;
+    const THREAD: &'static str = "origins-proxy";
+    const PROVIDER: &'static str = "the proxy";
+
+    fn kind_and_address(proxy: &ProxySource) -> (&'static str, String) {
+        (proxy.kind.key(), proxy.to_string())
+    }
+
+    fn poll_interval(proxy: &ProxySource) -> Duration {
+        proxy.every
+    }
+
+    fn invalidate_cache(&mut self) {
+        self.previous = None;
+    }
+
+    fn fetch(
+        &mut self,
+        proxy: &ProxySource,
+        file: &mut GeneratedFile<'_>,
+    ) -> Result<Option<Notices>, FetchError> {
+        let mut servers = match proxy.kind {
+            ProxyKind::Haproxy => haproxy::list_servers(proxy)?,
+            ProxyKind::Envoy => envoy::list_servers(&proxy.socket)?,
+        };
+        servers.sort_unstable();
+        if self.previous.as_ref() == Some(&servers) {
+            return Ok(None);
+        }
+        let notices = servers::convert_to_origins(&servers, &proxy.pools, file)?;
+        self.previous = Some(servers);
+        Ok(Some(notices))
     }
 }

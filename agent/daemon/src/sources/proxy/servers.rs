@@ -39,11 +39,8 @@ pub(super) fn convert_to_origins(
 ) -> Result<Notices, FetchError> {
     for template in templates.iter().filter(|it| !it.skip) {
         template.validate(file).map_err(|error| {
-            let message = format!(
-                "the template for {}: {}",
-                format_patterns(template),
-                error.message
-            );
+            let patterns = format_patterns(template);
+            let message = format!("the template for {patterns}: {}", error.message);
             FetchError::new(message, error.hint)
         })?;
     }

@@ -66,7 +66,8 @@ impl Departed {
     ) -> BTreeMap<String, u64> {
         let (mut names, mut counts) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
         for (id, active) in &self.0 {
-            let (name, since_ms) = (active.entry_name(id), active.departed_ms.unwrap_or(0));
+            let name = name_entry(id.group(), &active.target);
+            let since_ms = active.departed_ms.unwrap_or(0);
             notices.record_warning(&format!(
                 "{name:?} has left the list, but keeps its entry while it is Down or has an override"
             ));

@@ -1,7 +1,7 @@
 //! Fetches the service discovery response from a control plane.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Response, header};
@@ -18,6 +18,7 @@ use crate::http_client::{HttpError, HttpRequest, TlsFailure, retry_after};
 use crate::limits::{DISCOVERY_RESPONSE_BYTES, DISCOVERY_TIMEOUT};
 use crate::sources::notices::Notices;
 use crate::sources::poller::{FetchError, Fetcher};
+use crate::sources::source::lock;
 
 /// The settings of the polling thread, and its access to the agent's state.
 #[derive(Clone)]
@@ -97,11 +98,7 @@ impl Fetcher for RemoteFetcher {
         let body_hash = Some(xxhash_rust::xxh3::xxh3_128(&body));
         let mut notices = None;
         if self.body_hash != body_hash {
-            let active = settings
-                .active
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone();
+            let active = lock(&settings.active).clone();
             let update = Update {
                 rules: Rules::of(remote),
                 quotas: &settings.quotas,
@@ -123,11 +120,8 @@ impl RemoteFetcher {
         let roots = remote.load_trusted_roots();
         let roots =
             roots.map_err(|error| FetchError::new(error.to_string(), "correct probe.tls_roots"))?;
-        let lines = remote
-            .headers_file
-            .as_deref()
-            .map(read_headers_file)
-            .transpose();
+        let file = remote.headers_file.as_deref();
+        let lines = file.map(read_headers_file).transpose();
         let lines = lines.map_err(|error| FetchError::new(error.message, error.hint))?;
         let secrets = to_sensitive_headers(lines.unwrap_or_default());
         let secrets = secrets

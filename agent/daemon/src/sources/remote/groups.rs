@@ -122,22 +122,20 @@ impl Pools {
             };
             let is_undecodable = target.contains(char::REPLACEMENT_CHARACTER);
             let undecodable = (undecodable.as_deref()).or(is_undecodable.then_some("the target"));
-            let mut skip = |cause: &str, remedy| {
-                (converter.notices).record_skipped_target(&display_target(target), cause, remedy);
-                None
-            };
             let converted = match (undecodable, &keys) {
-                (Some(value), _) => skip(
-                    &format!("{value} is not valid UTF-8"),
-                    "encode the list of targets as UTF-8",
-                ),
-                (None, Err(cause)) => skip(cause, CORRECT_RESPONSE),
+                (Some(value), _) => Err((
+                    format!("{value} is not valid UTF-8"),
+                    "encode the list of targets as UTF-8".to_owned(),
+                )),
+                (None, Err(cause)) => Err((cause.clone(), CORRECT_RESPONSE.to_owned())),
                 (None, Ok(keys)) => converter.convert_target(target, keys),
             };
             match (converted, &name) {
-                (Some(valid), Some(name)) => self.insert(PoolId::Named(name.clone()), valid),
-                (Some(valid), None) => self.insert(PoolId::Target(valid.0.clone()), valid),
-                (None, name) => {
+                (Ok(valid), Some(name)) => self.insert(PoolId::Named(name.clone()), valid),
+                (Ok(valid), None) => self.insert(PoolId::Target(valid.0.clone()), valid),
+                (Err((cause, remedy)), name) => {
+                    let shown = display_target(target);
+                    (converter.notices).record_skipped_target(&shown, &cause, &remedy);
                     let address = url_address(target).filter(|_| name.is_some());
                     let targets = address.into_iter().chain([name_target(target)]);
                     (self.invalid).extend(targets.map(|it| name_entry(name.as_deref(), &it)));

@@ -19,7 +19,7 @@ mod update_tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use watchfire_api::{RemoteStatus, Status};
 use watchfire_config::{AgentConfig, QuotaUsage, StoredOrigins};
@@ -27,7 +27,7 @@ use watchfire_config::{AgentConfig, QuotaUsage, StoredOrigins};
 use self::fetch::{ListSettings, RemoteFetcher};
 use self::previous::ActiveList;
 use super::poller::Poller;
-use super::source::{ActiveFile, OriginSource};
+use super::source::{ActiveFile, OriginSource, lock};
 
 /// The origins that `[origins.remote]` provides.
 pub(super) struct RemoteSource {
@@ -54,16 +54,8 @@ impl OriginSource for RemoteSource {
     }
 
     fn generated_files(&self, agent: &AgentConfig) -> Vec<PathBuf> {
-        Vec::from_iter(
-            agent
-                .remote
-                .as_ref()
-                .map(|_| self.poller.output_path().to_owned()),
-        )
-    }
-
-    fn is_polled(&self) -> bool {
-        true
+        let file = self.poller.output_path().to_owned();
+        Vec::from_iter(agent.remote.is_some().then_some(file))
     }
 
     fn configure(&self, agent: &AgentConfig) -> io::Result<()> {
@@ -78,7 +70,7 @@ impl OriginSource for RemoteSource {
 
     fn set_active(&self, content: Option<&Arc<StoredOrigins>>, usage: &QuotaUsage) {
         let (content, usage) = (content.cloned(), usage.clone());
-        *self.active.lock().unwrap_or_else(PoisonError::into_inner) = ActiveList { content, usage };
+        *lock(&self.active) = ActiveList { content, usage };
     }
 
     fn source_label(&self, _file: &Path) -> Option<String> {
@@ -86,13 +78,11 @@ impl OriginSource for RemoteSource {
     }
 
     fn add_to_status(&self, active: &ActiveFile, status: &mut Status) {
-        status.origins_remote = self
-            .poller
-            .add_to_status(active, status)
-            .map(|it| RemoteStatus {
-                url: it.source.clone(),
-                origins: it.origins,
-                answered_ms: it.answered_ms,
-            });
+        let source = self.poller.add_to_status(active, status);
+        status.origins_remote = source.map(|it| RemoteStatus {
+            url: it.source.clone(),
+            origins: it.origins,
+            answered_ms: it.answered_ms,
+        });
     }
 }

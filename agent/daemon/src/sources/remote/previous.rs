@@ -7,7 +7,7 @@ use watchfire_config::generated::{GeneratedFile, fingerprint};
 use watchfire_config::{Charge, QuotaUsage, Scope, StoredOrigins};
 
 use super::entries::Entries;
-use super::groups::{PoolId, Pools, name_entry};
+use super::groups::{PoolId, Pools};
 
 /// The list's active content, and the usage of the quotas by all active origins.
 #[derive(Clone, Default)]
@@ -123,11 +123,5 @@ impl Previous {
             }
         }
         pools.sort();
-    }
-}
-
-impl ActiveTarget {
-    pub(super) fn entry_name(&self, pool: &PoolId) -> String {
-        name_entry(pool.group(), &self.target)
     }
 }

@@ -56,11 +56,9 @@ impl OversizedPools {
                 let name = group_name(&group.labels, rules, &mut ignored);
                 // A target appears in its origin's name and address, and among its group's members.
                 let copies = 2 + usize::from(name.is_some());
-                let shared = ORIGIN_SYNTAX.len()
-                    + name
-                        .as_ref()
-                        .map_or(0, |name| 2 * name.len() + "/\"/\",".len())
-                    + measure_keys(&group.labels, &known_keys, rules);
+                let names = name.as_ref().map_or(0, |it| 2 * it.len() + "/\"/\",".len());
+                let keys = measure_keys(&group.labels, &known_keys, rules);
+                let shared = ORIGIN_SYNTAX.len() + names + keys;
                 let size = match name {
                     Some(name) => pools.entry(xxh3_64(name.as_bytes())).or_default(),
                     None => &mut rest,

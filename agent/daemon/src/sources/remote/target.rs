@@ -12,8 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::response::CORRECT_RESPONSE;
 use crate::sources::notices::Notices;
 
-/// Converts the targets of a service discovery response to origins, and records invalid targets in
-/// `notices`.
+/// Converts the targets of a service discovery response to origins, and records warnings in `notices`.
 pub(super) struct Converter<'a> {
     pub(super) file: &'a GeneratedFile<'a>,
     pub(super) default_port: Option<u16>,
@@ -24,13 +23,12 @@ pub(super) struct Converter<'a> {
 type Invalid = (String, String);
 
 impl Converter<'_> {
-    /// Converts `target` to a name and an origin with the settings in `keys`. Records a notice and
-    /// returns `None` if the target is invalid.
+    /// Converts `target` to a name and an origin with the settings in `keys`.
     pub(super) fn convert_target(
         &mut self,
         target: &str,
         keys: &Table,
-    ) -> Option<(String, ValidOrigin)> {
+    ) -> Result<(String, ValidOrigin), Invalid> {
         let authority = target.split_once("://").map_or(target, |(_, rest)| rest);
         let authority = authority.split(['/', '?', '#']).next().unwrap_or_default();
         let result = if authority.contains('@') {
@@ -45,12 +43,7 @@ impl Converter<'_> {
         } else {
             self.build_origin(target.to_owned(), keys.clone())
         };
-        let report = |(cause, remedy): Invalid| {
-            self.notices
-                .record_skipped_target(&display_target(target), &cause, &remedy)
-        };
-        let (address, origin) = result.map_err(report).ok()?;
-        Some((name_target(&address), origin))
+        result.map(|(address, origin)| (name_target(&address), origin))
     }
 
     /// Converts a URL target, which provides the address and the path. The URL's scheme is the
