@@ -10,7 +10,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
 use crate::host::HostDiagnosis;
@@ -67,7 +67,7 @@ pub fn call_agent<T: DeserializeOwned>(socket: &Path, call: &AdminCall) -> Resul
 pub fn fetch_route(socket: &Path, path: &str, query: &Value) -> Result<Value, AdminError> {
     let mut query = query.as_object().cloned().unwrap_or_default();
     query.retain(|_, value| !value.is_null());
-    call_route(socket, with_query(Method::GET, path, query.into()), TIMEOUT)
+    call_route(socket, with_query(Method::GET, path, &query), TIMEOUT)
 }
 
 /// Makes the agent on `socket` test its own process, and returns the results.
@@ -76,8 +76,7 @@ pub fn fetch_route(socket: &Path, path: &str, query: &Value) -> Result<Value, Ad
 ///
 /// Fails like [`call_agent`].
 pub fn fetch_host_diagnosis(socket: &Path) -> Result<HostDiagnosis, AdminError> {
-    let request = (Method::GET, "/v1/host".to_owned(), String::new());
-    call_route(socket, request, TIMEOUT)
+    call_route(socket, without_params(Method::GET, "/v1/host"), TIMEOUT)
 }
 
 /// Returns the outages that `query` selects, from the agent on `socket`.
@@ -86,7 +85,7 @@ pub fn fetch_host_diagnosis(socket: &Path) -> Result<HostDiagnosis, AdminError> 
 ///
 /// Fails like [`call_agent`].
 pub fn fetch_outages(socket: &Path, query: &OutagesQuery) -> Result<OutageReport, AdminError> {
-    let request = with_query(Method::GET, "/v1/outages", to_json_value(query));
+    let request = with_query(Method::GET, "/v1/outages", query);
     call_route(socket, request, TIMEOUT)
 }
 
@@ -108,10 +107,8 @@ fn call_route<T: DeserializeOwned>(
     let answered = runtime.map_err(connection_error)?.block_on(async {
         tokio::time::timeout(timeout, send_http_request(socket, request)).await
     });
-    let (status, body) = match answered {
-        Ok(answered) => answered.map_err(connection_error)?,
-        Err(_) => return Err(AdminError::Timeout(socket.to_owned(), timeout.as_secs())),
-    };
+    let timed_out = |_| AdminError::Timeout(socket.to_owned(), timeout.as_secs());
+    let (status, body) = answered.map_err(timed_out)?.map_err(connection_error)?;
     if status == StatusCode::OK {
         let invalid = |error| format!("the agent's response is invalid: {error}");
         return serde_json::from_slice(&body).map_err(|error| AdminError::Refused(invalid(error)));
@@ -153,56 +150,48 @@ async fn send_http_request(socket: &Path, request: HttpRequest) -> io::Result<(S
     Ok((status, body))
 }
 
+fn without_params(method: Method, path: &str) -> HttpRequest {
+    (method, path.to_owned(), String::new())
+}
+
+fn post_json(path: &str, body: &impl Serialize) -> HttpRequest {
+    let body = json!(body).to_string();
+    (Method::POST, path.to_owned(), body)
+}
+
 /// Returns a request without a body, which has the fields of `query` as its query parameters.
-fn with_query(method: Method, path: &str, query: Value) -> HttpRequest {
-    let pairs = query.as_object().into_iter().flatten();
+fn with_query(method: Method, path: &str, query: &impl Serialize) -> HttpRequest {
     let mut written = form_urlencoded::Serializer::new(String::new());
-    for (key, value) in pairs {
-        let value = value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned);
-        written.append_pair(key, &value);
+    for (key, value) in json!(query).as_object().into_iter().flatten() {
+        match value {
+            Value::String(text) => written.append_pair(key, text),
+            other => written.append_pair(key, &other.to_string()),
+        };
     }
-    let target = format!("{path}?{}", written.finish());
-    (method, target, String::new())
+    without_params(method, &format!("{path}?{}", written.finish()))
 }
 
 /// Returns the HTTP method, target and body for `call`.
 fn to_http_request(call: &AdminCall) -> HttpRequest {
-    let get = |path: &str| (Method::GET, path.to_owned(), String::new());
-    let with = with_query;
+    let get = |path: &str| without_params(Method::GET, path);
     match call {
         AdminCall::Status => get("/v1/status"),
         AdminCall::StatusWithOverview => get("/v1/status?overview=true"),
         AdminCall::Origins => get("/v1/origins"),
         AdminCall::Added => get("/v1/added"),
-        AdminCall::Add(origin) => (
-            Method::POST,
-            "/v1/added".to_owned(),
-            to_json_value(origin).to_string(),
-        ),
-        AdminCall::Remove(params) => with(Method::DELETE, "/v1/added", to_json_value(params)),
+        AdminCall::Add(origin) => post_json("/v1/added", origin),
+        AdminCall::Remove(params) => with_query(Method::DELETE, "/v1/added", params),
         AdminCall::Diff => get("/v1/diff"),
-        AdminCall::Screen(params) => with(Method::GET, "/v1/screen", to_json_value(params)),
-        AdminCall::Why(params) => with(Method::GET, "/v1/why", to_json_value(params)),
-        AdminCall::Events(params) => with(Method::GET, "/v1/events", to_json_value(params)),
-        AdminCall::Flapping(params) => with(Method::GET, "/v1/flapping", to_json_value(params)),
-        AdminCall::Overrides(params) => with(Method::GET, "/v1/overrides", to_json_value(params)),
+        AdminCall::Screen(params) => with_query(Method::GET, "/v1/screen", params),
+        AdminCall::Why(params) => with_query(Method::GET, "/v1/why", params),
+        AdminCall::Overrides(params) => with_query(Method::GET, "/v1/overrides", params),
         AdminCall::Evictions => get("/v1/evictions"),
-        AdminCall::Query(params) => with(Method::POST, "/v1/query", to_json_value(params)),
-        AdminCall::Reload(params) => with(Method::POST, "/v1/reload", to_json_value(params)),
-        AdminCall::Override(ask) => (
-            Method::POST,
-            "/v1/overrides".to_owned(),
-            to_json_value(ask).to_string(),
-        ),
-        AdminCall::Drain => (Method::POST, "/v1/drain".to_owned(), String::new()),
-        AdminCall::Undrain => (Method::POST, "/v1/undrain".to_owned(), String::new()),
+        AdminCall::Query(params) => with_query(Method::POST, "/v1/query", params),
+        AdminCall::Reload(params) => with_query(Method::POST, "/v1/reload", params),
+        AdminCall::Override(request) => post_json("/v1/overrides", request),
+        AdminCall::Drain => without_params(Method::POST, "/v1/drain"),
+        AdminCall::Undrain => without_params(Method::POST, "/v1/undrain"),
     }
-}
-
-fn to_json_value<T: Serialize>(params: &T) -> Value {
-    serde_json::to_value(params).expect("a request is serializable")
 }
 
 #[cfg(test)]
@@ -219,7 +208,7 @@ mod tests {
         let (method, target, body) = to_http_request(&AdminCall::Why(params));
         assert_eq!(target, "/v1/why?origin=a+b%26at_ms%3D1%2F%C3%A4%3F%23");
         assert_eq!((method, body.as_str()), (Method::GET, ""));
-        let (_, target, _) = to_http_request(&AdminCall::Events(EventsQuery::default()));
+        let (_, target, _) = with_query(Method::GET, "/v1/events", &EventsQuery::default());
         assert_eq!(target, "/v1/events?after=0&since_ms=0");
     }
 }

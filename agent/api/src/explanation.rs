@@ -13,14 +13,6 @@ pub struct Explanation {
     pub facts: Vec<Fact>,
 }
 
-impl Explanation {
-    /// Creates an explanation from its two fields.
-    #[must_use]
-    pub const fn new(headline: String, facts: Vec<Fact>) -> Self {
-        Self { headline, facts }
-    }
-}
-
 /// One detail of an explanation.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Fact {
@@ -34,10 +26,10 @@ pub struct Fact {
 impl Fact {
     /// Creates a fact from its two fields.
     #[must_use]
-    pub fn new(label: &str, text: &str) -> Self {
+    pub fn new(label: &str, text: impl Into<String>) -> Self {
         Self {
             label: label.to_owned(),
-            text: text.to_owned(),
+            text: text.into(),
         }
     }
 }

@@ -19,10 +19,6 @@ pub enum AdminCall {
     Screen(ScreenQuery),
     /// Explains an origin's verdict.
     Why(WhyQuery),
-    /// Returns recent transitions.
-    Events(EventsQuery),
-    /// Returns the origins whose verdict changed more than once.
-    Flapping(Flapping),
     /// Reloads the configuration.
     Reload(Reload),
     /// Returns the changes that a reload would make.
@@ -81,6 +77,10 @@ pub struct EventsQuery {
     pub after: u64,
     /// Returns only transitions since this time, in Unix milliseconds.
     pub since_ms: u64,
+    /// Returns only transitions until this time, in Unix milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[param(ignore)] // The route lists this parameter after the others.
+    pub until_ms: Option<u64>,
     /// Returns only transitions of origins whose name matches this glob pattern, such as `shop-*`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
@@ -98,6 +98,8 @@ pub struct Flapping {
     /// Counts only transitions since this time, in Unix milliseconds. By default, all recorded
     /// transitions are counted.
     pub since_ms: u64,
+    /// Counts only transitions until this time, in Unix milliseconds.
+    pub until_ms: Option<u64>,
 }
 
 /// The query parameters of `GET /v1/overrides`.

@@ -9,7 +9,7 @@ use crate::overrides::OverrideStatus;
 /// The explanation of one origin's verdict. The object also contains every field of `CheckWhy`. If
 /// the origin has several checks, those fields describe the check that determines the combined
 /// verdict.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
 pub struct Why {
     /// The origin's name.
     pub origin: String,
@@ -51,7 +51,7 @@ pub struct Why {
 }
 
 /// The explanation of one check's verdict.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
 pub struct CheckWhy {
     /// The check's name within the origin, or null if the origin has only one check.
     #[serde(rename = "called", default)]
@@ -254,7 +254,7 @@ pub struct TimeoutAdvice {
 }
 
 /// The result of one member's probe in a POP-wide probe query.
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize, ToSchema)]
 #[schema(as = Seen)]
 pub struct MemberProbeResult {
     /// The name of the member that was asked to probe the origin.
@@ -289,7 +289,7 @@ pub struct MemberProbeResult {
 }
 
 /// The complete response of `GET /v1/why`.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct WhyDetails {
     /// The verdict and its history.
     #[serde(flatten)]
@@ -310,17 +310,4 @@ pub struct WhyDetails {
     /// The current verdict as text for people. The field is absent for a past time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub explanation: Option<crate::Explanation>,
-}
-
-impl From<Why> for WhyDetails {
-    fn from(why: Why) -> Self {
-        Self {
-            why,
-            disputes: Vec::new(),
-            spans: Vec::new(),
-            coverage: None,
-            present_owner: None,
-            explanation: None,
-        }
-    }
 }

@@ -6,19 +6,17 @@ use watchfire_host::per_address::ENTRIES;
 
 use crate::clock;
 use crate::overview::{
-    NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_dispute, describe_local_view, select_section,
+    NO_ORIGIN_REACHABLE, UNMEASURED_LOCALLY, describe_action, describe_dispute,
+    describe_local_view, select_section,
 };
-use crate::phrases::{
-    count_with_noun, format_age, format_columns, format_expiry_suffix, format_reason_suffix,
-    runbook_reference,
-};
+use crate::phrases::{count_with_noun, format_age, format_columns, runbook_reference};
 
 /// Explains the current verdict in `details`, including the disputes about it.
 pub(crate) fn explain_details(details: &WhyDetails) -> Explanation {
     let mut explanation = explain_verdict(&details.why);
     let disputes = details.disputes.iter().map(describe_dispute);
     let disputes =
-        disputes.map(|(text, remedy)| Fact::new("DISPUTED", &format!("{text}; {remedy}")));
+        disputes.map(|(text, remedy)| Fact::new("DISPUTED", format!("{text}; {remedy}")));
     explanation.facts.extend(disputes);
     explanation
 }
@@ -31,26 +29,21 @@ pub fn explain_verdict(why: &Why) -> Explanation {
         0 => "no verdict yet".to_owned(),
         since_ms => format!("{} ago", format_age(since_ms)),
     };
-    facts.push(Fact::new("since", &since));
+    facts.push(Fact::new("since", since));
     facts.push(Fact::new("owner", owner_or_none(&decides.owner)));
-    match why.told_by.as_deref() {
-        None => {}
-        Some("added") => facts.push(Fact::new(
+    facts.extend(why.told_by.as_deref().map(|source| match source {
+        "added" => Fact::new(
             "source",
             "added to this agent at run time (see `watchfire origin added`)",
-        )),
-        Some(url) => facts.push(Fact::new("source", url)),
-    }
+        ),
+        url => Fact::new("source", url),
+    }));
     if let Some(combine) = &why.combine {
         facts.push(describe_check_list(why, combine));
     }
-    facts.push(Fact::new(
-        "check",
-        &format!("{} (ID {})", decides.definition, decides.check),
-    ));
-    if let Some(it) = &decides.resolved {
-        facts.extend(describe_dns_status(it));
-    }
+    let check = format!("{} (ID {})", decides.definition, decides.check);
+    facts.push(Fact::new("check", check));
+    facts.extend(decides.resolved.iter().flat_map(describe_dns_status));
     let probed = match (decides.probed_here, decides.owner.as_str()) {
         (true, _) => "this agent",
         (false, "") => "no agent",
@@ -58,51 +51,36 @@ pub fn explain_verdict(why: &Why) -> Explanation {
     };
     facts.push(Fact::new("probed by", probed));
     if let Some(ends_ms) = decides.certificate_ends_ms {
-        facts.push(Fact::new(
-            "certificate",
-            &format_certificate_expiry(ends_ms),
-        ));
+        facts.push(Fact::new("certificate", format_certificate_expiry(ends_ms)));
     }
-    facts.push(Fact::new("owner ranking", &decides.ranks.join(", ")));
+    facts.push(Fact::new("owner ranking", decides.ranks.join(", ")));
     if !decides.shared_with.is_empty() {
-        facts.push(Fact::new("shared with", &decides.shared_with.join(", ")));
+        facts.push(Fact::new("shared with", decides.shared_with.join(", ")));
     }
     facts.extend(describe_failure_reports(decides));
     facts.extend(describe_timeout_advice(decides));
-    facts.push(Fact::new(
-        "runbook",
-        &runbook_reference(select_runbook_section(why)),
-    ));
-    Explanation::new(format_headline(why), facts)
+    let section = select_runbook_section(why);
+    facts.push(Fact::new("runbook", runbook_reference(section)));
+    let headline = format_headline(why);
+    Explanation { headline, facts }
 }
 
 /// Returns the sentence that states the origin's verdict on this server.
 fn format_headline(why: &Why) -> String {
     let (origin, decides) = (&why.origin, &why.deciding_check);
-    match &why.active_override {
-        Some(it) => format!(
-            "{origin} is {}: override set by {} {} ago{}{}",
-            op_display_name(&it.op),
-            it.author,
-            format_age(it.at_ms),
-            format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.reason)
-        ),
-        None if let Some(held) = why
-            .held_verdict
-            .as_ref()
-            .filter(|it| **it != decides.verdict) =>
-        {
-            format!(
-                "{origin} is {held} (held), although its probes say {}: {}",
-                decides.verdict, decides.explanation
-            )
+    let (verdict, explanation) = (&decides.verdict, &decides.explanation);
+    match (&why.active_override, &why.held_verdict) {
+        (Some(it), _) => {
+            let (op, action) = (op_display_name(&it.op), describe_action(it));
+            format!("{origin} is {op}: override set {action}")
         }
-        None if !why.local.down.is_empty() => format!(
-            "{origin} is {} in the POP, but a check of it is down on this server",
-            decides.verdict
-        ),
-        None => format!("{origin} is {}: {}", decides.verdict, decides.explanation),
+        (_, Some(held)) if held != verdict => {
+            format!("{origin} is {held} (held), although its probes say {verdict}: {explanation}")
+        }
+        _ if !why.local.down.is_empty() => {
+            format!("{origin} is {verdict} in the POP, but a check of it is down on this server")
+        }
+        _ => format!("{origin} is {verdict}: {explanation}"),
     }
 }
 
@@ -114,25 +92,17 @@ fn describe_exceptions(why: &Why) -> Vec<Fact> {
     if let Some(it) = &why.active_override {
         if it.name != why.origin {
             let scope = format!("applies to all addresses of {}", it.name);
-            facts.push(Fact::new("override", &scope));
+            facts.push(Fact::new("override", scope));
         }
-        facts.push(Fact::new(
-            "measured",
-            &format!("{}: {}", decides.verdict, decides.explanation),
-        ));
+        let measured = format!("{}: {}", decides.verdict, decides.explanation);
+        facts.push(Fact::new("measured", measured));
     }
     let local = describe_local_view(&why.local, usize::MAX).into_iter();
-    facts.extend(local.map(|it| Fact::new(&it.label, &it.text)));
+    facts.extend(local.map(|it| Fact::new(&it.label, it.text)));
     facts.extend(describe_avoidance(&why.local));
     if let Some(it) = &why.frozen {
-        let by = format!(
-            "by {} {} ago{}{}: probe results do not change the tables",
-            it.author,
-            format_age(it.at_ms),
-            format_expiry_suffix(it.until_ms),
-            format_reason_suffix(&it.reason)
-        );
-        facts.push(Fact::new("FROZEN", &by));
+        let by = describe_action(it) + ": probe results do not change the tables";
+        facts.push(Fact::new("FROZEN", by));
     }
     if decides.held {
         let held = "the owner is withholding new Down verdicts, because the POP's own uplink may \
@@ -164,7 +134,7 @@ fn describe_check_list(why: &Why, combine: &str) -> Fact {
         "{combine} of these must pass (* determines the verdict):\n{}",
         table.trim_end()
     );
-    Fact::new("checks", &text)
+    Fact::new("checks", text)
 }
 
 /// Returns the facts about recent failure reports and the probes that they triggered.
@@ -177,7 +147,7 @@ fn describe_failure_reports(why: &CheckWhy) -> impl Iterator<Item = Fact> {
             count_with_noun(it.count, "report"),
             format_age(it.first_ms)
         );
-        Fact::new("reported", &text)
+        Fact::new("reported", text)
     });
     let triggered = why.triggered.as_ref().map(|it| {
         let outcome = match it.outcome.as_deref() {
@@ -187,7 +157,7 @@ fn describe_failure_reports(why: &CheckWhy) -> impl Iterator<Item = Fact> {
         };
         let (at, by) = (format_age(it.at_ms), &it.reported_by);
         let text = format!("{at} ago by a report from {by}; the probe {outcome}");
-        Fact::new("triggered", &text)
+        Fact::new("triggered", text)
     });
     reported.into_iter().chain(triggered)
 }
@@ -220,10 +190,8 @@ fn select_runbook_section(why: &Why) -> &str {
 /// been unchanged, and any DNS errors.
 fn describe_dns_status(it: &NameStatus) -> Vec<Fact> {
     let address = it.address.as_deref().unwrap_or("none");
-    let mut facts = vec![Fact::new(
-        "address",
-        &format!("{address} (host name {})", it.name),
-    )];
+    let address = format!("{address} (host name {})", it.name);
+    let mut facts = vec![Fact::new("address", address)];
     if !it.probed.is_empty() {
         let last = |at: &AddressStatus| match &at.reason {
             Some(reason) => format!("{} ({reason})", at.address),
@@ -233,7 +201,7 @@ fn describe_dns_status(it: &NameStatus) -> Vec<Fact> {
         let counts = format!("{} of {} must pass", it.counts, all.join(", "));
         facts = vec![
             Fact::new("host name", &it.name),
-            Fact::new("addresses", &counts),
+            Fact::new("addresses", counts),
         ];
     }
     if !it.addresses.is_empty() {
@@ -243,7 +211,7 @@ fn describe_dns_status(it: &NameStatus) -> Vec<Fact> {
         };
         let all = it.addresses.join(", ");
         let resolved = format!("{all}{more} (unchanged for {})", format_age(it.since_ms));
-        facts.push(Fact::new("resolved to", &resolved));
+        facts.push(Fact::new("resolved to", resolved));
     }
     if it.counts == "each" {
         let count = it.addresses.len() + it.backups.len() + it.left_out;
@@ -252,25 +220,25 @@ fn describe_dns_status(it: &NameStatus) -> Vec<Fact> {
             false => String::new(),
         };
         let entries = format!("each permitted address has the entry ORIGIN/ADDRESS:PORT{limit}");
-        facts.push(Fact::new("table entries", &entries));
+        facts.push(Fact::new("table entries", entries));
     }
     if let Some(source) = &it.source {
         facts.push(Fact::new("resolved via", source));
     }
     if !it.backups.is_empty() {
-        facts.push(Fact::new("backups", &it.backups.join(", ")));
+        facts.push(Fact::new("backups", it.backups.join(", ")));
     }
     if let Some(target) = &it.unresolved_target {
         facts.push(Fact::new("unresolved", target));
     }
     if let Some(since_ms) = it.missing_since_ms {
         let message = format!("DNS has returned no address for {}", format_age(since_ms));
-        facts.push(Fact::new("not found", &message));
+        facts.push(Fact::new("not found", message));
     }
     if let Some(why) = &it.failing {
         let message =
             format!("the last lookup failed, so any previous addresses remain in use: {why}");
-        facts.push(Fact::new("resolver", &message));
+        facts.push(Fact::new("resolver", message));
     }
     facts
 }
@@ -278,10 +246,8 @@ fn describe_dns_status(it: &NameStatus) -> Vec<Fact> {
 /// Formats the certificate expiry time `ends_ms`, with the number of days until or since then.
 pub fn format_certificate_expiry(ends_ms: u64) -> String {
     let days = (i128::from(ends_ms) - i128::from(clock::wall_ms())) / 86_400_000;
-    let (at, days) = (
-        clock::format_rfc3339_millis(ends_ms),
-        count_with_noun(days.abs(), "day"),
-    );
+    let at = clock::format_rfc3339_millis(ends_ms);
+    let days = count_with_noun(days.abs(), "day");
     match ends_ms < clock::wall_ms() {
         true => format!("expired {at} ({days} ago)"),
         false => format!("expires {at} (in {days})"),
@@ -307,48 +273,31 @@ const AVOIDANCES_SHOWN: usize = 5;
 
 /// Returns the facts about the origin's early avoidance, and about its last avoidances.
 fn describe_avoidance(local: &watchfire_api::LocalStatus) -> Vec<Fact> {
-    let scope = |is_local| {
-        if is_local {
-            "on this server"
-        } else {
-            "in the whole POP"
-        }
+    let scope = |is_local| match is_local {
+        true => "on this server",
+        false => "in the whole POP",
     };
     let mut facts = Vec::new();
     if let Some(avoided) = local.avoided.first() {
-        let current = local
-            .recent_avoidances
-            .last()
-            .filter(|last| last.ended_ms.is_none());
-        let cause = current.map_or("probes have failed or are overdue", |current| {
-            &current.cause
-        });
-        facts.push(Fact::new(
-            "AVOIDED",
-            &format!("{}, because {cause}", scope(avoided.local)),
-        ));
+        let cause = match local.recent_avoidances.last() {
+            Some(current) if current.ended_ms.is_none() => current.cause.as_str(),
+            _ => "probes have failed or are overdue",
+        };
+        let text = format!("{}, because {cause}", scope(avoided.local));
+        facts.push(Fact::new("AVOIDED", text));
     }
     match (local.has_avoidance, &local.avoidance_obstacle) {
         (Some(true), _) => facts.push(Fact::new("avoidance", "on")),
-        (_, Some(cause)) => facts.push(Fact::new("avoidance", &format!("off, because {cause}"))),
+        (_, Some(cause)) => facts.push(Fact::new("avoidance", format!("off, because {cause}"))),
         _ => {}
     }
-    let ended = local
-        .recent_avoidances
-        .iter()
-        .rev()
-        .filter_map(|past| Some((past, past.ended_ms?)));
-    facts.extend(ended.take(AVOIDANCES_SHOWN).map(|(past, ended_ms)| {
+    let recent = local.recent_avoidances.iter().rev();
+    let ended = recent.filter_map(|past| Some((past, past.ended_ms?)));
+    for (past, ended_ms) in ended.take(AVOIDANCES_SHOWN) {
         let seconds = ended_ms.saturating_sub(past.began_ms) as f64 / 1_000.0;
-        let age = format_age(past.began_ms);
-        Fact::new(
-            "avoided",
-            &format!(
-                "{age} ago for {seconds:.1} s {}: {}",
-                scope(past.local),
-                past.cause
-            ),
-        )
-    }));
+        let (age, scope) = (format_age(past.began_ms), scope(past.local));
+        let text = format!("{age} ago for {seconds:.1} s {scope}: {}", past.cause);
+        facts.push(Fact::new("avoided", text));
+    }
     facts
 }

@@ -1,6 +1,6 @@
 //! The POP and the tenant with which events and metrics label an origin.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use serde::Serialize;
 use watchfire_api::Record;
@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::declarations::Declarations;
 use crate::file_list::{ExaminedFiles, FileList};
+use crate::threads::lock;
 
 /// A transition with its labels, as the agent exports it.
 #[derive(Serialize)]
@@ -63,13 +64,13 @@ impl Labels {
 
     /// Updates the active origins files.
     pub(crate) fn set_files(&self, files: &ExaminedFiles) {
-        let mut tenants = self.lock();
+        let mut tenants = lock(&self.tenants);
         tenants.files.apply(files);
         tenants.index = None;
     }
 
     pub(crate) fn set_declarations(&self, declarations: &Declarations) {
-        self.lock().declarations = declarations.clone();
+        lock(&self.tenants).declarations = declarations.clone();
     }
 
     /// Returns the tenant of `origin`, or `None` if nothing defines the origin, or if it is a
@@ -79,7 +80,7 @@ impl Labels {
             files,
             declarations,
             index,
-        } = &mut *self.lock();
+        } = &mut *lock(&self.tenants);
         let index = index.get_or_insert_with(|| {
             // This is the precedence of a name: an origin, then a proxy's server, then a group.
             let mut files = Vec::from_iter(files.all());
@@ -100,12 +101,8 @@ impl Labels {
         let Some(tenant) = find(origin).or_else(|| find(split_entry_name(origin)?.0)) else {
             return Some(declarations.find_tenant(origin)?.to_string());
         };
-        Some(
-            tenant
-                .strip_prefix(&self.state_prefix)
-                .unwrap_or(tenant)
-                .to_owned(),
-        )
+        let tenant = tenant.strip_prefix(&self.state_prefix).unwrap_or(tenant);
+        Some(tenant.to_owned())
     }
 
     pub(crate) fn label<'a>(&'a self, record: &'a Record) -> Event<'a> {
@@ -114,9 +111,5 @@ impl Labels {
             pop: self.pop(),
             tenant: self.tenant(&record.origin),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Tenants> {
-        self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

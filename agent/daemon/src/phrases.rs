@@ -1,7 +1,8 @@
 //! Plurals, times, columns and remedies in text for people.
 
+use std::borrow::Borrow;
 use std::net::SocketAddr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use watchfire_wire::Unmeasured;
 
@@ -18,16 +19,21 @@ pub fn count_with_noun(count: impl std::fmt::Display, noun: &str) -> String {
     }
 }
 
+/// Joins the first `limit` of `names` with commas, and counts the others, as in `a, b and 3 more`.
+pub(crate) fn join_with_limit(names: &[impl Borrow<str>], limit: usize) -> String {
+    match names.len().saturating_sub(limit) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names[..limit].join(", ")),
+    }
+}
+
 /// Formats the time since the Unix time `since_ms`, such as `3m 20s`. Returns "never" if `since_ms`
 /// is 0.
 pub fn format_age(since_ms: u64) -> String {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    let age = now.saturating_sub(Duration::from_millis(since_ms));
     if since_ms == 0 {
         return "never".to_owned();
     }
+    let age = clock::since_unix_epoch().saturating_sub(Duration::from_millis(since_ms));
     humantime::format_duration(Duration::from_secs(age.as_secs())).to_string()
 }
 
@@ -50,16 +56,12 @@ pub fn format_reason_suffix(why: &str) -> String {
 
 /// Returns whether the reason key `reason` means that this server has no route to an origin.
 pub(crate) fn is_missing_route(reason: &str) -> bool {
-    [Unmeasured::NetUnreachable, Unmeasured::NetDown]
-        .iter()
-        .any(|cause| cause.key() == reason)
+    reason == Unmeasured::NetUnreachable.key() || reason == Unmeasured::NetDown.key()
 }
 
 /// Returns the remedy for a probe of the socket address `address` that was not measured for `reason`.
 pub(crate) fn suggest_probe_remedy(reason: &str, address: &str) -> String {
-    let ip = address
-        .parse::<SocketAddr>()
-        .map(|target| target.ip().to_string());
+    let ip = address.parse().map(|it: SocketAddr| it.ip().to_string());
     let lookup = format!("`ip route get {}`", ip.as_deref().unwrap_or("ADDRESS"));
     if is_missing_route(reason) {
         format!("restore the route, and verify it with {lookup}")

@@ -76,32 +76,29 @@ fn check_permission(
     peer: Caller,
     request: &Request,
 ) -> Result<AccessLevel, ApiError> {
+    let forbid = |message: &str| Err(ApiError(StatusCode::FORBIDDEN, message.into()));
     if let Some(reason) = browser::cross_site_rejection(request.headers()) {
-        return Err(ApiError(StatusCode::FORBIDDEN, reason.into()));
+        return forbid(reason);
     }
     let is_read_only = matches!(*request.method(), Method::GET | Method::HEAD);
     match (peer, token) {
         (Caller::User(uid), _) if uid == 0 || uid == geteuid().as_raw() => Ok(AccessLevel::Change),
         // The socket's file permissions allowed this user to connect, which grants read access.
         (Caller::User(_), _) if is_read_only => Ok(AccessLevel::Read),
-        (Caller::User(_), _) => Err(ApiError(
-            StatusCode::FORBIDDEN,
-            "permission denied: only root and the agent's user may make changes".into(),
-        )),
+        (Caller::User(_), _) => {
+            forbid("permission denied: only root and the agent's user may make changes")
+        }
         (Caller::Address(_), Some(token)) => {
             let presented = request.headers().get(header::AUTHORIZATION);
             // The authentication scheme is case-insensitive (RFC 9110, section 11.1).
             let presented = presented.and_then(|it| it.as_bytes().split_at_checked(BEARER.len()));
             let presented = presented.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BEARER));
-            let presented = presented.map(|(_, token)| token);
-            match presented.and_then(|presented| token.verify_credential(presented)) {
+            match presented.and_then(|(_, presented)| token.verify_credential(presented)) {
                 Some(AccessLevel::Change) => Ok(AccessLevel::Change),
                 Some(AccessLevel::Read) if is_read_only => Ok(AccessLevel::Read),
-                Some(AccessLevel::Read) => Err(ApiError(
-                    StatusCode::FORBIDDEN,
-                    "this key is read-only; to make changes, send the token from admin.token_file"
-                        .into(),
-                )),
+                Some(AccessLevel::Read) => forbid(
+                    "this key is read-only; to make changes, send the token from admin.token_file",
+                ),
                 None => Err(ApiError(
                     StatusCode::UNAUTHORIZED,
                     "the token is missing or invalid; send the token from admin.token_file in the \
@@ -110,9 +107,8 @@ fn check_permission(
                 )),
             }
         }
-        (Caller::Address(_), None) => Err(ApiError(
-            StatusCode::FORBIDDEN,
-            "requests over TCP are refused because no admin token is configured".into(),
-        )),
+        (Caller::Address(_), None) => {
+            forbid("requests over TCP are refused because no admin token is configured")
+        }
     }
 }

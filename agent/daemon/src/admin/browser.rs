@@ -45,11 +45,10 @@ pub(super) fn cross_site_rejection(headers: &HeaderMap) -> Option<&'static str> 
     if !is_browser(headers) {
         return None;
     }
-    if site.is_some_and(|site| !matches!(site, "same-origin" | "none")) {
-        return Some("the admin API does not accept cross-site requests from browsers");
-    }
     let host = text(header::HOST.as_str()).unwrap_or_default();
-    if origin.is_some_and(|origin| origin.strip_prefix("http://") != Some(host)) {
+    if site.is_some_and(|site| !matches!(site, "same-origin" | "none"))
+        || origin.is_some_and(|origin| origin.strip_prefix("http://") != Some(host))
+    {
         return Some("the admin API does not accept cross-site requests from browsers");
     }
     // With DNS rebinding, an attacker's domain resolves to this host, and the browser then treats

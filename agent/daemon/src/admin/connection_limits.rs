@@ -3,12 +3,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
@@ -21,18 +21,18 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use crate::limits::{METRICS_IDLE, METRICS_REQUEST};
 
 /// The client of a connection: a TCP peer address, or the user ID of a Unix socket peer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     Address(SocketAddr),
     User(u32),
 }
 
 impl Caller {
-    /// Returns the key under which this caller's connections count towards the per-peer limit.
-    fn limit_key(self) -> LimitKey {
+    /// Returns the caller without its port, to which the per-peer connection limit applies.
+    fn limit_key(self) -> Self {
         match self {
-            Self::Address(addr) => LimitKey::Address(addr.ip().to_canonical()),
-            Self::User(uid) => LimitKey::User(uid),
+            Self::Address(addr) => Self::Address(SocketAddr::new(addr.ip().to_canonical(), 0)),
+            Self::User(_) => self,
         }
     }
 
@@ -48,13 +48,6 @@ impl Caller {
             }
         }
     }
-}
-
-/// The IP address or user ID to which the per-peer connection limit applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum LimitKey {
-    Address(IpAddr),
-    User(u32),
 }
 
 /// A TCP or Unix socket listener that identifies the client of each accepted connection.
@@ -177,7 +170,7 @@ impl<D: Acceptor> Connected<IncomingStream<'_, LimitedListener<D>>> for Client {
 
 /// An accepted connection that counts towards the connection limits.
 struct OpenConnection {
-    peer: LimitKey,
+    peer: Caller,
     /// The connection's file descriptor, which stays open while this entry is in the [`SlotTable`].
     socket: RawFd,
     answered: AtomicBool,
@@ -196,7 +189,7 @@ impl SlotGuard {
     fn try_acquire(
         slots: &SlotTable,
         (max_total, max_per_peer): (usize, usize),
-        peer: LimitKey,
+        peer: Caller,
         socket: RawFd,
     ) -> Option<Self> {
         let mut held = slots.lock().unwrap_or_else(PoisonError::into_inner);
@@ -270,10 +263,8 @@ impl<S> TimedStream<S> {
         if self.timer.deadline() != deadline {
             self.timer.as_mut().reset(deadline);
         }
-        match self.timer.as_mut().poll(cx) {
-            Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending => Poll::Pending,
-        }
+        ready!(self.timer.as_mut().poll(cx));
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -330,8 +321,8 @@ mod tests {
 
     const LIMITS: (usize, usize) = (METRICS_CONNECTIONS, METRICS_PER_ADDRESS);
 
-    const fn test_address(n: u8) -> IpAddr {
-        IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, n))
+    fn test_peer(n: u8) -> Caller {
+        Caller::Address(([192, 0, 2, n], 0).into())
     }
 
     #[test]
@@ -339,8 +330,7 @@ mod tests {
         let slots = SlotTable::default();
         let take = |n| {
             // The descriptor -1 is invalid, so the test cannot shut down a real socket.
-            let slot =
-                SlotGuard::try_acquire(&slots, LIMITS, LimitKey::Address(test_address(n)), -1)?;
+            let slot = SlotGuard::try_acquire(&slots, LIMITS, test_peer(n), -1)?;
             slot.connection.answered.store(true, Ordering::Relaxed);
             Some(slot)
         };

@@ -1,26 +1,29 @@
 //! Parses the parameters of a request, and reports invalid ones.
 
 use axum::Json;
-use axum::extract::Query;
-use axum::extract::rejection::QueryRejection;
+use axum::extract::{FromRequestParts, Query};
 use axum::http::StatusCode;
+use axum::http::request::Parts;
+use serde::de::DeserializeOwned;
 
 use super::authorize::ApiError;
 use crate::limits::NAME_PATTERN_BYTES;
 
 pub(super) type JsonResult<T> = Result<Json<T>, ApiError>;
 
-pub(super) type QueryResult<T> = Result<Query<T>, QueryRejection>;
-
 pub(super) fn bad_request(error: impl ToString) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, error.to_string())
 }
 
-/// Returns the parsed query parameters, or a 400 response that describes the parse error.
-pub(super) fn extract_query<T>(query: QueryResult<T>) -> Result<T, ApiError> {
-    match query {
-        Ok(Query(query)) => Ok(query),
-        Err(rejection) => Err(bad_request(rejection.body_text())),
+/// The parsed query parameters. Invalid ones cause a 400 response that describes the parse error.
+pub(super) struct Params<T>(pub(super) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let query = Query::<T>::try_from_uri(&parts.uri);
+        Ok(Self(query.map_err(|it| bad_request(it.body_text()))?.0))
     }
 }
 

@@ -7,36 +7,43 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{ConnectInfo, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use serde::Serialize;
+use tokio::sync::oneshot;
 use watchfire_api::{
     AddedOrigin, ConfirmationResponse, Diff, HistoryQuery, MemberProbeResult, NewOrigin,
     OriginQuery, OverrideRequest, OverrideResponse, OverrideStatus, OverridesQuery, Reload, Screen,
     ScreenQuery, Status, WhyDetails, WhyQuery,
 };
-use watchfire_table::EntryName;
+use watchfire_table::{EntryName, Flags};
 
 use super::authorize::ApiError;
 use super::connection_limits::Client;
-use super::extract::{JsonResult, QueryResult, bad_request, extract_query};
+use super::extract::{JsonResult, Params, bad_request};
 use super::handles::Handles;
 use super::screen::summarize_table;
+use crate::clock::now_ns;
 use crate::credentials::admin_token::AccessLevel;
 use crate::explanation::explain_details;
 use crate::gossip::command::Command;
 use crate::gossip::why::{apply_recorded_spans, rewind_explanation};
 use crate::sources::request::{ControlRequest, ReloadScope};
 
-/// Returns `value` as a JSON response, or a 503 error if it is `None` because the agent is shutting
-/// down.
-fn json_or_unavailable<T: Serialize>(value: Option<T>) -> JsonResult<T> {
-    value.map(Json).ok_or_else(shutting_down_error)
+/// Returns `reply`, or a 503 error if it is `None` because the agent is shutting down.
+fn require_running<T>(reply: Option<T>) -> Result<T, ApiError> {
+    let message = "the agent is shutting down";
+    reply.ok_or_else(|| ApiError(StatusCode::SERVICE_UNAVAILABLE, message.into()))
 }
 
-fn shutting_down_error() -> ApiError {
-    ApiError(
-        StatusCode::SERVICE_UNAVAILABLE,
-        "the agent is shutting down".into(),
-    )
+async fn query_gossip<T>(
+    handles: &Handles,
+    command: impl FnOnce(oneshot::Sender<T>) -> Command,
+) -> Result<T, ApiError> {
+    require_running(handles.gossip.send_and_await_reply(command).await)
+}
+
+/// Responds with the message of a successful request, or with status 400.
+fn confirm(result: Result<String, String>) -> JsonResult<ConfirmationResponse> {
+    let message = result.map_err(bad_request)?;
+    Ok(Json(ConfirmationResponse { message }))
 }
 
 /// The query parameters of `GET /v1/status`.
@@ -55,15 +62,13 @@ pub(super) struct StatusQuery {
 )]
 pub(super) async fn get_status(
     State(handles): State<Handles>,
-    query: QueryResult<StatusQuery>,
+    Params(query): Params<StatusQuery>,
 ) -> JsonResult<Status> {
-    let query = extract_query(query)?;
-    let snapshot = handles.collect_status_with_coverage().await;
-    json_or_unavailable(snapshot.map(|mut it| {
-        let summarize = || summarize_table(&it, &handles.inspector.table);
-        it.status.local.overview = query.overview.then(summarize);
-        it.status
-    }))
+    let mut snapshot = require_running(handles.collect_status_with_coverage().await)?;
+    if query.overview {
+        snapshot.status.local.overview = Some(summarize_table(&snapshot, &handles.inspector.table));
+    }
+    Ok(Json(snapshot.status))
 }
 
 /// Returns the data that `watchfire top` and the status page display.
@@ -77,15 +82,9 @@ pub(super) async fn get_status(
 )]
 pub(super) async fn get_screen(
     State(handles): State<Handles>,
-    query: QueryResult<ScreenQuery>,
+    Params(query): Params<ScreenQuery>,
 ) -> JsonResult<Screen> {
-    let params = extract_query(query)?;
-    json_or_unavailable(
-        handles
-            .screens
-            .poll_screen(&params, handles.collect_status_with_coverage())
-            .await,
-    )
+    require_running(handles.screens.poll_screen(&query, &handles).await).map(Json)
 }
 
 /// Lists the names of all origins that are configured on this agent.
@@ -96,7 +95,7 @@ pub(super) async fn get_screen(
     responses((status = 200, body = Vec<String>, description = "The names of the configured origins."))
 )]
 pub(super) async fn list_origins(State(handles): State<Handles>) -> JsonResult<Vec<String>> {
-    json_or_unavailable(handles.gossip.send_and_await_reply(Command::Names).await)
+    query_gossip(&handles, Command::Names).await.map(Json)
 }
 
 /// Lists the origins that were added to this agent through the admin API.
@@ -125,9 +124,7 @@ pub(super) async fn add_origin(
     body: Result<Json<NewOrigin>, JsonRejection>,
 ) -> JsonResult<ConfirmationResponse> {
     let Json(origin) = body.map_err(|rejection| bad_request(rejection.body_text()))?;
-    let done = handles.added.add(origin).await;
-    done.map(|done| Json(ConfirmationResponse { message: done }))
-        .map_err(bad_request)
+    confirm(handles.added.add(origin).await)
 }
 
 /// Removes an origin that was added to this agent through the admin API.
@@ -137,12 +134,9 @@ pub(super) async fn add_origin(
 )]
 pub(super) async fn remove_origin(
     State(handles): State<Handles>,
-    query: QueryResult<OriginQuery>,
+    Params(query): Params<OriginQuery>,
 ) -> JsonResult<ConfirmationResponse> {
-    let OriginQuery { origin } = extract_query(query)?;
-    let done = handles.added.remove(&origin).await;
-    done.map(|done| Json(ConfirmationResponse { message: done }))
-        .map_err(bad_request)
+    confirm(handles.added.remove(&query.origin).await)
 }
 
 /// Explains an origin's current verdict, or its verdict at a past time.
@@ -155,11 +149,9 @@ pub(super) async fn remove_origin(
 pub(super) async fn explain_verdict(
     State(handles): State<Handles>,
     Extension(access): Extension<AccessLevel>,
-    query: QueryResult<WhyQuery>,
+    Params(WhyQuery { origin, at_ms }): Params<WhyQuery>,
 ) -> JsonResult<WhyDetails> {
-    let WhyQuery { origin, at_ms } = extract_query(query)?;
-    let why = handles.explain_origin(&origin).await;
-    let Some(mut explanation) = why.ok_or_else(shutting_down_error)? else {
+    let Some(mut explanation) = require_running(handles.explain_origin(&origin).await)? else {
         let request = |reply| Command::Suggest(origin.clone(), reply);
         let similar = handles.gossip.send_and_await_reply(request).await;
         let help = match similar.filter(|it| !it.is_empty()) {
@@ -169,18 +161,15 @@ pub(super) async fn explain_verdict(
                 .to_owned(),
         };
         let message = format!("no origin is named \"{origin}\" in this agent's configuration");
-        return Err(ApiError(
-            StatusCode::NOT_FOUND,
-            format!("{message}\n  help: {help}"),
-        ));
+        let message = format!("{message}\n  help: {help}");
+        return Err(ApiError(StatusCode::NOT_FOUND, message));
     };
-    handles.wait_for_history().await;
-    handles
-        .inspector
-        .add_history(&mut explanation, at_ms.unwrap_or(u64::MAX), access);
+    handles.gossip.wait_for_history().await;
+    let (inspector, recorder) = (&handles.inspector, &handles.inspector.recorder);
+    inspector.add_history(&mut explanation, at_ms.unwrap_or(u64::MAX), access);
     let (mut why, entry_of) = (explanation.why, explanation.entry_of.as_deref());
+    let configured = entry_of.unwrap_or(&origin);
     let present_owner = at_ms.map(|_| why.deciding_check.owner.clone());
-    let recorder = &handles.inspector.recorder;
     let mut query = HistoryQuery {
         name: Some(glob::Pattern::escape(&origin)),
         until_ms: at_ms,
@@ -189,21 +178,23 @@ pub(super) async fn explain_verdict(
     if let Some(at_ms) = at_ms {
         // An address entry inherits the overrides of its origin, whose name is the start of its own.
         let query = HistoryQuery {
-            name: Some(glob::Pattern::escape(entry_of.unwrap_or(&origin)) + "*"),
+            name: Some(glob::Pattern::escape(configured) + "*"),
             since_ms: at_ms,
             ..query.clone()
         };
         let overrides = recorder.read(query, |snapshot| snapshot.overrides).await;
         rewind_explanation(&mut why, entry_of, at_ms, &overrides);
     }
-    let configured = entry_of.unwrap_or(&origin);
     let generated = handles.config.borrow().generated.clone();
     why.told_by = generated.source_label_for(configured);
     if why.local.has_avoidance == Some(false) {
         why.local.avoidance_obstacle = generated.find_avoidance_obstacle(configured);
     }
-    let mut details = WhyDetails::from(why);
-    details.present_owner = present_owner.filter(|it| !it.is_empty());
+    let mut details = WhyDetails {
+        why,
+        present_owner: present_owner.filter(|it| !it.is_empty()),
+        ..WhyDetails::default()
+    };
     let mut history = handles.query_history_with_details(&query).await;
     if history.truncated
         && let Some(at_ms) = at_ms
@@ -213,24 +204,18 @@ pub(super) async fn explain_verdict(
         history.truncated = recorder.query_history(&query).await.truncated;
     }
     apply_recorded_spans(&mut details, history, at_ms);
-    let integrations = handles.inspector.sync_monitor.integrations().into_iter();
-    details.disputes = integrations
-        .flat_map(|integration| integration.disputes)
-        .collect();
-    details.disputes.retain(|dispute| {
-        let is_entry =
-            EntryName::parse(&dispute.origin).is_some_and(|entry| entry.origin == origin);
-        at_ms.is_none() && (dispute.origin == origin || is_entry)
-    });
-    let entry = handles
-        .inspector
-        .table
-        .get(origin.as_bytes(), crate::clock::now_ns())
-        .entry();
-    let held =
-        entry.filter(|it| at_ms.is_none() && it.flags.contains(watchfire_table::Flags::FROZEN));
-    details.why.held_verdict = held.map(|it| it.verdict.as_str().to_owned());
-    details.explanation = at_ms.is_none().then(|| explain_details(&details));
+    if at_ms.is_none() {
+        let is_entry = |name: &str| EntryName::parse(name).is_some_and(|it| it.origin == origin);
+        let integrations = inspector.sync_monitor.integrations().into_iter();
+        details.disputes = integrations.flat_map(|it| it.disputes).collect();
+        details
+            .disputes
+            .retain(|it| it.origin == origin || is_entry(&it.origin));
+        let entry = inspector.table.get(origin.as_bytes(), now_ns()).entry();
+        let held = entry.filter(|it| it.flags.contains(Flags::FROZEN));
+        details.why.held_verdict = held.map(|it| it.verdict.as_str().to_owned());
+        details.explanation = Some(explain_details(&details));
+    }
     Ok(Json(details))
 }
 
@@ -241,15 +226,10 @@ pub(super) async fn explain_verdict(
 )]
 pub(super) async fn list_overrides(
     State(handles): State<Handles>,
-    query: QueryResult<OverridesQuery>,
+    Params(query): Params<OverridesQuery>,
 ) -> JsonResult<Vec<OverrideStatus>> {
-    let ended = extract_query(query)?.ended;
-    json_or_unavailable(
-        handles
-            .gossip
-            .send_and_await_reply(|reply| Command::Overrides(ended, reply))
-            .await,
-    )
+    let request = |reply| Command::Overrides(query.ended, reply);
+    query_gossip(&handles, request).await.map(Json)
 }
 
 /// Lists the members that operators have evicted from the POP.
@@ -260,12 +240,7 @@ pub(super) async fn list_overrides(
 pub(super) async fn list_evictions(
     State(handles): State<Handles>,
 ) -> JsonResult<Vec<OverrideStatus>> {
-    json_or_unavailable(
-        handles
-            .gossip
-            .send_and_await_reply(Command::Evictions)
-            .await,
-    )
+    query_gossip(&handles, Command::Evictions).await.map(Json)
 }
 
 /// Probes an origin once from every member and returns each member's result.
@@ -278,16 +253,10 @@ pub(super) async fn list_evictions(
 )]
 pub(super) async fn probe_from_all_members(
     State(handles): State<Handles>,
-    query: QueryResult<OriginQuery>,
+    Params(query): Params<OriginQuery>,
 ) -> JsonResult<Vec<MemberProbeResult>> {
-    let OriginQuery { origin } = extract_query(query)?;
-    let seen = handles
-        .gossip
-        .send_and_await_reply(|reply| Command::Query(origin, reply))
-        .await;
-    seen.ok_or_else(shutting_down_error)?
-        .map(Json)
-        .map_err(bad_request)
+    let results = query_gossip(&handles, |reply| Command::Query(query.origin, reply)).await?;
+    results.map(Json).map_err(bad_request)
 }
 
 /// Overrides origins, freezes the POP's verdicts, or removes members from the POP.
@@ -303,10 +272,7 @@ pub(super) async fn apply_override(
     body: Result<Json<OverrideRequest>, JsonRejection>,
 ) -> JsonResult<OverrideResponse> {
     let Json(request) = body.map_err(|rejection| bad_request(rejection.body_text()))?;
-    let done = handles
-        .overrides
-        .apply_override(request, &peer.display_name())
-        .await;
+    let done = handles.apply_override(request, &peer.display_name()).await;
     done.map(Json).map_err(bad_request)
 }
 
@@ -316,13 +282,8 @@ pub(super) async fn apply_override(
     responses((status = 200, body = Diff, description = "The origins that a reload would add, change and remove."))
 )]
 pub(super) async fn get_reload_diff(State(handles): State<Handles>) -> JsonResult<Diff> {
-    let diff = handles
-        .requests
-        .send_and_await_reply(ControlRequest::Diff)
-        .await;
-    diff.ok_or_else(shutting_down_error)?
-        .map(Json)
-        .map_err(bad_request)
+    let diff = handles.requests.send_and_await_reply(ControlRequest::Diff);
+    require_running(diff.await)?.map(Json).map_err(bad_request)
 }
 
 /// Reloads the agent's configuration and its origins files.
@@ -332,17 +293,11 @@ pub(super) async fn get_reload_diff(State(handles): State<Handles>) -> JsonResul
 )]
 pub(super) async fn reload_config(
     State(handles): State<Handles>,
-    query: QueryResult<Reload>,
+    Params(Reload { allow_removals }): Params<Reload>,
 ) -> JsonResult<ConfirmationResponse> {
-    let Reload { allow_removals } = extract_query(query)?;
     let request = |reply| ControlRequest::Read(ReloadScope::All { allow_removals }, reply);
-    let done = handles
-        .requests
-        .send_and_await_reply(request)
-        .await
-        .ok_or_else(shutting_down_error)?;
-    done.map(|done| Json(ConfirmationResponse { message: done }))
-        .map_err(bad_request)
+    let reply = handles.requests.send_and_await_reply(request).await;
+    confirm(require_running(reply)?)
 }
 
 /// Makes this agent hand its checks over to other members and accept no new checks.
@@ -374,11 +329,6 @@ async fn send_gossip_command(
     command: Command,
     done: &str,
 ) -> JsonResult<ConfirmationResponse> {
-    if handles.gossip.send(command).await {
-        Ok(Json(ConfirmationResponse {
-            message: done.into(),
-        }))
-    } else {
-        Err(shutting_down_error())
-    }
+    require_running(handles.gossip.send(command).await.then_some(()))?;
+    confirm(Ok(done.into()))
 }

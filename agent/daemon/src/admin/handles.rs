@@ -6,11 +6,10 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::Instant;
 use watchfire_api::HostFaultStatus;
-use watchfire_probe::Statistics;
 
 use super::inspector::Inspector;
-use super::overrides::OverridesHandle;
 use super::screen::ScreenService;
+use crate::dns::summarize_names;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::status::{Snapshot, probe_counters_and_latencies};
 use crate::gossip::why::Explanation;
@@ -18,6 +17,7 @@ use crate::limits::{OUTAGES_REPORTS, WHY_RESOLVE_TIMEOUT};
 use crate::sources::added::AddedOrigins;
 use crate::sources::reload::ConfigState;
 use crate::sources::request::Requests;
+use crate::state::overrides::PersistResult;
 
 /// The channels and shared state through which admin API and metrics handlers reach the rest of the
 /// agent.
@@ -26,7 +26,8 @@ pub(crate) struct Handles {
     pub(crate) gossip: CommandSender,
     pub(crate) requests: Requests,
     pub(crate) config: watch::Receiver<ConfigState>,
-    pub(crate) overrides: OverridesHandle,
+    /// The result of the last write of the overrides.
+    pub(crate) on_disk: watch::Receiver<PersistResult>,
     pub(crate) inspector: Arc<Inspector>,
     pub(crate) screens: Arc<ScreenService>,
     pub(crate) members: Arc<crate::member_history::MemberClient>,
@@ -55,30 +56,35 @@ impl Handles {
         }
     }
 
-    /// Waits, with a timeout, until the history contains every transition that has been written to
-    /// the table.
-    pub(crate) async fn wait_for_history(&self) {
-        self.gossip.wait_for_history().await;
-    }
-
     /// Returns the gossip thread's status snapshot, extended with the state of DNS, failure
     /// reports, probes and the configuration. Returns `None` if the agent is shutting down.
     pub(crate) async fn collect_status(&self) -> Option<Box<Snapshot>> {
         let mut snapshot = self.gossip.send_and_await_reply(Command::Status).await?;
-        self.inspector.add_dns_status(&mut snapshot);
-        self.inspector.add_report_counters(&mut snapshot);
+        let inspector = &self.inspector;
+        snapshot.counters.extend(inspector.collect_counters());
         let status = &mut snapshot.status;
-        let (counters, latencies) = probe_counters_and_latencies(&self.inspector.statistics.sum());
-        status.counters.extend(counters);
-        status.latencies = latencies;
-        status.local.host_faults = describe_faults(&self.inspector.statistics);
-        status.pop = self.inspector.recorder.labels().pop().map(str::to_owned);
-        status.sync_processes = self.inspector.sync_monitor.statuses();
-        status.integrations = self.inspector.sync_monitor.integrations();
-        status.local.trials = self.inspector.sync_monitor.links.trials();
-        status.local.declared = self.inspector.sync_monitor.links.declarations.summarize();
+        let (of_probes, latencies) = probe_counters_and_latencies(&inspector.statistics.sum());
+        let by_name = snapshot
+            .counters
+            .iter()
+            .map(|it| (it.name.to_owned(), it.count));
+        (status.counters, status.latencies) = (by_name.chain(of_probes).collect(), latencies);
+        status.names = summarize_names(&inspector.names.lock_resolutions());
+        for fault in inspector.statistics.host_faults() {
+            status.local.host_faults.push(HostFaultStatus {
+                cause: fault.key().to_owned(),
+                subject: fault.subject().to_owned(),
+                text: fault.to_string(),
+                remedy: fault.remedy(),
+            });
+        }
+        status.pop = inspector.recorder.labels().pop().map(str::to_owned);
+        status.sync_processes = inspector.sync_monitor.statuses();
+        status.integrations = inspector.sync_monitor.integrations();
+        status.local.trials = inspector.sync_monitor.links.trials();
+        status.local.declared = inspector.sync_monitor.links.declarations.summarize();
         status.local.slow_write = crate::state::latency::find_slow_write();
-        status.local.history_problem = self.inspector.recorder.find_problem();
+        status.local.history_problem = inspector.recorder.find_problem();
         self.config.borrow().add_to_status(status);
         Some(snapshot)
     }
@@ -94,27 +100,15 @@ impl Handles {
         let generated = self.config.borrow().generated.clone();
         let inspector = Arc::clone(&self.inspector);
         let mut probed = Vec::new();
-        if snapshot
-            .status
-            .local
-            .followed
-            .iter()
-            .any(|proxy| proxy.kind == "nginx" && proxy.state == "trial")
-        {
-            probed = self
-                .gossip
-                .send_and_await_reply(Command::ProbedOrigins)
-                .await?;
+        let mut followed = snapshot.status.local.followed.iter();
+        if followed.any(|proxy| proxy.kind == "nginx" && proxy.state == "trial") {
+            let request = self.gossip.send_and_await_reply(Command::ProbedOrigins);
+            probed = request.await?;
         }
         let evaluate = move || {
             let last_status = |check| {
-                inspector
-                    .statistics
-                    .trace(check)?
-                    .probes
-                    .last()?
-                    .phases
-                    .status
+                let traced = inspector.statistics.trace(check)?;
+                traced.probes.last()?.phases.status
             };
             probed.retain(|(check, _)| matches!(last_status(*check), Some(300..400)));
             let redirected = probed.iter().map(|(_, name)| &**name).collect();
@@ -126,20 +120,6 @@ impl Handles {
         };
         tokio::task::spawn_blocking(evaluate).await.ok()
     }
-}
-
-/// Returns the faults of this host that the probe threads have detected.
-pub(super) fn describe_faults(statistics: &Statistics) -> Vec<HostFaultStatus> {
-    let faults = statistics
-        .host_faults()
-        .into_iter()
-        .map(|fault| HostFaultStatus {
-            cause: fault.key().to_owned(),
-            subject: fault.subject().to_owned(),
-            text: fault.to_string(),
-            remedy: fault.remedy(),
-        });
-    faults.collect()
 }
 
 /// Limits the work that the clients of the route cause.

@@ -4,36 +4,16 @@ use std::collections::HashMap;
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use watchfire_api::{
     EventsAnswer, EventsQuery, Flapping, FlappingAnswer, HistoryQuery, ServerHistory, SpanKind,
 };
 
-use super::extract::{JsonResult, QueryResult, extract_query, parse_pattern};
+use super::extract::{JsonResult, Params, parse_pattern};
 use super::handles::Handles;
 use crate::history::Query as JournalQuery;
 use crate::limits::{DETAIL_WAIT, EVENTS_PER_RESPONSE};
 use crate::member_history::Share;
-
-/// The parameters of [`EventsQuery`], and `until_ms`.
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct EventsParameters {
-    after: u64,
-    since_ms: u64,
-    until_ms: Option<u64>,
-    name: Option<String>,
-    limit: Option<usize>,
-}
-
-/// The parameters of [`Flapping`], and `until_ms`.
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct FlappingParameters {
-    since_ms: u64,
-    until_ms: Option<u64>,
-}
 
 impl Handles {
     /// Returns this server's history for `query`. First requests the missing details of its Downs from
@@ -44,20 +24,15 @@ impl Handles {
             let query = query.clone();
             let (members, recorder) = (self.members.clone(), recorder.clone());
             tokio::spawn(async move {
-                let fetched = members
-                    .fetch_member_history(Some(&owner), &query, Share::Decided)
-                    .await;
+                let fetch = members.fetch_member_history(Some(&owner), &query, Share::Decided);
+                let fetched = fetch.await;
                 let spans = fetched.answered.first().map(|it| it.spans.as_slice());
                 recorder.store_details(missing, spans.unwrap_or_default());
             })
         };
         let mut history = recorder.query_history(query).await;
-        let tasks = Vec::from_iter(
-            recorder
-                .plan_detail_requests(&history.spans)
-                .into_iter()
-                .map(request),
-        );
+        let planned = recorder.plan_detail_requests(&history.spans);
+        let tasks = Vec::from_iter(planned.into_iter().map(request));
         if !tasks.is_empty() {
             drop(history);
             let deadline = tokio::time::Instant::now() + DETAIL_WAIT;
@@ -82,9 +57,8 @@ impl Handles {
 )]
 pub(super) async fn list_events(
     State(handles): State<Handles>,
-    query: QueryResult<EventsParameters>,
+    Params(params): Params<EventsQuery>,
 ) -> JsonResult<Value> {
-    let params = extract_query(query)?;
     let journal_query = JournalQuery {
         after: params.after,
         since_ms: params.since_ms,
@@ -92,7 +66,7 @@ pub(super) async fn list_events(
         name: parse_pattern(params.name.as_deref())?,
         limit: params.limit.unwrap_or(usize::MAX).min(EVENTS_PER_RESPONSE),
     };
-    handles.wait_for_history().await;
+    handles.gossip.wait_for_history().await;
     let recorder = &handles.inspector.recorder;
     let (records, last) = recorder.lock_journal().find_records(&journal_query);
     let downs = records
@@ -107,12 +81,8 @@ pub(super) async fn list_events(
             name: params.name,
             ..HistoryQuery::default()
         };
-        let spans = handles
-            .query_history_with_details(&query)
-            .await
-            .spans
-            .into_iter();
-        let downs = spans.filter(|span| span.kind == SpanKind::Down);
+        let spans = handles.query_history_with_details(&query).await.spans;
+        let downs = spans.into_iter().filter(|span| span.kind == SpanKind::Down);
         details.extend(downs.filter_map(|it| Some(((it.origin, it.began_ms), it.detail?))));
     }
     let events = records.iter().map(|record| {
@@ -124,23 +94,20 @@ pub(super) async fn list_events(
         }
         event
     });
-    Ok(Json(
-        json!({ "events": Vec::from_iter(events), "last": last }),
-    ))
+    let events = Vec::from_iter(events);
+    Ok(Json(json!({ "events": events, "last": last })))
 }
 
 /// Lists the origins whose verdict changed more than once since a given time.
 #[utoipa::path(
-    get, path = "/v1/flapping", operation_id = "flapping",
-    params(Flapping, ("until_ms" = Option<u64>, Query, description = "Counts only transitions until this time, in Unix milliseconds.")),
+    get, path = "/v1/flapping", params(Flapping), operation_id = "flapping",
     responses((status = 200, body = FlappingAnswer, description = "The flapping origins, each with its number of transitions."))
 )]
 pub(super) async fn list_flapping_origins(
     State(handles): State<Handles>,
-    query: QueryResult<FlappingParameters>,
+    Params(Flapping { since_ms, until_ms }): Params<Flapping>,
 ) -> JsonResult<FlappingAnswer> {
-    let FlappingParameters { since_ms, until_ms } = extract_query(query)?;
-    handles.wait_for_history().await;
+    handles.gossip.wait_for_history().await;
     let journal = handles.inspector.recorder.lock_journal();
     let period = since_ms..=until_ms.unwrap_or(u64::MAX);
     let origins = journal.flapping_origins(&period, EVENTS_PER_RESPONSE);
@@ -154,10 +121,9 @@ pub(super) async fn list_flapping_origins(
 )]
 pub(super) async fn list_spans(
     State(handles): State<Handles>,
-    query: QueryResult<HistoryQuery>,
+    Params(query): Params<HistoryQuery>,
 ) -> JsonResult<ServerHistory> {
-    let query = extract_query(query)?;
     parse_pattern(query.name.as_deref())?;
-    handles.wait_for_history().await;
+    handles.gossip.wait_for_history().await;
     Ok(Json(handles.query_history_with_details(&query).await))
 }

@@ -5,16 +5,14 @@ use std::sync::Arc;
 
 use tracing_appender::non_blocking::ErrorCounter;
 use watchfire_api::CheckWhy;
-use watchfire_config::{AgentConfig, MetricsOrigins, Redacted};
+use watchfire_config::{AgentConfig, Redacted};
 use watchfire_core::counters::Counter;
 use watchfire_probe::{CheckSpec, Statistics};
 use watchfire_table::Reader;
-use watchfire_wire::NodeId;
 
 use crate::credentials::admin_token::AccessLevel;
-use crate::dns::{NamesView, address_entry_name_status, name_status, summarize_names};
+use crate::dns::{NamesView, address_entry_name_status, name_status};
 use crate::gossip::Timings;
-use crate::gossip::status::Snapshot;
 use crate::gossip::timeout_advice::build_timeout_advice;
 use crate::gossip::why::Explanation;
 use crate::history::Recorder;
@@ -24,20 +22,14 @@ use crate::{clock, history};
 
 /// The agent state that request handlers can read without querying the gossip thread.
 pub(crate) struct Inspector {
-    pub(crate) node_id: NodeId,
     /// The configuration with which the agent has started.
     pub(crate) initial_config: AgentConfig,
     pub(crate) check_host: crate::diagnosis::HostCheck,
     pub(crate) statistics: Statistics,
     pub(crate) timings: Timings,
     pub(crate) table: Reader,
-    /// The patterns in `metrics.origins`, which select the origins that have per-origin metrics
-    /// even while they are Up.
-    pub(crate) metrics_origins: MetricsOrigins,
     pub(crate) dropped_log_counter: ErrorCounter,
     pub(crate) recorder: Recorder,
-    /// The `User-Agent` header value that HTTP probes send.
-    pub(crate) user_agent: String,
     pub(crate) names: NamesView,
     pub(crate) reports: Arc<IntakeCounters>,
     pub(crate) sync_monitor: SyncMonitor,
@@ -53,18 +45,13 @@ impl Inspector {
         until_ms: u64,
         access: AccessLevel,
     ) {
-        let Explanation {
-            why,
-            specs,
-            template,
-            ..
-        } = explanation;
+        let why = &mut explanation.why;
         let journal = self.recorder.lock_journal();
         let transitions = journal.records_for_origin(&why.origin);
         why.history = transitions.filter(|it| it.since_ms <= until_ms).collect();
         drop(journal);
         for check in why.checks.iter_mut().chain([&mut why.deciding_check]) {
-            if let Some(spec) = specs.get(&check.check) {
+            if let Some(spec) = explanation.specs.get(&check.check) {
                 self.add_probe_history(check, spec, until_ms);
                 match access {
                     AccessLevel::Change => check.definition = spec.to_string(),
@@ -76,7 +63,7 @@ impl Inspector {
                         }
                     }
                 }
-                if let Some(template) = template {
+                if let Some(template) = &explanation.template {
                     check.resolved =
                         address_entry_name_status(&self.names.lock_resolutions(), template, spec);
                 }
@@ -92,16 +79,13 @@ impl Inspector {
             Some(traced.probes.last()?.cause.key().to_owned())
         };
         why.resolved = name_status(&self.names.lock_resolutions(), spec, last);
-        why.sent = spec
-            .kind
-            .redacted_request(&self.user_agent, spec.tls.is_some());
+        let user_agent = &self.initial_config.probe.user_agent;
+        why.sent = spec.kind.redacted_request(user_agent, spec.tls.is_some());
         // If a check has several addresses, each address is probed under its own check ID.
-        let parts: Vec<_> = spec.parts().map(|part| part.id()).collect();
-        let probed = if parts.is_empty() {
-            vec![spec.id()]
-        } else {
-            parts
-        };
+        let mut probed: Vec<_> = spec.parts().map(|part| part.id()).collect();
+        if probed.is_empty() {
+            probed.push(spec.id());
+        }
         let zero_ms = clock::wall_ms_at_monotonic_zero();
         for id in probed {
             if let Some(traced) = self.statistics.trace(id) {
@@ -120,12 +104,10 @@ impl Inspector {
         why.answers.sort_by_key(|it| it.at_ms);
     }
 
-    /// Adds the state of host name resolution and the DNS query counters to `snapshot`.
-    pub(crate) fn add_dns_status(&self, snapshot: &mut Snapshot) {
-        let status = &mut snapshot.status;
-        status.names = summarize_names(&self.names.lock_resolutions());
+    /// Returns the counters of DNS, of the failure reports and of the integrations' messages.
+    pub(crate) fn collect_counters(&self) -> impl Iterator<Item = Counter> {
         let dns_counts = self.names.query_counters();
-        let counters = [
+        let dns = [
             Counter::new(
                 "name_queries",
                 "DNS queries sent. Each name and record type counts as one query, and \
@@ -149,32 +131,13 @@ impl Inspector {
                 dns_counts.changed,
             ),
         ];
-        let by_name = counters.iter().map(|it| (it.name.to_owned(), it.count));
-        status.counters.extend(by_name);
-        snapshot.counters.extend(counters);
-    }
-
-    /// Adds the counters of the failure reports socket to `snapshot`.
-    pub(crate) fn add_report_counters(&self, snapshot: &mut Snapshot) {
-        let rejected = watchfire_core::counters::Counter::new(
+        let rejected = Counter::new(
             "integration_messages_rejected",
             "Messages from proxy integrations that were malformed, too large or from an untrusted user.",
             self.sync_monitor.links.rejected_messages(),
         );
-        for counter in self.reports.snapshot().chain([rejected]) {
-            let counters = &mut snapshot.status.counters;
-            counters.insert(counter.name.to_owned(), counter.count);
-            snapshot.counters.push(counter);
-        }
-    }
-
-    /// Returns the memory used by the transition history and the probe history, in bytes.
-    pub(crate) fn history_memory_bytes(&self) -> usize {
-        self.recorder.allocated_bytes() + self.statistics.trace_size().0
-    }
-
-    /// Returns the number of log lines that were dropped because the log output was too slow.
-    pub(crate) fn dropped_log_lines(&self) -> u64 {
-        u64::try_from(self.dropped_log_counter.dropped_lines()).unwrap_or(u64::MAX)
+        dns.into_iter()
+            .chain(self.reports.snapshot())
+            .chain([rejected])
     }
 }

@@ -14,7 +14,7 @@ mod history;
 mod host;
 pub(crate) mod inspector;
 pub(crate) mod outages;
-pub(crate) mod overrides;
+mod overrides;
 mod page;
 pub(crate) mod screen;
 pub(crate) mod socket;
@@ -33,6 +33,7 @@ use self::connection_limits::{Acceptor, Client, LimitedListener};
 use self::handlers as h;
 use self::handles::Handles;
 use crate::credentials::admin_token::AdminToken;
+use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -68,13 +69,14 @@ use crate::credentials::admin_token::AdminToken;
 )]
 struct ApiDocument;
 
-/// Spawns a task that serves the admin API on the listener `limited`, and returns a handle that
-/// stops the task. TCP clients must present `token`.
+/// Spawns a task that serves the admin API on `listener`, and returns a handle that stops the task.
+/// TCP clients must present `token`.
 pub(crate) fn serve_admin_api<D: Acceptor>(
-    limited: LimitedListener<D>,
+    listener: D,
     handles: Handles,
     token: Option<AdminToken>,
 ) -> AbortHandle {
+    let limited = LimitedListener::new(listener, (ADMIN_CONNECTIONS, ADMIN_PER_USER));
     let app = api_router(handles, token).into_make_service_with_connect_info::<Client>();
     let serving = tokio::spawn(async move {
         // The server runs until the task is aborted.
@@ -115,17 +117,14 @@ fn api_router(handles: Handles, token: Option<AdminToken>) -> Router {
             get(|| async { Json(ApiDocument::openapi()) }),
         )
         .fallback(|| async {
-            ApiError(
-                StatusCode::NOT_FOUND,
-                "the admin API has no route with this path; /openapi.json lists the routes".into(),
-            )
+            let message =
+                "the admin API has no route with this path; /openapi.json lists the routes";
+            ApiError(StatusCode::NOT_FOUND, message.into())
         })
         .method_not_allowed_fallback(|| async {
-            ApiError(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "this route does not support the HTTP method; /openapi.json lists the methods"
-                    .into(),
-            )
+            let message =
+                "this route does not support the HTTP method; /openapi.json lists the methods";
+            ApiError(StatusCode::METHOD_NOT_ALLOWED, message.into())
         })
         .layer(from_fn_with_state(token.map(Arc::new), authorize_request))
         .with_state(handles)

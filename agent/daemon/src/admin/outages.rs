@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::HeaderMap;
 use tokio::time::Instant;
 use watchfire_api::{HistoryQuery, OutageReport, OutagesQuery};
@@ -13,7 +12,7 @@ use watchfire_config::pattern::matches_name;
 
 use super::authorize::ApiError;
 use super::browser::is_browser;
-use super::extract::{bad_request, extract_query, parse_pattern};
+use super::extract::{JsonResult, Params, bad_request, parse_pattern};
 use super::handles::Handles;
 use crate::clock;
 use crate::limits::{OUTAGES_PER_RESPONSE, OUTAGES_ROUND_INTERVAL};
@@ -40,9 +39,9 @@ pub(super) struct SharedReport {
 pub(super) async fn list_outages(
     State(handles): State<Handles>,
     headers: HeaderMap,
-    query: Result<Query<OutagesQuery>, QueryRejection>,
-) -> Result<Json<OutageReport>, ApiError> {
-    let (params, arrived) = (extract_query(query)?, Instant::now());
+    Params(params): Params<OutagesQuery>,
+) -> JsonResult<OutageReport> {
+    let arrived = Instant::now();
     if params.name.is_some() || !is_browser(&headers) {
         return compile_report(&handles, params).await.map(Json);
     }
@@ -72,10 +71,7 @@ async fn compile_report(handles: &Handles, params: OutagesQuery) -> Result<Outag
             "the period is empty, because since_ms is after until_ms",
         ));
     }
-    let limit = params
-        .limit
-        .unwrap_or(DEFAULT_LIMIT)
-        .min(OUTAGES_PER_RESPONSE);
+    let limit = OUTAGES_PER_RESPONSE.min(params.limit.unwrap_or(DEFAULT_LIMIT));
     let query = HistoryQuery {
         since_ms: params.since_ms,
         until_ms: params.until_ms,
@@ -91,7 +87,7 @@ async fn compile_report(handles: &Handles, params: OutagesQuery) -> Result<Outag
             collect(handles, &query).await,
         ),
     };
-    handles.wait_for_history().await;
+    handles.gossip.wait_for_history().await;
     let slot = Arc::clone(&service.builder).acquire_owned().await;
     let inspector = Arc::clone(&handles.inspector);
     let (offset, recorder) = (params.offset.unwrap_or(0), &handles.inspector.recorder);
@@ -127,9 +123,8 @@ async fn collect(handles: &Handles, query: &HistoryQuery) -> MemberHistories {
     drop(next_round);
 
     let client = &handles.members;
-    let mut members = client
-        .fetch_member_history(None, query, Share::Decided)
-        .await;
+    let decided = client.fetch_member_history(None, query, Share::Decided);
+    let mut members = decided.await;
     let own = handles.inspector.recorder.list_periods();
     let now_ms = own.periods.last().map_or(0, |period| period.ended_ms);
     if let Some((name, gaps)) = select_gap_filler(&own, &members.answered, query, now_ms) {

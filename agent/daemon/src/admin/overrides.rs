@@ -8,35 +8,15 @@ use tokio::sync::watch;
 use watchfire_api::{OverrideRequest, OverrideResponse, Status};
 use watchfire_core::overrides::{self, AcceptedOverride, Op, POP, member_key};
 
-use crate::gossip::command::{Command, CommandSender};
+use super::handles::Handles;
+use crate::gossip::command::Command;
 use crate::overview::{LISTED, is_alone};
 use crate::state::overrides::PersistResult;
 
 /// The maximum time that an override request waits for the change to be persisted.
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A handle through which the admin API applies overrides, freezes and evictions.
-#[derive(Clone)]
-pub(crate) struct OverridesHandle {
-    /// The name of this member, which is recorded as part of each override's author.
-    node: Arc<str>,
-    gossip: CommandSender,
-    on_disk: watch::Receiver<PersistResult>,
-}
-
-impl OverridesHandle {
-    pub(crate) fn new(
-        node: &str,
-        gossip: CommandSender,
-        on_disk: watch::Receiver<PersistResult>,
-    ) -> Self {
-        Self {
-            node: node.into(),
-            gossip,
-            on_disk,
-        }
-    }
-
+impl Handles {
     /// Sends the override in `input` to the gossip thread on behalf of `user`, and waits until it
     /// is persisted. The result has a warning if that fails, or if a member cannot receive it.
     pub(crate) async fn apply_override(
@@ -63,13 +43,12 @@ impl OverridesHandle {
             op,
             names,
             duration_ms: input.for_ms,
-            author: format!("{user}@{}", self.node),
+            author: format!("{user}@{}", self.inspector.initial_config.name),
             reason: input.reason,
         };
-        let decided = self
-            .gossip
-            .send_and_await_reply(|reply| Command::Override(request, reply));
-        let decided = decided.await.ok_or("the agent is shutting down")?;
+        let command = |reply| Command::Override(request, reply);
+        let decided = self.gossip.send_and_await_reply(command).await;
+        let decided = decided.ok_or("the agent is shutting down")?;
         let (decided, unknown_here) = decided.map_err(|refused| refused.to_string())?;
         let snapshot = self.gossip.send_and_await_reply(Command::Status).await;
         let removed = match op {

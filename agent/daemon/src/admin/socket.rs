@@ -5,9 +5,7 @@ use tokio::net::UnixListener;
 use tokio::task::AbortHandle;
 use watchfire_config::AgentConfig;
 
-use super::connection_limits::LimitedListener;
 use super::handles::Handles;
-use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
 use crate::unix_socket::{BindError, SocketFile, SocketSpec};
 
 /// The maximum number of connections that wait to be accepted on the admin socket.
@@ -43,9 +41,8 @@ impl AdminSocket {
         let Self(socket, file) = self;
         let listener = UnixListener::from_std(socket.into())
             .map_err(|error| BindError::Io(file.spec.clone(), error))?;
-        let limited = LimitedListener::new(listener, (ADMIN_CONNECTIONS, ADMIN_PER_USER));
         Ok(ServedAdminSocket {
-            serving: super::serve_admin_api(limited, handles.clone(), None),
+            serving: super::serve_admin_api(listener, handles.clone(), None),
             file,
             handles,
         })

@@ -59,10 +59,10 @@ pub(crate) struct BulkStreams {
     unread: BTreeSet<Token>,
     /// Whether the last call to `accept` stopped at its per-iteration limit, so that more
     /// connections may be pending.
-    unaccepted: bool,
+    pub(crate) has_pending_accepts: bool,
     /// Whether `accept` failed, for example for lack of file descriptors. It must be retried,
     /// because the kernel sends no new readiness event for connections that are already pending.
-    accept_failed: bool,
+    pub(crate) needs_accept_retry: bool,
     /// The number of streams that were refused because of a limit or an unanswered request.
     pub(crate) refused: u64,
 }
@@ -95,25 +95,6 @@ struct Handshake {
     until: Time,
 }
 
-impl Handshake {
-    /// Starts timing connection attempt number `attempt`. Returns `None` for the last attempt,
-    /// which is not retried.
-    fn for_attempt(
-        from: Option<SocketAddr>,
-        to: SocketAddr,
-        attempt: usize,
-        now: Time,
-    ) -> Option<Self> {
-        let until = now + *BULK_RECONNECTS.get(attempt)?;
-        Some(Self {
-            from,
-            to,
-            attempt,
-            until,
-        })
-    }
-}
-
 impl BulkStreams {
     pub(crate) fn new(source: SourceAddress) -> Self {
         Self {
@@ -123,8 +104,8 @@ impl BulkStreams {
             next_token: FIRST_TOKEN,
             next_accepted: ConnId::ACCEPTED,
             unread: BTreeSet::new(),
-            unaccepted: false,
-            accept_failed: false,
+            has_pending_accepts: false,
+            needs_accept_retry: false,
             refused: 0,
         }
     }
@@ -139,14 +120,14 @@ impl BulkStreams {
         now: Time,
         is_member: &dyn Fn(IpAddr) -> bool,
     ) {
-        self.unaccepted = false;
-        self.accept_failed = false;
+        self.has_pending_accepts = false;
+        self.needs_accept_retry = false;
         for _ in 0..BULK_ACCEPTS_PER_TURN {
             let (socket, peer) = match listener.accept() {
                 Ok(accepted) => accepted,
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
                 Err(e) => {
-                    self.accept_failed = e.kind() != ErrorKind::WouldBlock;
+                    self.needs_accept_retry = e.kind() != ErrorKind::WouldBlock;
                     return;
                 }
             };
@@ -166,17 +147,7 @@ impl BulkStreams {
                 self.refused += 1;
             }
         }
-        self.unaccepted = true;
-    }
-
-    /// Returns whether the last call to `accept` may have left connections pending.
-    pub(crate) fn has_pending_accepts(&self) -> bool {
-        self.unaccepted
-    }
-
-    /// Returns whether accepting failed and must be retried without a readiness event.
-    pub(crate) fn needs_accept_retry(&self) -> bool {
-        self.accept_failed
+        self.has_pending_accepts = true;
     }
 
     /// Closes the inbound stream `conn` if the protocol core queued no response to its first frame,
@@ -215,7 +186,7 @@ impl BulkStreams {
         }
         let from = self.source.select(now, to);
         let mut stream = Stream::new(conn, sockets::connect(from, to)?, to.ip(), now);
-        stream.handshake = Handshake::for_attempt(from, to, 0, now);
+        stream.time_attempt(from, to, 0, now);
         stream.queue_frame(hello);
         self.insert(stream, registry)
     }
@@ -262,15 +233,15 @@ impl BulkStreams {
         };
         let conn = stream.conn;
         let before = (stream.sent, stream.inbound.len(), out.len());
-        let alive = stream
+        let has_more = stream
             .flush_outbound()
             .and_then(|()| stream.read_frames(out));
         stream.made_progress |= before != (stream.sent, stream.inbound.len(), out.len());
-        if matches!(alive, Ok(Progress::More)) {
+        if matches!(has_more, Ok(true)) {
             self.unread.insert(token);
         }
         let done = stream.closing && stream.is_drained();
-        if alive.is_err() || done {
+        if has_more.is_err() || done {
             self.remove(token, registry);
             out.push(StreamEvent::Closed(conn));
         }
@@ -315,12 +286,8 @@ impl BulkStreams {
                 stream.deadline = (now + BULK_IDLE_TIMEOUT).min(stream.hard_deadline);
             }
         }
-        let late: Vec<_> = self
-            .by_token
-            .iter()
-            .filter(|(_, stream)| stream.expires_at() <= now)
-            .map(|(&token, stream)| (token, stream.conn))
-            .collect();
+        let late = self.by_token.iter().filter(|it| it.1.expires_at() <= now);
+        let late = Vec::from_iter(late.map(|(&token, stream)| (token, stream.conn)));
         for (token, conn) in late {
             self.remove(token, registry);
             out.push(StreamEvent::Closed(conn));
@@ -329,11 +296,8 @@ impl BulkStreams {
 
     /// Returns the time at which [`handle_timeouts`](Self::handle_timeouts) must next be called.
     pub(crate) fn next_deadline(&self) -> Time {
-        self.by_token
-            .values()
-            .map(Stream::next_deadline)
-            .min()
-            .unwrap_or(Time::NEVER)
+        let deadlines = self.by_token.values().map(Stream::next_deadline);
+        deadlines.min().unwrap_or(Time::NEVER)
     }
 
     /// Returns whether another stream from `peer` fits the limits. Some capacity is reserved for
@@ -378,14 +342,6 @@ impl BulkStreams {
     }
 }
 
-/// The reason why reading from a stream stopped.
-enum Progress {
-    /// All available data was read.
-    Idle,
-    /// The read limit for this iteration was reached, and more data may be available.
-    More,
-}
-
 impl Stream {
     fn new(conn: ConnId, socket: TcpStream, peer: IpAddr, now: Time) -> Self {
         Self {
@@ -404,19 +360,32 @@ impl Stream {
         }
     }
 
+    /// Starts timing connection attempt number `attempt`, unless it is the last, which is not retried.
+    fn time_attempt(
+        &mut self,
+        from: Option<SocketAddr>,
+        to: SocketAddr,
+        attempt: usize,
+        now: Time,
+    ) {
+        self.handshake = BULK_RECONNECTS.get(attempt).map(|&timeout| Handshake {
+            from,
+            to,
+            attempt,
+            until: now + timeout,
+        });
+    }
+
     fn reconnect_if_due(&mut self, now: Time, token: Token, registry: &Registry) -> io::Result<()> {
-        let Some(Handshake {
-            from, to, attempt, ..
-        }) = self.handshake.take_if(|it| it.until <= now)
-        else {
+        let Some(last) = self.handshake.take_if(|it| it.until <= now) else {
             return Ok(());
         };
         // The connection may be established although this thread has not seen the event yet.
         if self.socket.peer_addr().is_ok() {
             return Ok(());
         }
-        self.socket = sockets::connect(from, to)?;
-        self.handshake = Handshake::for_attempt(from, to, attempt + 1, now);
+        self.socket = sockets::connect(last.from, last.to)?;
+        self.time_attempt(last.from, last.to, last.attempt + 1, now);
         registry.register(&mut self.socket, token, INTEREST)
     }
 
@@ -486,28 +455,25 @@ impl Stream {
     }
 
     /// Reads from the socket and appends all complete frames to `out`. The buffer grows with the
-    /// bytes received, never with a declared length.
-    fn read_frames(&mut self, out: &mut Vec<StreamEvent>) -> io::Result<Progress> {
+    /// bytes received, never with a declared length. Returns `true` if the read limit for this
+    /// iteration was reached, so that more data may be available.
+    fn read_frames(&mut self, out: &mut Vec<StreamEvent>) -> io::Result<bool> {
         let mut chunk = [0; READ_BYTES];
         for _ in 0..READS_PER_TURN {
-            let ended = match self.socket.read(&mut chunk) {
-                Ok(0) => true,
+            match self.socket.read(&mut chunk) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(count) => {
                     self.inbound.extend_from_slice(&chunk[..count]);
-                    false
+                    self.take_frames(out)?;
                 }
-                Err(e) if e.kind() == ErrorKind::Interrupted => continue,
+                Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::NotConnected) => {
-                    return Ok(Progress::Idle);
+                    return Ok(false);
                 }
                 Err(e) => return Err(e),
-            };
-            self.take_frames(out)?;
-            if ended {
-                return Err(ErrorKind::UnexpectedEof.into());
             }
         }
-        Ok(Progress::More)
+        Ok(true)
     }
 
     fn take_frames(&mut self, out: &mut Vec<StreamEvent>) -> io::Result<()> {

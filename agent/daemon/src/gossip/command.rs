@@ -180,18 +180,13 @@ impl CommandSender {
 /// Creates the bounded command queue. Each send wakes the gossip loop through `waker`.
 pub(crate) fn command_channel(waker: Arc<Waker>) -> (CommandSender, CommandReceiver) {
     let (sender, queue) = bounded(COMMANDS);
-    let (is_running, guard) = tokio::sync::watch::channel(());
-    (
-        CommandSender {
-            sender,
-            waker,
-            is_running,
-        },
-        CommandReceiver {
-            queue,
-            _is_running: guard,
-        },
-    )
+    let (is_running, _is_running) = tokio::sync::watch::channel(());
+    let sender = CommandSender {
+        sender,
+        waker,
+        is_running,
+    };
+    (sender, CommandReceiver { queue, _is_running })
 }
 
 #[cfg(test)]

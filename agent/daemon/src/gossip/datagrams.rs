@@ -47,10 +47,9 @@ impl Datagrams {
         // If kernel timestamps are unavailable, the age of a datagram falls back to an upper bound:
         // the time since the socket was last empty.
         let _ = setsockopt(&socket, sockopt::ReceiveTimestampns, &true);
-        let dual_stack = socket.local_addr().is_ok_and(|addr| addr.is_ipv6());
-        let is_wildcard = socket
-            .local_addr()
-            .is_ok_and(|addr| addr.ip().is_unspecified());
+        let local = socket.local_addr().ok();
+        let dual_stack = local.is_some_and(|addr| addr.is_ipv6());
+        let is_wildcard = local.is_some_and(|addr| addr.ip().is_unspecified());
         let _ = match dual_stack {
             true => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &is_wildcard),
             false => setsockopt(&socket, sockopt::Ipv4PacketInfo, &is_wildcard),
@@ -141,13 +140,8 @@ impl Datagrams {
     fn send_from(&self, from: IpAddr, bytes: &[u8], to: SocketAddr) -> nix::Result<usize> {
         let send = |source: ControlMessage<'_>| {
             let (data, to) = ([IoSlice::new(bytes)], SockaddrStorage::from(to));
-            sendmsg(
-                self.socket.as_raw_fd(),
-                &data,
-                &[source],
-                MsgFlags::empty(),
-                Some(&to),
-            )
+            let socket = self.socket.as_raw_fd();
+            sendmsg(socket, &data, &[source], MsgFlags::empty(), Some(&to))
         };
         match from {
             IpAddr::V4(ip) => send(ControlMessage::Ipv4PacketInfo(&in_pktinfo {
@@ -168,14 +162,12 @@ impl Datagrams {
 }
 
 fn to_socket_addr(storage: &SockaddrStorage) -> Option<SocketAddr> {
-    storage
-        .as_sockaddr_in()
-        .map(|addr| SocketAddr::V4((*addr).into()))
-        .or_else(|| {
-            storage
-                .as_sockaddr_in6()
-                .map(|addr| canonical_addr(SocketAddr::V6((*addr).into())))
-        })
+    match storage.as_sockaddr_in() {
+        Some(&addr) => Some(SocketAddr::V4(addr.into())),
+        None => storage
+            .as_sockaddr_in6()
+            .map(|&addr| canonical_addr(SocketAddr::V6(addr.into()))),
+    }
 }
 
 /// Converts an IPv4-mapped IPv6 address to IPv4, the form used in member and seed lists. A socket

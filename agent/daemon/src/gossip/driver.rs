@@ -19,6 +19,7 @@ use super::bulk::BulkStreams;
 use super::datagrams::Datagrams;
 use super::observer::Observer;
 use crate::clock;
+use crate::history::RecorderMessage;
 use crate::history::batch::RecorderBatch;
 use crate::member_exchange::Hello;
 
@@ -51,7 +52,10 @@ pub(super) struct GossipDriver {
     pub(super) cpu: CpuBudget,
     pub(super) prober: Prober,
     pub(super) host: Host<FileStorage>,
-    pub(super) sources: SourceAddresses,
+    /// The value of `probe.source_addresses`.
+    pub(super) configured_sources: Vec<IpAddr>,
+    /// The source address of each check that is Down on this server alone.
+    pub(super) sources_of_downs: HashMap<CheckId, String>,
     pub(super) avoidance_log: LogLimiter,
     pub(super) rejected_senders: super::conditions::RejectedSenders,
     /// The origins that have left a polled list, but keep their entries.
@@ -71,9 +75,12 @@ pub(super) struct GossipDriver {
 impl GossipDriver {
     /// Returns the number of seconds since the gossip thread started.
     pub(super) fn uptime_s(&self) -> u64 {
-        clock::now()
-            .saturating_duration_since(self.started)
-            .as_secs()
+        let uptime = clock::now().saturating_duration_since(self.started);
+        uptime.as_secs()
+    }
+
+    pub(super) fn record(&mut self, message: RecorderMessage) {
+        self.recorder.submit(clock::now(), message);
     }
 
     /// Notifies the control thread of changes in the host names that must be resolved, if its queue
@@ -109,9 +116,10 @@ pub(super) struct LogLimiter {
 }
 
 impl LogLimiter {
-    pub(super) fn new(per_s: u32, burst: u32) -> Self {
+    /// Allows `per_s` lines per second, and a burst of the lines of `burst_s` seconds.
+    pub(super) fn new(per_s: u32, burst_s: u32) -> Self {
         Self {
-            rate: TokenBucket::new(per_s, burst),
+            rate: TokenBucket::new(per_s, per_s * burst_s),
             suppressed: 0,
         }
     }
@@ -126,35 +134,16 @@ impl LogLimiter {
     }
 }
 
-/// The source addresses from which this server probes.
-pub(super) struct SourceAddresses {
-    /// The value of `probe.source_addresses`.
-    configured: Vec<IpAddr>,
-    /// The source address of each check that is Down on this server alone.
-    pub(super) of_downs: HashMap<CheckId, String>,
-}
-
-impl SourceAddresses {
-    pub(super) fn new(configured: Vec<IpAddr>) -> Self {
-        let of_downs = HashMap::new();
-        Self {
-            configured,
-            of_downs,
+/// Returns the source addresses that the probes of `spec` use, separated by commas.
+pub(super) fn format_sources(configured: &[IpAddr], spec: &CheckSpec) -> String {
+    let is_usable = |it: &&IpAddr| it.is_ipv4() == spec.target.is_ipv4();
+    let configured = Vec::from_iter(configured.iter().filter(is_usable).map(IpAddr::to_string));
+    match spec.egress.as_ref().and_then(|it| it.source) {
+        Some(source) => source.to_string(),
+        None if configured.is_empty() => {
+            routed_source(spec).map_or_else(|_| "unknown".to_owned(), |it| it.to_string())
         }
-    }
-
-    /// Returns the addresses that the probes of `spec` use, separated by commas.
-    pub(super) fn find(&self, spec: &CheckSpec) -> String {
-        let is_usable = |it: &&IpAddr| it.is_ipv4() == spec.target.is_ipv4();
-        let configured = self.configured.iter().filter(is_usable);
-        let configured: Vec<_> = configured.map(IpAddr::to_string).collect();
-        match spec.egress.as_ref().and_then(|it| it.source) {
-            Some(source) => source.to_string(),
-            None if configured.is_empty() => {
-                routed_source(spec).map_or_else(|_| "unknown".to_owned(), |it| it.to_string())
-            }
-            None => configured.join(","),
-        }
+        None => configured.join(","),
     }
 }
 

@@ -2,7 +2,8 @@
 //! executes its outputs.
 
 use std::collections::VecDeque;
-use std::io::ErrorKind;
+use std::convert::Infallible;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Registry, Token};
@@ -43,29 +44,22 @@ pub(super) fn run_event_loop(
     mut poll: Poll,
     mut driver: GossipDriver,
     commands: CommandReceiver,
-) -> ExitReason {
-    let registry = match poll.registry().try_clone() {
-        Ok(registry) => registry,
-        Err(error) => {
-            return ExitReason::Failed(format!("failed to start the gossip thread: {error}"));
-        }
-    };
-    for (source, token) in [
-        (&mut driver.udp.socket as &mut dyn mio::event::Source, UDP),
-        (&mut driver.listener, LISTENER),
-    ] {
-        if let Err(error) = registry.register(source, token, Interest::READABLE) {
-            return ExitReason::Failed(format!(
-                "failed to register the gossip sockets with epoll: {error}"
-            ));
-        }
-    }
+) -> Result<Infallible, ExitReason> {
+    let fail = |what: &str, error: io::Error| ExitReason::Failed(format!("{what}: {error}"));
+    let registry = poll
+        .registry()
+        .try_clone()
+        .map_err(|error| fail("failed to start the gossip thread", error))?;
+    registry
+        .register(&mut driver.udp.socket, UDP, Interest::READABLE)
+        .and_then(|()| registry.register(&mut driver.listener, LISTENER, Interest::READABLE))
+        .map_err(|error| fail("failed to register the gossip sockets with epoll", error))?;
     let mut events = Events::with_capacity(EVENTS);
     let mut state = LoopState {
         commands,
         buffer: FrameBuf::zeroed(DATAGRAM_READ_BYTES.max(BULK_FRAME_BYTES)),
         arrivals: VecDeque::new(),
-        executor: Executor::new(),
+        executor: Executor::default(),
         registry,
         driver,
         udp_unread: true,
@@ -79,13 +73,10 @@ pub(super) fn run_event_loop(
         let now = clock::now();
         let sleep = state.poll_timeout(now);
         let due = now + sleep;
-        if let Err(error) = poll.poll(&mut events, Some(sleep)) {
-            if error.kind() != ErrorKind::Interrupted {
-                return ExitReason::Failed(format!(
-                    "the gossip thread failed to poll for events: {error}"
-                ));
-            }
-            continue;
+        match poll.poll(&mut events, Some(sleep)) {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Err(error) => return Err(fail("the gossip thread failed to poll for events", error)),
         }
         for event in &events {
             match event.token() {
@@ -103,9 +94,7 @@ pub(super) fn run_event_loop(
         if late >= LATE {
             state.driver.host.handle(began, Input::Late(late));
         }
-        if let Err(ending) = state.run_iteration() {
-            return ending;
-        }
+        state.run_iteration()?;
         let took = clock::now().saturating_duration_since(began);
         state.driver.observer.record_iteration_time(took);
         if took >= LATE {
@@ -141,7 +130,7 @@ impl LoopState {
         let unread = self.udp_unread
             || self.reports_unread
             || self.commands_unread
-            || self.driver.streams.has_pending_accepts();
+            || self.driver.streams.has_pending_accepts;
         if unread {
             return Duration::ZERO;
         }
@@ -180,22 +169,19 @@ impl LoopState {
         self.read_streams()?;
         self.read_commands()?;
         let now = clock::now();
-        if self.driver.recorder.flush_deadline() <= now {
-            self.driver.recorder.flush();
+        let driver = &mut self.driver;
+        if driver.recorder.flush_deadline() <= now {
+            driver.recorder.flush();
         }
         if now.saturating_duration_since(self.last_heartbeat) >= TABLE_HEARTBEAT {
             self.last_heartbeat = now;
-            self.driver.host.write_heartbeat(clock::now_ns());
-            self.driver
-                .cpu
-                .charge_cpu_time(now, clock::thread_cpu_time());
-            if self.driver.streams.needs_accept_retry() {
-                self.driver.accept_bulk_streams(&self.registry);
+            driver.host.write_heartbeat(clock::now_ns());
+            driver.cpu.charge_cpu_time(now, clock::thread_cpu_time());
+            if driver.streams.needs_accept_retry {
+                driver.accept_bulk_streams(&self.registry);
             }
-            self.executor
-                .periodic_tasks
-                .run_periodic_tasks(now, &mut self.driver)?;
-            self.executor.spans.poll(now, &mut self.driver);
+            self.executor.periodic.run_due_tasks(now, driver)?;
+            self.executor.spans.poll(now, driver);
             self.handle_outputs()?;
         }
         self.driver.send_name_demand(now);
@@ -225,9 +211,9 @@ impl LoopState {
         if !self.udp_unread {
             return Ok(());
         }
-        let budget = TimeBudget::new();
+        let began = clock::now();
         for count in 0..DATAGRAMS_PER_TURN {
-            if budget.is_exhausted(count) {
+            if is_turn_over(began, count) {
                 return Ok(());
             }
             let buffer = &mut self.buffer.as_mut_slice()[..DATAGRAM_READ_BYTES];
@@ -254,7 +240,7 @@ impl LoopState {
     }
 
     fn read_streams(&mut self) -> LoopResult {
-        if self.driver.streams.has_pending_accepts() {
+        if self.driver.streams.has_pending_accepts {
             self.driver.accept_bulk_streams(&self.registry);
         }
         if self.arrivals.is_empty() && self.driver.streams.is_empty() {
@@ -267,13 +253,9 @@ impl LoopState {
         self.driver.cpu.record_bulk_service(began);
         // New data stays in the kernel until the backlog is processed, which applies backpressure.
         if self.arrivals.is_empty() {
-            let mut read = Vec::new();
-            self.driver
-                .streams
-                .service_ready_streams(&self.registry, &mut read);
-            self.driver
-                .streams
-                .handle_timeouts(began, &self.registry, &mut read);
+            let (streams, mut read) = (&mut self.driver.streams, Vec::new());
+            streams.service_ready_streams(&self.registry, &mut read);
+            streams.handle_timeouts(began, &self.registry, &mut read);
             self.arrivals = read.into();
         }
         while let Some(arrival) = self.arrivals.pop_front() {
@@ -313,9 +295,9 @@ impl LoopState {
         if !self.reports_unread {
             return Ok(());
         }
-        let budget = TimeBudget::new();
+        let began = clock::now();
         for count in 0..REPORTS_PER_TURN {
-            if budget.is_exhausted(count) {
+            if is_turn_over(began, count) {
                 break;
             }
             let Some(report) = self.driver.prober.poll_report() else {
@@ -323,9 +305,7 @@ impl LoopState {
                 return Ok(());
             };
             let host = &mut self.driver.host;
-            self.executor
-                .periodic_tasks
-                .record_skipped_probe(&report, host);
+            self.executor.periodic.record_skipped_probe(&report, host);
             host.handle_probe_report(clock::now(), report);
             self.handle_outputs()?;
         }
@@ -349,23 +329,10 @@ impl LoopState {
     }
 }
 
-/// Limits the time that one kind of work may take in one loop iteration.
-struct TimeBudget {
-    began: Time,
-}
-
-impl TimeBudget {
-    fn new() -> Self {
-        Self {
-            began: clock::now(),
-        }
-    }
-
-    /// Returns whether the remaining work must wait for the next iteration. The clock is only read
-    /// when `items_done` is a multiple of [`ITEMS_PER_TIME_CHECK`].
-    fn is_exhausted(&self, items_done: usize) -> bool {
-        items_done > 0
-            && items_done.is_multiple_of(ITEMS_PER_TIME_CHECK)
-            && clock::now().saturating_duration_since(self.began) >= TIME_PER_TURN
-    }
+/// Returns whether the rest of the work that started at `began` must wait for the next iteration.
+/// The clock is only read when `items_done` is a multiple of [`ITEMS_PER_TIME_CHECK`].
+fn is_turn_over(began: Time, items_done: usize) -> bool {
+    items_done > 0
+        && items_done.is_multiple_of(ITEMS_PER_TIME_CHECK)
+        && clock::now().saturating_duration_since(began) >= TIME_PER_TURN
 }

@@ -29,24 +29,16 @@ use crate::history::RecorderMessage;
 use crate::{clock, history};
 
 /// Executes outputs and commands on behalf of the gossip loop.
+#[derive(Default)]
 pub(super) struct Executor {
     queries: OpenQueries,
     /// The receiver of each running test of a connection, by its ID.
     connection_tests: HashMap<u64, oneshot::Sender<bool>>,
-    pub(super) periodic_tasks: PeriodicTasks,
+    pub(super) periodic: PeriodicTasks,
     pub(super) spans: SpanTracker,
 }
 
 impl Executor {
-    pub(super) fn new() -> Self {
-        Self {
-            queries: OpenQueries::default(),
-            connection_tests: HashMap::new(),
-            periodic_tasks: PeriodicTasks::new(),
-            spans: SpanTracker::default(),
-        }
-    }
-
     /// Executes the host's pending outputs in order. Returns an error if the gossip loop must exit.
     pub(super) fn handle_outputs(
         &mut self,
@@ -57,49 +49,14 @@ impl Executor {
             match output {
                 Output::Action(action) => self.perform_action(driver, registry, action)?,
                 Output::Probe(command) => execute_probe_command(&mut driver.prober, command),
-                Output::Published {
-                    check,
-                    verdict: published,
-                } => self.observe_verdict(driver, check, published),
-                Output::Transition(transition) => {
-                    let (check, from, published) =
-                        (transition.check, transition.from, transition.verdict);
-                    let origins = [transition.origin].into();
-                    record_transition(
-                        driver,
-                        clock::wall_ms(),
-                        check,
-                        origins,
-                        Some(from),
-                        published,
-                    );
+                Output::Published { check, verdict } => {
+                    self.observe_verdict(driver, check, verdict)
                 }
-                Output::Event(event) => {
-                    driver.observer.on_event(clock::now(), &event);
-                    if matches!(event, Event::Braked { .. } | Event::Released(_)) {
-                        self.spans.update_brake(driver);
-                    }
-                    if matches!(event, Event::Left(_)) {
-                        driver.departures.send_replace(());
-                    }
-                    if event.evicts(&driver.name)
-                        && let Event::OverrideSubmitted { record, .. } = &event
-                    {
-                        log::log_own_eviction(record);
-                    }
-                    if let Event::OverrideSubmitted { record, names } = &event
-                        && let Some(decided) = overrides::to_history_record(record, names)
-                    {
-                        driver
-                            .recorder
-                            .submit(clock::now(), RecorderMessage::Override(decided));
-                    }
-                    if let Event::Opinions(check, votes) = event {
-                        record_opinions(driver, check, votes);
-                    } else {
-                        log::log_event(event, &driver.host, &driver.rejected_senders);
-                    }
+                Output::Transition(it) => {
+                    let (at_ms, origins) = (clock::wall_ms(), [it.origin].into());
+                    record_transition(driver, at_ms, it.check, origins, Some(it.from), it.verdict);
                 }
+                Output::Event(event) => self.handle_event(driver, event),
                 Output::TableProblem(problem) => log::log_host_error(problem),
                 Output::Local(LocalChange::ConnectionTested(request_id, is_accepted)) => {
                     if let Some(reply) = self.connection_tests.remove(&request_id) {
@@ -113,6 +70,25 @@ impl Executor {
             }
         }
         Ok(())
+    }
+
+    fn handle_event(&mut self, driver: &mut GossipDriver, event: Event) {
+        driver.observer.on_event(clock::now(), &event);
+        match event {
+            Event::Opinions(check, votes) => return record_opinions(driver, check, votes),
+            Event::Braked { .. } | Event::Released(_) => self.spans.update_brake(driver),
+            Event::Left(_) => driver.departures.send_replace(()),
+            _ => {}
+        }
+        if let Event::OverrideSubmitted { record, names } = &event {
+            if event.evicts(&driver.name) {
+                log::log_own_eviction(record);
+            }
+            if let Some(decided) = overrides::to_history_record(record, names) {
+                driver.record(RecorderMessage::Override(decided));
+            }
+        }
+        log::log_event(event, &driver.host, &driver.rejected_senders);
     }
 
     fn perform_action(
@@ -136,12 +112,8 @@ impl Executor {
             Action::Queried { query, results } => {
                 self.queries.on_query_finished(query, &results, driver)
             }
-            Action::PersistEpoch(epoch) => {
-                driver.epoch.send_replace(epoch);
-            }
-            Action::PersistOverrides(overrides) => {
-                driver.kept.send_replace(overrides);
-            }
+            Action::PersistEpoch(epoch) => _ = driver.epoch.send_replace(epoch),
+            Action::PersistOverrides(overrides) => _ = driver.kept.send_replace(overrides),
             Action::Left => return Err(ExitReason::Left),
             Action::Conflict { addr, actor } => {
                 return Err(ExitReason::Conflict(format!(
@@ -173,9 +145,7 @@ impl Executor {
             }
             Some(TableChange::TookOver) => {
                 let origins = catalogue.origins_using_check(check).cloned().collect();
-                driver
-                    .recorder
-                    .submit(now, RecorderMessage::TookOver(origins));
+                driver.record(RecorderMessage::TookOver(origins));
             }
             None => {}
         }
@@ -206,11 +176,9 @@ impl Executor {
                 self.apply_declarations(driver, &batch);
                 let _ = reply.send(());
             }
-            Command::ThrottledDestinations(throttled_destinations) => {
-                driver
-                    .host
-                    .set_destination_limits(now, Arc::clone(&throttled_destinations));
-                driver.prober.set_destination_demand(throttled_destinations);
+            Command::ThrottledDestinations(demand) => {
+                driver.host.set_destination_limits(now, Arc::clone(&demand));
+                driver.prober.set_destination_demand(demand);
             }
             Command::Announced(marks) => mark_templates(&mut driver.host, now, marks),
             Command::FailingAddresses(reply) => {
@@ -272,7 +240,7 @@ impl Executor {
             }
             // Sending a reply fails only if the requester has stopped waiting, which is harmless.
             Command::Status(reply) => {
-                let generations = self.periodic_tasks.config_generations(driver);
+                let generations = self.periodic.config_generations(driver);
                 drop(reply.send(Box::new(status::build_snapshot(driver, generations))));
             }
             Command::Peers(reply) => drop(reply.send(list_peers(driver.host.node()))),
@@ -318,24 +286,22 @@ fn record_transition(
         Verdict::Down => collect_evidence(driver, check, at_ms),
         _ => Evidence::default(),
     };
-    driver.recorder.submit(
-        clock::now(),
-        RecorderMessage::Transition(history::Transition {
-            at_ms,
-            check,
-            origins,
-            from,
-            to: published.verdict,
-            reason: published.reason,
-            since_ms: published.since_ms,
-            latency_us: published.latency_us,
-            owner: member_name(node, published.owner),
-            mine,
-            reported_by: reports::reporter_of_failure(node, check).filter(|_| is_own_down),
-            detail: evidence.detail.filter(|_| mine),
-            first_failure_ms: evidence.first_failure_ms,
-        }),
-    );
+    let transition = history::Transition {
+        at_ms,
+        check,
+        origins,
+        from,
+        to: published.verdict,
+        reason: published.reason,
+        since_ms: published.since_ms,
+        latency_us: published.latency_us,
+        owner: member_name(node, published.owner),
+        mine,
+        reported_by: reports::reporter_of_failure(node, check).filter(|_| is_own_down),
+        detail: evidence.detail.filter(|_| mine),
+        first_failure_ms: evidence.first_failure_ms,
+    };
+    driver.record(RecorderMessage::Transition(transition));
 }
 
 /// Sends the second opinions on a failure of `check` to the recorder thread.
@@ -350,10 +316,8 @@ fn record_opinions(driver: &mut GossipDriver, check: CheckId, votes: Vec<(NodeId
         }
         .to_owned(),
     });
-    driver.recorder.submit(
-        clock::now(),
-        RecorderMessage::Opinions(Box::new((check, votes.collect()))),
-    );
+    let opinions = Box::new((check, votes.collect()));
+    driver.record(RecorderMessage::Opinions(opinions));
 }
 
 /// Forwards `command` to the probe threads.
@@ -374,19 +338,12 @@ fn execute_probe_command(prober: &mut Prober, command: ProbeCommand) {
             };
             prober.start_check(tenant, spec, start);
         }
-        ProbeCommand::Retarget {
-            check: _,
-            spec,
-            tenant,
-        } => prober.retarget(tenant, spec),
+        ProbeCommand::Retarget { spec, tenant, .. } => prober.retarget(tenant, spec),
         ProbeCommand::Stop(check) => prober.stop_check(check),
         ProbeCommand::ReportNextOutcome(check) => prober.report_next_outcome(check),
         ProbeCommand::Expedite(check) => prober.expedite(check),
         ProbeCommand::ProbeOnce {
-            check: _,
-            spec,
-            tenant,
-            tag,
+            spec, tenant, tag, ..
         } => prober.probe_once(tenant, spec, tag),
     }
 }

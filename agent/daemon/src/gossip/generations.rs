@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use watchfire_api::Generation;
-use watchfire_wire::{NodeId, Time};
+use watchfire_wire::Time;
 
 /// Tracks how long each configuration digest has been in use in the POP.
 #[derive(Debug, Default)]
@@ -15,13 +15,9 @@ pub(super) struct Generations {
 
 impl Generations {
     /// Records the current `digests` of the living members, and forgets digests no longer in use.
-    pub(super) fn record_digests(
-        &mut self,
-        now: Time,
-        digests: impl Iterator<Item = (NodeId, u64)>,
-    ) {
+    pub(super) fn record_digests(&mut self, now: Time, digests: impl IntoIterator<Item = u64>) {
         let before = std::mem::take(&mut self.appeared);
-        for (_, digest) in digests {
+        for digest in digests {
             let since = before.get(&digest).copied().unwrap_or(now);
             self.appeared.insert(digest, since);
         }
@@ -33,27 +29,20 @@ impl Generations {
         for (name, digest) in digests {
             by_digest.entry(*digest).or_default().push(name.clone());
         }
-        let mut all: Vec<Generation> = by_digest
-            .into_iter()
-            .map(|(digest, mut members)| {
-                members.sort_unstable();
-                let since = self.appeared.get(&digest).copied().unwrap_or(now);
-                Generation {
-                    digest: format_short_digest(digest),
-                    for_s: now.saturating_duration_since(since).as_secs(),
-                    members,
-                }
-            })
-            .collect();
+        let mut all = Vec::from_iter(by_digest.into_iter().map(|(digest, mut members)| {
+            members.sort_unstable();
+            let since = self.appeared.get(&digest).copied().unwrap_or(now);
+            Generation {
+                // The upper 32 bits are enough to distinguish digests.
+                digest: format!("{:08x}", digest >> 32),
+                for_s: now.saturating_duration_since(since).as_secs(),
+                members,
+            }
+        }));
         // If two digests are equally old, the one with more members comes first.
         all.sort_by_key(|it| (it.for_s, usize::MAX - it.members.len()));
         all
     }
-}
-
-/// Formats the upper 32 bits of `digest` in hex, which is enough to distinguish digests.
-fn format_short_digest(digest: u64) -> String {
-    format!("{:08x}", digest >> 32)
 }
 
 #[cfg(test)]
@@ -65,10 +54,9 @@ mod tests {
         let mut generations = Generations::default();
         let at = Time::from_millis;
         let (old, new) = (1 << 32, 2 << 32);
-        let ids = |digests: [u64; 3]| (0..).map(NodeId).zip(digests);
-        generations.record_digests(at(0), ids([old; 3]));
-        generations.record_digests(at(10_000), ids([new, old, old]));
-        generations.record_digests(at(20_000), ids([new, new, old]));
+        generations.record_digests(at(0), [old; 3]);
+        generations.record_digests(at(10_000), [new, old, old]);
+        generations.record_digests(at(20_000), [new, new, old]);
         let names = |digests: [u64; 3]| ["a", "b", "c"].map(str::to_owned).into_iter().zip(digests);
         let digests: Vec<_> = names([new, new, old]).collect();
         let groups = generations.group_by_digest(at(51_000), &digests);
@@ -83,8 +71,8 @@ mod tests {
             (51, &["c".to_owned()][..])
         );
         // The age of a digest restarts from zero when it reappears.
-        generations.record_digests(at(60_000), ids([new; 3]));
-        generations.record_digests(at(70_000), ids([old; 3]));
+        generations.record_digests(at(60_000), [new; 3]);
+        generations.record_digests(at(70_000), [old; 3]);
         let digests: Vec<_> = names([old; 3]).collect();
         assert_eq!(
             generations.group_by_digest(at(70_000), &digests)[0].for_s,

@@ -54,13 +54,10 @@ pub(super) fn hand_over(
 
 /// Returns the other members that are not evicted, and the keys for requests to them.
 pub(super) fn build_directory(node: &Node) -> Directory {
-    let members = node.members().filter(|member| {
-        member.id() != node.actor().node
-            && !node
-                .evictions()
-                .blocked_members()
-                .contains_key(&member.id())
-    });
+    let (own, evicted) = (node.actor().node, node.evictions().blocked_members());
+    let members = node
+        .members()
+        .filter(|it| it.id() != own && !evicted.contains_key(&it.id()));
     let peers = members.map(|member| Peer {
         name: member.profile.name.clone(),
         addr: member.addr,

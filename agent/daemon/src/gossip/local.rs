@@ -2,23 +2,21 @@
 
 use std::sync::Arc;
 
-use watchfire_api::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance};
+use watchfire_api::{AvoidedOrigin, LocalDown, LocalStatus, RecentAvoidance, UnmeasuredOrigin};
 use watchfire_core::counters::Counter;
 use watchfire_host::{AvoidanceRecord, LocalChange};
-use watchfire_wire::CheckId;
+use watchfire_wire::{Cause, CheckId};
 
-use super::driver::GossipDriver;
-use super::unmeasured;
+use super::driver::{GossipDriver, format_sources};
 use crate::clock;
 use crate::phrases::{is_missing_route, suggest_probe_remedy};
 
 fn describe_cause(record: &AvoidanceRecord) -> String {
-    let requests = if record.is_reported {
-        ", and requests failed"
-    } else {
-        ""
-    };
-    format!("{}{requests}", record.cause.description())
+    let cause = record.cause.description();
+    match record.is_reported {
+        true => format!("{cause}, and requests failed"),
+        false => cause.to_string(),
+    }
 }
 
 /// Returns the last avoidances of `checks` in this server's table, oldest first.
@@ -42,8 +40,9 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
     match change {
         LocalChange::Down(check, reason) => {
             let spec = catalogue.unpack_spec(check);
-            let source = spec.map(|it| driver.sources.find(&it)).unwrap_or_default();
-            let address = unmeasured::format_target(driver, check);
+            let source = spec.map(|it| format_sources(&driver.configured_sources, &it));
+            let source = source.unwrap_or_default();
+            let address = format_target(driver, check);
             let explanation = match is_missing_route(reason.key()) {
                 true => format!(
                     "this server has no route to it; {}",
@@ -61,18 +60,18 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
                 address,
                 "origin marked Down on this server only, because {explanation}"
             );
-            driver.sources.of_downs.insert(check, source);
+            driver.sources_of_downs.insert(check, source);
         }
         LocalChange::Ended(check) => {
             tracing::info!(
                 origin = origin_of(check),
                 "origin is no longer Down on this server only"
             );
-            driver.sources.of_downs.remove(&check);
+            driver.sources_of_downs.remove(&check);
         }
         LocalChange::Degraded(check, true) => tracing::warn!(
             origin = origin_of(check),
-            address = unmeasured::format_target(driver, check),
+            address = format_target(driver, check),
             "origin is degraded on this server only, because requests have failed and only this \
              server's probes are degraded; check the origin's allow-list and rate limits"
         ),
@@ -80,8 +79,8 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
             origin = origin_of(check),
             "origin is no longer degraded on this server only"
         ),
-        LocalChange::Unmeasured(check, cause) => unmeasured::log_change(driver, check, Some(cause)),
-        LocalChange::UnmeasuredEnded(check) => unmeasured::log_change(driver, check, None),
+        LocalChange::Unmeasured(check, cause) => log_unmeasured(driver, check, Some(cause)),
+        LocalChange::UnmeasuredEnded(check) => log_unmeasured(driver, check, None),
         LocalChange::Avoided(record) => {
             let Some(unlogged) = driver.avoidance_log.admit() else {
                 return;
@@ -106,6 +105,39 @@ pub(super) fn record_change(driver: &mut GossipDriver, change: LocalChange) {
     }
 }
 
+/// Logs that the local probes of `check` are not measured for `cause`, or that this state has ended.
+fn log_unmeasured(driver: &mut GossipDriver, check: CheckId, cause: Option<Cause>) {
+    let Some(unlogged) = driver.unmeasured_log.admit() else {
+        return;
+    };
+    let mut origins = driver.host.catalogue().origins_using_check(check);
+    let origin = origins.next().map(|name| &**name);
+    let address = format_target(driver, check);
+    match cause {
+        Some(cause) => tracing::warn!(
+            origin,
+            address,
+            reason = cause.key(),
+            unlogged,
+            "this server cannot probe a reported origin, so its verdict is not current and the \
+             proxy's own check decides; {}",
+            suggest_probe_remedy(cause.key(), &address)
+        ),
+        None => tracing::info!(
+            origin,
+            address,
+            unlogged,
+            "origin is no longer unmeasured on this server"
+        ),
+    }
+}
+
+/// Returns the IP address and the port that `check` probes.
+fn format_target(driver: &GossipDriver, check: CheckId) -> String {
+    let spec = driver.host.catalogue().unpack_spec(check);
+    spec.map(|spec| spec.target.to_string()).unwrap_or_default()
+}
+
 fn family_names(families: [bool; 2]) -> Vec<String> {
     let named = ["IPv4", "IPv6"].into_iter().zip(families);
     named.filter(|it| it.1).map(|it| it.0.to_owned()).collect()
@@ -120,41 +152,48 @@ pub(super) fn describe(
     let (host, mut status) = (&driver.host, LocalStatus::default());
     (status.checks_announced, status.checks_announced_probed) =
         host.node().count_announced_checks();
+    let is_wanted = |name: &&Arc<str>| is_wanted(name);
+    let origins_of = |check| {
+        host.catalogue()
+            .origins_using_check(check)
+            .filter(is_wanted)
+    };
     for (check, verdict) in host.local_downs() {
         status.checks_down += 1;
-        let origins = host.catalogue().origins_using_check(check);
-        for origin in origins
-            .filter(|it| is_wanted(it))
-            .take(limit - status.down.len())
-        {
-            let mut down = LocalDown::default();
-            (down.origin, down.node) = (origin.to_string(), driver.name.clone());
-            down.address = unmeasured::format_target(driver, check);
-            down.source = driver
-                .sources
-                .of_downs
-                .get(&check)
-                .cloned()
-                .unwrap_or_default();
-            (down.reason, down.since_ms) = (verdict.reason.key().to_owned(), verdict.since_ms);
-            status.down.push(down);
-        }
-    }
-    for (check, is_local) in host.avoided_checks() {
-        status.checks_avoided += 1;
-        let origins = host
-            .catalogue()
-            .origins_using_check(check)
-            .filter(|name| is_wanted(name) && host.publisher().is_avoided(name));
-        for name in origins.take(limit - status.avoided.len()) {
-            let avoided = AvoidedOrigin {
+        for name in origins_of(check).take(limit - status.down.len()) {
+            status.down.push(LocalDown {
                 origin: name.to_string(),
-                local: is_local,
-            };
-            status.avoided.push(avoided);
+                node: driver.name.clone(),
+                address: format_target(driver, check),
+                source: driver
+                    .sources_of_downs
+                    .get(&check)
+                    .cloned()
+                    .unwrap_or_default(),
+                reason: verdict.reason.key().to_owned(),
+                since_ms: verdict.since_ms,
+            });
         }
     }
-    unmeasured::describe(driver, &mut status, limit, is_wanted);
+    for (check, local) in host.avoided_checks() {
+        status.checks_avoided += 1;
+        let origins = origins_of(check).filter(|name| host.publisher().is_avoided(name));
+        for name in origins.take(limit - status.avoided.len()) {
+            let origin = name.to_string();
+            status.avoided.push(AvoidedOrigin { origin, local });
+        }
+    }
+    for (check, cause) in host.unmeasured_checks() {
+        status.checks_unmeasured += 1;
+        for name in origins_of(check).take(limit - status.unmeasured.len()) {
+            status.unmeasured.push(UnmeasuredOrigin {
+                origin: name.to_string(),
+                address: format_target(driver, check),
+                reason: cause.cause().key().to_owned(),
+            });
+        }
+    }
+    status.unmeasured.sort_by(|a, b| a.origin.cmp(&b.origin));
     status.avoided.sort_by(|a, b| a.origin.cmp(&b.origin));
     status.avoided.dedup_by(|a, b| a.origin == b.origin);
     status.down.sort_by(|a, b| a.origin.cmp(&b.origin));

@@ -10,6 +10,7 @@ use watchfire_table::FileStorage;
 
 use super::conditions::RejectedSenders;
 use super::members::member_name;
+use crate::phrases::join_with_limit;
 
 /// Logs an event that the sans-IO protocol core has emitted.
 pub(super) fn log_event(event: Event, host: &Host<FileStorage>, rejected: &RejectedSenders) {
@@ -137,112 +138,86 @@ pub(super) fn log_own_eviction(record: &Override) {
     );
 }
 
-fn log_member_override(record: &Override, members: &[&str], node: &Node) {
+/// Logs a new override, freeze or eviction, together with the operator who made it.
+fn log_override(record: &Override, names: &[Arc<str>], node: &Node) {
     let by = member_name(node, record.id.by.node);
-    let (who, why) = (&*record.author, &*record.reason);
     let until = format_expiry(record.until_ms);
-    let names = members.join(", ");
-    if record.op == Op::Evict {
-        tracing::warn!(
-            members = names,
+    let (who, why) = (&*record.author, &*record.reason);
+    let is_pop = names.iter().any(|name| &**name == POP);
+    match format_member_names(names) {
+        Some(members) if record.op == Op::Evict => tracing::warn!(
+            members,
             who,
             why,
             by,
             until,
             "an operator evicted members from the POP; their messages are ignored and their \
              verdicts are discarded"
-        );
-    } else {
-        tracing::warn!(
-            members = names,
+        ),
+        Some(members) => tracing::warn!(
+            members,
             who,
             why,
             by,
             "an operator ran `watchfire member forget`, which deletes a member's records and \
              ends any eviction of that member"
-        );
+        ),
+        None if is_pop && record.op == Op::Freeze => tracing::warn!(
+            who,
+            why,
+            by,
+            until,
+            "the POP is frozen by an operator; probing continues, but probe results do not \
+             change existing verdicts"
+        ),
+        None if is_pop => tracing::warn!(
+            who,
+            why,
+            by,
+            "an operator ended the freeze; probe results change verdicts again"
+        ),
+        None => tracing::info!(
+            origins = join_with_limit(names, NAMES_LOGGED_MAX),
+            op = record.op.as_str(),
+            who,
+            why,
+            by,
+            // The removal of an override has no end time.
+            until = (record.op != Op::Auto).then_some(until.as_str()),
+            "an operator changed an override"
+        ),
     }
-}
-
-/// Logs a new override, freeze or eviction, together with the operator who made it.
-fn log_override(record: &Override, names: &[Arc<str>], node: &Node) {
-    let members = list_member_names(names);
-    if !members.is_empty() {
-        return log_member_override(record, &members, node);
-    }
-    let by = member_name(node, record.id.by.node);
-    let until = format_expiry(record.until_ms);
-    let (who, why) = (&*record.author, &*record.reason);
-    if names.iter().any(|name| &**name == POP) {
-        if record.op == Op::Freeze {
-            tracing::warn!(
-                who,
-                why,
-                by,
-                until,
-                "the POP is frozen by an operator; probing continues, but probe results do not \
-                 change existing verdicts"
-            );
-        } else {
-            tracing::warn!(
-                who,
-                why,
-                by,
-                "an operator ended the freeze; probe results change verdicts again"
-            );
-        }
-        return;
-    }
-    let origins = format_name_list(names);
-    let op = record.op.as_str();
-    // The removal of an override has no end time.
-    let until = (record.op != Op::Auto).then_some(until);
-    tracing::info!(
-        origins,
-        op,
-        who,
-        why,
-        by,
-        until,
-        "an operator changed an override"
-    );
 }
 
 /// Logs that an override, a freeze or an eviction has expired.
 fn log_override_expiry(record: &Override, names: &[Arc<str>]) {
-    let (who, why, op) = (&*record.author, &*record.reason, record.op.as_str());
-    let members = list_member_names(names);
-    if !members.is_empty() {
-        let members = members.join(", ");
-        tracing::warn!(
+    let (who, why) = (&*record.author, &*record.reason);
+    match format_member_names(names) {
+        Some(members) => tracing::warn!(
             members,
             who,
             why,
             "an eviction expired; the evicted members may rejoin the POP"
-        );
-        return;
-    }
-    if names.iter().any(|name| &**name == POP) {
-        tracing::warn!(
+        ),
+        None if names.iter().any(|name| &**name == POP) => tracing::warn!(
             who,
             why,
             "the freeze expired; probe results change verdicts again"
-        );
-        return;
+        ),
+        None => tracing::info!(
+            origins = join_with_limit(names, NAMES_LOGGED_MAX),
+            op = record.op.as_str(),
+            who,
+            why,
+            "an override expired; probe results determine the verdict again"
+        ),
     }
-    let origins = format_name_list(names);
-    tracing::info!(
-        origins,
-        op,
-        who,
-        why,
-        "an override expired; probe results determine the verdict again"
-    );
 }
 
-/// Returns the members that an override's `names` refer to.
-fn list_member_names(names: &[Arc<str>]) -> Vec<&str> {
-    Vec::from_iter(names.iter().filter_map(|name| member_name_from_key(name)))
+/// Lists the members that an override's `names` refer to, if there are any.
+fn format_member_names(names: &[Arc<str>]) -> Option<String> {
+    let members = Vec::from_iter(names.iter().filter_map(|name| member_name_from_key(name)));
+    (!members.is_empty()).then(|| members.join(", "))
 }
 
 fn format_expiry(until_ms: Option<u64>) -> String {
@@ -254,18 +229,6 @@ fn format_expiry(until_ms: Option<u64>) -> String {
 
 /// The maximum number of origin names in one log line.
 const NAMES_LOGGED_MAX: usize = 10;
-
-fn format_name_list(names: &[Arc<str>]) -> String {
-    let shown: Vec<&str> = names
-        .iter()
-        .take(NAMES_LOGGED_MAX)
-        .map(|name| &**name)
-        .collect();
-    match names.len().saturating_sub(NAMES_LOGGED_MAX) {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
-    }
-}
 
 /// Warns that the `origins` with `addresses = "each"` lack entries for some of their addresses.
 pub(super) fn log_truncated_origins(origins: &[std::sync::Arc<str>]) {

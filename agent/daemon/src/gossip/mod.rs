@@ -27,10 +27,9 @@ mod span_tracker;
 pub(crate) mod status;
 mod summary;
 pub(crate) mod timeout_advice;
-mod unmeasured;
 pub(crate) mod why;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
@@ -48,7 +47,7 @@ use self::bulk::BulkStreams;
 use self::command::CommandSender;
 use self::datagrams::Datagrams;
 pub(crate) use self::driver::ExitReason;
-use self::driver::{GossipDriver, LogLimiter, SourceAddresses};
+use self::driver::{GossipDriver, LogLimiter};
 use self::event_loop::WAKER;
 use self::observer::Observer;
 pub(crate) use self::observer::Timings;
@@ -62,10 +61,9 @@ use crate::limits::{
 /// An error in starting the gossip thread. No thread is left running after this error.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GossipError {
-    #[error(transparent)]
-    Bind(#[from] sockets::BindError),
+    /// The gossip sockets or the table could not be created.
     #[error("{0}")]
-    Table(String),
+    Setup(String),
     #[error(transparent)]
     Probe(#[from] watchfire_probe::StartError),
     #[error(
@@ -112,7 +110,7 @@ impl Gossip {
         recorder: Recorder,
         table: impl FnOnce() -> Result<Writer, String>,
     ) -> Result<(Self, T), GossipError> {
-        let (udp, listener) = sockets::bind(config.gossip.bind)?;
+        let (udp, listener) = sockets::bind(config.gossip.bind).map_err(GossipError::Setup)?;
         let source = crate::gossip_source::SourceAddress::of(&config.gossip);
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
@@ -125,7 +123,7 @@ impl Gossip {
         if let Some(reason) = prober.fallback() {
             tracing::warn!("{reason}");
         }
-        let table = table().map_err(GossipError::Table)?;
+        let table = table().map_err(GossipError::Setup)?;
         let (commands, receiver) = command::command_channel(waker);
         let mut host = Host::new(node, &config.name, table);
         host.set_policy(config.policy.clone());
@@ -138,7 +136,7 @@ impl Gossip {
         });
         host.set_local_verdicts(crate::clock::now(), config.local_verdicts);
         host.set_has_reports(config.reports.is_some());
-        let sources = SourceAddresses::new(config.probe.source_addrs.clone());
+        let configured_sources = config.probe.source_addrs.clone();
         let name = config.name.clone();
         let statistics = prober.statistics().clone();
         let timings = Timings::new();
@@ -163,17 +161,12 @@ impl Gossip {
                     cpu: CpuBudget::new(crate::clock::now(), crate::clock::thread_cpu_time()),
                     prober,
                     host,
-                    sources,
-                    avoidance_log: LogLimiter::new(
-                        AVOIDANCE_LINES_PER_S,
-                        10 * AVOIDANCE_LINES_PER_S,
-                    ),
+                    configured_sources,
+                    sources_of_downs: HashMap::new(),
+                    avoidance_log: LogLimiter::new(AVOIDANCE_LINES_PER_S, 10),
                     rejected_senders: conditions::RejectedSenders::default(),
-                    departed: std::collections::BTreeSet::new(),
-                    unmeasured_log: LogLimiter::new(
-                        UNMEASURED_LINES_PER_S,
-                        20 * UNMEASURED_LINES_PER_S,
-                    ),
+                    departed: BTreeSet::new(),
+                    unmeasured_log: LogLimiter::new(UNMEASURED_LINES_PER_S, 20),
                     epoch: epoch_sender,
                     kept: kept_sender,
                     departures: departure_sender,
@@ -183,8 +176,9 @@ impl Gossip {
                     observer,
                     recorder: RecorderBatch::new(recorder),
                 };
+                let Err(reason) = event_loop::run_event_loop(poll, driver, receiver);
                 // Sending fails only if the control thread no longer waits for the exit reason.
-                let _ = ending.send(event_loop::run_event_loop(poll, driver, receiver));
+                let _ = ending.send(reason);
             })?;
         let gossip = Self {
             commands,

@@ -117,10 +117,8 @@ pub(super) fn own_eviction(host: &Host<FileStorage>) -> Option<OverrideStatus> {
 /// Converts the override `record` to a history record. Returns `None` if `names` contains only
 /// members, as for an eviction.
 pub(super) fn to_history_record(record: &Override, names: &[Arc<str>]) -> Option<OverrideRecord> {
-    let names = names
-        .iter()
-        .filter(|name| member_name_from_key(name).is_none());
-    let names: Vec<_> = names.map(ToString::to_string).collect();
+    let of_origins = names.iter().filter(|it| member_name_from_key(it).is_none());
+    let names = Vec::from_iter(of_origins.map(ToString::to_string));
     (!names.is_empty()).then(|| OverrideRecord {
         names,
         op: record.op.as_str().to_owned(),

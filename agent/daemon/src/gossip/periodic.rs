@@ -49,8 +49,8 @@ pub(super) struct PeriodicTasks {
     throttled_tenants: BTreeSet<Arc<str>>,
 }
 
-impl PeriodicTasks {
-    pub(super) fn new() -> Self {
+impl Default for PeriodicTasks {
+    fn default() -> Self {
         Self {
             generations: Generations::default(),
             faults: FaultLog::default(),
@@ -63,21 +63,20 @@ impl PeriodicTasks {
             throttled_tenants: BTreeSet::new(),
         }
     }
+}
 
+impl PeriodicTasks {
     /// Records the tenant for the next warning if `report` shows that a probe got no concurrency
     /// slot.
     pub(super) fn record_skipped_probe(&mut self, report: &Report, host: &Host<FileStorage>) {
-        let ReportKind::Unmeasured { reason, .. } = report.kind else {
-            return;
-        };
-        if reason != Unmeasured::InFlightFull {
-            return;
-        }
-        let tenant = host
-            .catalogue()
-            .tenant(host.probes().check_of_report(report));
-        let tenant = tenant.map_or_else(|| Arc::from("nobody"), Arc::clone);
-        if self.throttled_tenants.len() < THROTTLED_TENANTS_LOGGED {
+        if let ReportKind::Unmeasured { reason, .. } = report.kind
+            && reason == Unmeasured::InFlightFull
+            && self.throttled_tenants.len() < THROTTLED_TENANTS_LOGGED
+        {
+            let tenant = host
+                .catalogue()
+                .tenant(host.probes().check_of_report(report));
+            let tenant = tenant.map_or_else(|| Arc::from("nobody"), Arc::clone);
             self.throttled_tenants.insert(tenant);
         }
     }
@@ -91,11 +90,7 @@ impl PeriodicTasks {
     }
 
     /// Runs the periodic tasks that are due. Returns an error if a probe thread has exited.
-    pub(super) fn run_periodic_tasks(
-        &mut self,
-        now: Time,
-        driver: &mut GossipDriver,
-    ) -> LoopResult {
+    pub(super) fn run_due_tasks(&mut self, now: Time, driver: &mut GossipDriver) -> LoopResult {
         if driver.prober.statistics().has_ended() {
             // Exit, so that other members take over the checks and the service manager restarts the
             // agent with all of its probe threads.
@@ -118,9 +113,8 @@ impl PeriodicTasks {
             let probes = statistics.measured_probes() + statistics.cancelled_probes();
             driver.host.record_probe_count(now, probes);
             (self.faults).update(driver.host.node(), now, now + WARNING_INTERVAL);
-            let living = living_members(driver.host.node());
-            self.generations
-                .record_digests(now, living.map(|it| (it.actor.node, it.profile.checks)));
+            let digests = living_members(driver.host.node()).map(|it| it.profile.checks);
+            self.generations.record_digests(now, digests);
         }
         if now >= self.next_wall {
             self.next_wall = now + WALL_CLOCK_CHECK_INTERVAL;
@@ -150,10 +144,7 @@ impl PeriodicTasks {
         }
         let throttled_tenants = std::mem::take(&mut self.throttled_tenants);
         if !throttled_tenants.is_empty() {
-            let tenants: Vec<_> = throttled_tenants
-                .iter()
-                .map(|name| format!("\"{name}\""))
-                .collect();
+            let tenants = Vec::from_iter(throttled_tenants.iter().map(|it| format!("\"{it}\"")));
             tracing::warn!(
                 tenants = tenants.join(", "),
                 "probes skipped: these tenants reached their share of the concurrency limit; \
@@ -162,14 +153,7 @@ impl PeriodicTasks {
         }
         if let Some(record) = node.evictions().own_eviction() {
             log::log_own_eviction(record);
-            return;
-        }
-        let alone = node
-            .members()
-            .filter(|member| member.state.is_living())
-            .count()
-            <= 1;
-        if alone && driver.expects_peers {
+        } else if driver.expects_peers && living_members(node).count() <= 1 {
             tracing::warn!(
                 "no other member is reachable, so this agent probes all checks itself; check \
                  gossip.join, the key file and the firewall rules for the gossip port (UDP and \
@@ -190,11 +174,9 @@ impl PeriodicTasks {
         }
         let pop = driver.host.node().overrides().clock();
         // With fewer clocks, it is impossible to determine which one is wrong.
-        let is_known = pop.source_clock_count() >= MIN_CLOCKS;
-        let ahead_ms = if is_known {
-            pop.own_clock_offset_ms()
-        } else {
-            0
+        let ahead_ms = match pop.source_clock_count() {
+            MIN_CLOCKS.. => pop.own_clock_offset_ms(),
+            _ => 0,
         };
         driver.prober.set_clock_offset(ahead_ms / 1_000);
     }

@@ -101,29 +101,31 @@ impl OpenQueries {
 }
 
 fn describe_probe_result(member: String, summary: Option<ProbeSummary>) -> MemberProbeResult {
-    let outcome = summary.map(|summary| summary.cause.outcome_key());
-    let because = match summary {
-        None => "the member did not reply in time: its agent is stopped or unreachable",
-        Some(ProbeSummary { cause, .. }) if cause == Unmeasured::NotYet.cause() => {
-            "the member did not run the probe: the check is not configured or is denied there, or \
-             the member is unable to probe"
-        }
-        Some(summary) => summary.cause.words(),
+    let Some(summary) = summary else {
+        let explanation = "the member did not reply in time: its agent is stopped or unreachable";
+        return MemberProbeResult {
+            member,
+            explanation: explanation.to_owned(),
+            ..MemberProbeResult::default()
+        };
+    };
+    let explanation = if summary.cause == Unmeasured::NotYet.cause() {
+        "the member did not run the probe: the check is not configured or is denied there, or \
+         the member is unable to probe"
+    } else {
+        summary.cause.words()
     };
     MemberProbeResult {
         member,
-        check: None,
-        outcome: outcome.map(str::to_owned),
-        reason: summary.map(|summary| summary.cause.key().to_owned()),
-        explanation: because.to_owned(),
-        status: summary
-            .map(|summary| summary.status)
-            .filter(|status| *status > 0),
-        degraded: summary.is_some_and(|summary| summary.degraded),
-        connect_us: summary.and_then(|summary| summary.connect_us),
-        tls_us: summary.and_then(|summary| summary.tls_us),
-        first_byte_us: summary.and_then(|summary| summary.first_byte_us),
-        total_us: summary.map(|summary| summary.total_us).filter(|us| *us > 0),
-        is_owner: false,
+        outcome: Some(summary.cause.outcome_key().to_owned()),
+        reason: Some(summary.cause.key().to_owned()),
+        explanation: explanation.to_owned(),
+        status: (summary.status > 0).then_some(summary.status),
+        degraded: summary.degraded,
+        connect_us: summary.connect_us,
+        tls_us: summary.tls_us,
+        first_byte_us: summary.first_byte_us,
+        total_us: (summary.total_us > 0).then_some(summary.total_us),
+        ..MemberProbeResult::default()
     }
 }

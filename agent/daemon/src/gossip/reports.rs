@@ -53,14 +53,11 @@ pub(super) fn reporter_of_failure(node: &Node, check: CheckId) -> Option<String>
 /// Returns the origins that the local proxy keeps reporting although their checks pass.
 pub(super) fn origins_reported_while_up(host: &Host<FileStorage>) -> Vec<String> {
     let node = host.node();
-    let checks = node
-        .reports()
-        .persistently_reported_checks(clock::now())
-        .map(|it| it.0);
-    let passing = checks.filter(|&it| {
-        node.published_verdict(it)
-            .is_some_and(|it| it.verdict == Verdict::Up)
-    });
+    let checks = node.reports().persistently_reported_checks(clock::now());
+    let verdict_of = |check| Some(node.published_verdict(check)?.verdict);
+    let passing = checks
+        .map(|it| it.0)
+        .filter(|&it| verdict_of(it) == Some(Verdict::Up));
     let names = passing.filter_map(|check| host.catalogue().origins_using_check(check).next());
     let mut names: Vec<_> = names.take(NAMES_LISTED).map(ToString::to_string).collect();
     names.sort_unstable();

@@ -12,41 +12,9 @@ use crate::limits::SOCKET_RECEIVE_BYTES;
 /// The listen backlog of the TCP listener. The kernel refuses further pending connections.
 const BACKLOG: i32 = 64;
 
-/// An error in binding the gossip address.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BindError {
-    #[error(
-        "failed to listen on {addr} ({protocol}): the port is already in use\n  \
-         help: find the process with `ss -lunp sport = :{port}` and `ss -ltnp sport = :{port}`, \
-         or change gossip.bind",
-        port = addr.port()
-    )]
-    PortTaken {
-        addr: SocketAddr,
-        protocol: &'static str,
-    },
-    #[error(
-        "failed to listen on {addr} ({protocol}): the address is not assigned to this host\n  \
-         help: set gossip.bind to one of the addresses that `ip address` lists"
-    )]
-    NoSuchAddress {
-        addr: SocketAddr,
-        protocol: &'static str,
-    },
-    #[error(
-        "failed to listen on {addr} ({protocol}): {source}\n  \
-         help: check gossip.bind and the agent's permissions"
-    )]
-    Other {
-        addr: SocketAddr,
-        protocol: &'static str,
-        source: io::Error,
-    },
-}
-
 /// Binds a UDP socket and a TCP listener to `addr`. If either fails, neither stays bound.
-pub(crate) fn bind(addr: SocketAddr) -> Result<(UdpSocket, TcpListener), BindError> {
-    let error = |protocol| move |source: io::Error| classify_bind_error(addr, protocol, source);
+pub(crate) fn bind(addr: SocketAddr) -> Result<(UdpSocket, TcpListener), String> {
+    let error = |protocol| move |source: io::Error| describe_bind_error(addr, protocol, source);
     let udp = bind_udp(addr).map_err(error("UDP"))?;
     let tcp = bind_tcp(addr).map_err(error("TCP"))?;
     Ok((udp, tcp))
@@ -93,15 +61,20 @@ fn enable_dual_stack(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
     Ok(())
 }
 
-fn classify_bind_error(addr: SocketAddr, protocol: &'static str, source: io::Error) -> BindError {
-    match source.kind() {
-        io::ErrorKind::AddrInUse => BindError::PortTaken { addr, protocol },
-        io::ErrorKind::AddrNotAvailable => BindError::NoSuchAddress { addr, protocol },
-        _ => BindError::Other {
-            addr,
-            protocol,
-            source,
-        },
+fn describe_bind_error(addr: SocketAddr, protocol: &str, error: io::Error) -> String {
+    let start = format!("failed to listen on {addr} ({protocol})");
+    let port = addr.port();
+    match error.kind() {
+        io::ErrorKind::AddrInUse => format!(
+            "{start}: the port is already in use\n  \
+             help: find the process with `ss -lunp sport = :{port}` and `ss -ltnp sport = :{port}`, \
+             or change gossip.bind"
+        ),
+        io::ErrorKind::AddrNotAvailable => format!(
+            "{start}: the address is not assigned to this host\n  \
+             help: set gossip.bind to one of the addresses that `ip address` lists"
+        ),
+        _ => format!("{start}: {error}\n  help: check gossip.bind and the agent's permissions"),
     }
 }
 

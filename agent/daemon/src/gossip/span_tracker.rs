@@ -30,8 +30,8 @@ pub(super) struct Evidence {
 /// Collects the evidence from this server's failure reports, and from its probes if it owns `check`.
 pub(super) fn collect_evidence(driver: &GossipDriver, check: CheckId, wall_ms: u64) -> Evidence {
     let node = driver.host.node();
-    let (mut evidence, mut passed_ms) =
-        (Evidence::default(), wall_ms.saturating_sub(REPORT_LEAD_MS));
+    let (mut detail, mut first_failure_ms) = (None, None::<u64>);
+    let mut passed_ms = wall_ms.saturating_sub(REPORT_LEAD_MS);
     let zero_ms = wall_ms.saturating_sub(clock::now().as_millis());
     let spec = node
         .is_probing(check)
@@ -53,31 +53,25 @@ pub(super) fn collect_evidence(driver: &GossipDriver, check: CheckId, wall_ms: u
                 "fail" => {}
                 _ => continue,
             }
-            if evidence.first_failure_ms.is_none() {
+            if first_failure_ms.is_none() {
                 let answer = traced.answers.last().filter(|it| it.cause == probe.cause);
                 let tls = answer.and_then(|it| it.tls.as_deref());
                 let error = tls.map(|it| it.chars().take(SPAN_DETAIL_CHARS).collect());
-                evidence.detail = probe
+                detail = probe
                     .phases
                     .status
                     .map(|it| format!("status {it}"))
                     .or(error);
             }
-            evidence.first_failure_ms = Some(
-                evidence
-                    .first_failure_ms
-                    .map_or(began_ms, |it| it.min(began_ms)),
-            );
+            first_failure_ms = Some(first_failure_ms.map_or(began_ms, |it| it.min(began_ms)));
         }
     }
     let reported_ms = reports::describe_local_reports(node, check).map(|it| it.first_ms);
     let reported_ms = reported_ms.filter(|first_ms| *first_ms >= passed_ms);
-    evidence.first_failure_ms = evidence
-        .first_failure_ms
-        .into_iter()
-        .chain(reported_ms)
-        .min();
-    evidence
+    Evidence {
+        detail,
+        first_failure_ms: first_failure_ms.into_iter().chain(reported_ms).min(),
+    }
 }
 
 /// The start of a span in Unix milliseconds, and the origins that it affects.
@@ -99,9 +93,7 @@ pub(super) struct SpanTracker {
 }
 
 fn submit(driver: &mut GossipDriver, change: SpanChange) {
-    driver
-        .recorder
-        .submit(clock::now(), RecorderMessage::Span(change));
+    driver.record(RecorderMessage::Span(change));
 }
 
 impl SpanTracker {
@@ -116,11 +108,8 @@ impl SpanTracker {
                         origin == *name && local.verdict == watchfire_table::TableVerdict::Down
                     }),
                 };
-                let origins = catalogue
-                    .origins_using_check(check)
-                    .filter(is_down)
-                    .cloned()
-                    .collect();
+                let origins = catalogue.origins_using_check(check).filter(is_down);
+                let origins = origins.cloned().collect();
                 let notes = Notes {
                     kind: SpanKind::LocalDown,
                     reason: cause.key().to_owned(),
@@ -142,10 +131,8 @@ impl SpanTracker {
         self.end_avoidance(driver, record.check, record.began_ms);
         let (host, node) = (&driver.host, driver.host.node());
         let origins = host.catalogue().origins_using_check(record.check);
-        let origins = origins
-            .filter(|name| host.publisher().is_avoided(name))
-            .cloned()
-            .collect();
+        let origins = origins.filter(|name| host.publisher().is_avoided(name));
+        let origins = origins.cloned().collect();
         let owner = node
             .published_verdict(record.check)
             .filter(|_| !record.is_local);
@@ -171,17 +158,9 @@ impl SpanTracker {
             return;
         };
         let is_match = |it: &&AvoidanceRecord| it.check == check && it.began_ms == began_ms;
-        let ended_ms = driver
-            .host
-            .recent_avoidances()
-            .find(is_match)
-            .and_then(|it| it.ended_ms);
-        self.end(
-            driver,
-            SpanKind::Avoided,
-            check,
-            ended_ms.unwrap_or(latest_ms),
-        );
+        let record = driver.host.recent_avoidances().find(is_match);
+        let ended_ms = record.and_then(|it| it.ended_ms).unwrap_or(latest_ms);
+        self.end(driver, SpanKind::Avoided, check, ended_ms);
     }
 
     fn begin(
@@ -200,20 +179,15 @@ impl SpanTracker {
             *self.holders.entry((kind, Arc::clone(origin))).or_default() += 1;
         }
         self.open.insert((kind, check), (at_ms, origins.clone()));
-        let Evidence {
-            detail,
-            first_failure_ms,
-        } = collect_evidence(driver, check, at_ms);
-        notes.detail = detail;
-        submit(
-            driver,
-            SpanChange::Began {
-                origins,
-                notes,
-                at_ms,
-                first_failure_ms,
-            },
-        );
+        let evidence = collect_evidence(driver, check, at_ms);
+        notes.detail = evidence.detail;
+        let change = SpanChange::Began {
+            origins,
+            notes,
+            at_ms,
+            first_failure_ms: evidence.first_failure_ms,
+        };
+        submit(driver, change);
     }
 
     fn end(&mut self, driver: &mut GossipDriver, kind: SpanKind, check: CheckId, at_ms: u64) {
@@ -277,12 +251,11 @@ impl SpanTracker {
 
     /// Reports the latest status codes of some of the `down` origins, as far as this agent probes them.
     fn refresh_details(&mut self, driver: &mut GossipDriver, down: &[Arc<str>]) {
-        let first = if self.next_detail < down.len() {
-            self.next_detail
-        } else {
-            0
-        };
-        self.next_detail = first + DETAILS_PER_SCAN;
+        if self.next_detail >= down.len() {
+            self.next_detail = 0;
+        }
+        let selected = down[self.next_detail..].iter().take(DETAILS_PER_SCAN);
+        self.next_detail += DETAILS_PER_SCAN;
         let find_detail = |origin: &Arc<str>| match driver.host.catalogue().checks_of(origin)?.ids()
         {
             &[check] if driver.host.node().is_probing(check) => Some((
@@ -291,12 +264,7 @@ impl SpanTracker {
             )),
             _ => None,
         };
-        let details = Vec::from_iter(
-            down[first..]
-                .iter()
-                .take(DETAILS_PER_SCAN)
-                .filter_map(find_detail),
-        );
+        let details = Vec::from_iter(selected.filter_map(find_detail));
         if !details.is_empty() {
             submit(driver, SpanChange::Details(details));
         }
@@ -306,14 +274,9 @@ impl SpanTracker {
     pub(super) fn poll(&mut self, now: Time, driver: &mut GossipDriver) {
         self.update_brake(driver);
         if !self.open.is_empty() {
-            let avoided = driver
-                .host
-                .avoided_checks()
-                .map(|it| (SpanKind::Avoided, it.0));
-            let down = driver
-                .host
-                .local_downs()
-                .map(|it| (SpanKind::LocalDown, it.0));
+            let host = &driver.host;
+            let avoided = host.avoided_checks().map(|it| (SpanKind::Avoided, it.0));
+            let down = host.local_downs().map(|it| (SpanKind::LocalDown, it.0));
             let current = BTreeSet::from_iter(avoided.chain(down));
             let ended =
                 Vec::from_iter(self.open.keys().filter(|it| !current.contains(it)).copied());
@@ -325,10 +288,10 @@ impl SpanTracker {
             }
         }
         // The entry of an address disappears with a DNS response, so the scan is also periodic.
-        if now
-            >= *self
-                .next_removal_scan
-                .get_or_insert(now + HISTORY_HEARTBEAT)
+        let due = *self
+            .next_removal_scan
+            .get_or_insert(now + HISTORY_HEARTBEAT);
+        if now >= due
             && let Some(mut origins) = driver.recorder.recorder().try_list_down_origins()
         {
             self.next_removal_scan = None;

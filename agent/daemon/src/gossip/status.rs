@@ -40,15 +40,9 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
     let (stats, cancelled) = (prober.sum(), prober.cancelled_probes());
     let mut counters = collect_counters(driver);
     counters.extend((driver.host).count_probes_by_cause(stats.measured(), cancelled));
-    let by_name = counters
-        .iter()
-        .map(|counter| (counter.name.to_owned(), counter.count));
     let host = &driver.host;
-    let (node, catalogue, tally) = (
-        host.node(),
-        host.catalogue(),
-        host.publisher().verdict_counts(),
-    );
+    let (node, catalogue) = (host.node(), host.catalogue());
+    let tally = host.publisher().verdict_counts();
     let departed = list_departed_entries(driver);
     let mut groups = catalogue.group_entries();
     let count = |names: &mut dyn Iterator<Item = &Arc<str>>| {
@@ -90,10 +84,7 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
             .forced_over_down
             .saturating_sub(uncounted.forced_over_down),
         joins_others: driver.expects_peers,
-        references: catalogue
-            .reference_names()
-            .map(ToString::to_string)
-            .collect(),
+        references: Vec::from_iter(catalogue.reference_names().map(ToString::to_string)),
         overrides: overrides::summarize_overrides(host),
         evictions: overrides::active_evictions(host),
         evicted: overrides::own_eviction(host),
@@ -106,7 +97,6 @@ pub(super) fn build_snapshot(driver: &mut GossipDriver, generations: Vec<Generat
         backend: driver.prober.backend().to_string(),
         reported_while_up: reports::origins_reported_while_up(host),
         local,
-        counters: by_name.collect(),
         generations,
         keys: key_status(node.keys(), node.members()),
         certificates,
@@ -283,9 +273,7 @@ pub(crate) fn probe_counters_and_latencies(
     stats: &Stats,
 ) -> (BTreeMap<String, u64>, BTreeMap<String, Latency>) {
     let plain = probe_thread_counters(stats).into_iter();
-    let mut counters: BTreeMap<String, u64> = plain
-        .map(|counter| (counter.name.to_owned(), counter.count))
-        .collect();
+    let mut counters = BTreeMap::from_iter(plain.map(|it| (it.name.to_owned(), it.count)));
     for (reason, count) in Reason::ALL.iter().zip(stats.by_reason) {
         counters.insert(format!("probes_{}", reason.key()), count);
     }
@@ -294,18 +282,25 @@ pub(crate) fn probe_counters_and_latencies(
     }
     let mut latencies =
         BTreeMap::from([("lateness".to_owned(), summarize_latency(&stats.lateness_us))]);
-    for (kind, times) in KIND_KEYS.iter().zip(&stats.kinds) {
-        let phases = [
-            ("connect", &times.connect_us),
-            ("tls", &times.tls_us),
-            ("first_byte", &times.first_byte_us),
-            ("total", &times.total_us),
-        ];
-        for (phase, histogram) in phases {
-            latencies.insert(format!("{kind}_{phase}"), summarize_latency(histogram));
-        }
+    for (kind, phase, histogram) in list_phase_histograms(stats) {
+        latencies.insert(format!("{kind}_{phase}"), summarize_latency(histogram));
     }
     (counters, latencies)
+}
+
+/// Returns each check kind and probe phase, with its histogram of durations in microseconds.
+pub(crate) fn list_phase_histograms(
+    stats: &Stats,
+) -> impl Iterator<Item = (&'static str, &'static str, &Histogram<u64>)> {
+    let kinds = KIND_KEYS.iter().zip(&stats.kinds);
+    kinds.flat_map(|(&kind, times)| {
+        [
+            (kind, "connect", &times.connect_us),
+            (kind, "tls", &times.tls_us),
+            (kind, "first_byte", &times.first_byte_us),
+            (kind, "total", &times.total_us),
+        ]
+    })
 }
 
 /// Summarizes a `histogram` of microseconds as its count, p50, p99 and maximum.

@@ -42,43 +42,30 @@ pub(crate) fn build_timeout_advice(
     let fitting_ms = (needed_ms + needed_ms.max(LOST_SYN_MS) + 1).next_multiple_of(STEP_MS);
     let fitting_ms = fitting_ms.min(saturating_millis(TIMEOUT_MAX));
     let would_help = 2 * needed_ms >= timeout_ms && fitting_ms > timeout_ms;
-    let mut advice = TimeoutAdvice {
+    let round_trip_ms = f64::from(round_trip_us) / 1_000.0;
+    let with_tls_12 = match round_trips_max > round_trips {
+        true => format!(" ({round_trips_max} with TLS 1.2)"),
+        false => String::new(),
+    };
+    let remedy: &str = if would_help {
+        let fitting = Duration::from_millis(fitting_ms);
+        &format!("Set timeout = \"{fitting:?}\" to allow enough time.")
+    } else {
+        "Network latency does not explain the timeouts, so the origin is slow or unresponsive."
+    };
+    let (timeout, kind) = (spec.timeout, spec.kind_key());
+    Some(TimeoutAdvice {
         timeout_ms,
         round_trip_us,
         round_trips,
         round_trips_max,
         suggested_timeout_ms: would_help.then_some(fitting_ms),
-        explanation: String::new(),
-    };
-    advice.explanation = format_advice(&advice, spec);
-    Some(advice)
-}
-
-fn format_advice(advice: &TimeoutAdvice, spec: &CheckSpec) -> String {
-    let round_trip_ms = f64::from(advice.round_trip_us) / 1_000.0;
-    let with_tls_12 = if advice.round_trips_max > advice.round_trips {
-        format!(" ({} with TLS 1.2)", advice.round_trips_max)
-    } else {
-        String::new()
-    };
-    let remedy = match advice.suggested_timeout_ms {
-        Some(ms) => format!(
-            "Set timeout = \"{:?}\" to allow enough time.",
-            Duration::from_millis(ms)
+        explanation: format!(
+            "The origin accepts connections, but probes time out after {timeout:?}.\n\
+             The round trip is {round_trip_ms:.1} ms, and this {kind} check needs {round_trips} round \
+             trips{with_tls_12}.\n{remedy}"
         ),
-        None => {
-            "Network latency does not explain the timeouts, so the origin is slow or unresponsive."
-                .to_owned()
-        }
-    };
-    format!(
-        "The origin accepts connections, but probes time out after {:?}.\n\
-         The round trip is {round_trip_ms:.1} ms, and this {} check needs {} round \
-         trips{with_tls_12}.\n{remedy}",
-        spec.timeout,
-        spec.kind_key(),
-        advice.round_trips,
-    )
+    })
 }
 
 fn saturating_millis(duration: Duration) -> u64 {

@@ -46,13 +46,8 @@ pub(crate) fn rewind_explanation(
     let active_override = |now: Option<OverrideStatus>, name: &str| {
         // An override that is still active has been active ever since it was made.
         let still = now.filter(|it| it.at_ms <= at_ms);
-        let once = || {
-            Some(describe_past_override(
-                name,
-                records.active_at(name, at_ms)?,
-            ))
-        };
-        still.or_else(once)
+        let past = records.active_at(name, at_ms);
+        still.or_else(|| Some(describe_past_override(name, past?)))
     };
     let (own, inherited) = match why.active_override.take() {
         Some(it) if it.name != why.origin => (None, Some(it)),
@@ -146,7 +141,7 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
         let spec = &substitute.or_else(|| host.catalogue().unpack_spec(id))?;
         awaits_name |= !spec.has_address() && host.catalogue().refusal(id).is_none();
         specs.insert(id.to_string(), Arc::clone(spec));
-        all.push(explain_check(name, id, spec, driver)?);
+        all.push(explain_check(name, id, spec, driver));
     }
     let (decides, combine) = match checks {
         OriginChecks::One(_) => (all.pop()?, None),
@@ -180,29 +175,23 @@ pub(super) fn explain_verdict(name: &str, driver: &GossipDriver) -> Option<Expla
     let overridden = parent.unwrap_or(name);
     let operator = host.active_override(name);
     let frozen = host.active_freeze();
+    let mut local = super::local::describe(driver, checks.ids().len(), |it| **it == *name);
+    local.recent_avoidances = super::local::list_avoidances(driver, checks.ids());
+    let avoids = |id: &CheckId| {
+        host.catalogue()
+            .unpack_spec(*id)
+            .is_some_and(|it| it.avoids)
+    };
+    local.has_avoidance = Some(checks.ids().iter().any(avoids));
     let why = Why {
         origin: name.to_owned(),
         deciding_check: decides,
         combine,
         checks: all,
         active_override: operator.map(|it| describe_override(overridden, it, true, host)),
-        held_verdict: None,
         frozen: frozen.map(|it| describe_override("", it, true, host)),
-        told_by: None,
-        history: Vec::new(),
-        local: {
-            let mut local = super::local::describe(driver, checks.ids().len(), |it| **it == *name);
-            local.recent_avoidances = super::local::list_avoidances(driver, checks.ids());
-            let has_avoidance = |id: &CheckId| {
-                driver
-                    .host
-                    .catalogue()
-                    .unpack_spec(*id)
-                    .is_some_and(|spec| spec.avoids)
-            };
-            local.has_avoidance = Some(checks.ids().iter().any(has_avoidance));
-            local
-        },
+        local,
+        ..Why::default()
     };
     Some(Explanation {
         why,
@@ -223,22 +212,18 @@ pub(super) fn suggest(part: &str, driver: &GossipDriver) -> Vec<String> {
             .into_iter()
             .flat_map(OriginChecks::ids);
         ids.filter_map(|id| catalogue.unpack_spec(*id)).any(|spec| {
-            let port = spec.target.port();
-            let named = spec.name.as_ref().map(|host| format!("{host}:{port}"));
-            named
-                .unwrap_or_else(|| spec.target.to_string())
-                .contains(&part)
+            let address = match &spec.name {
+                Some(host) => format!("{host}:{}", spec.target.port()),
+                None => spec.target.to_string(),
+            };
+            address.contains(&part)
         })
     };
     let has_name = |name: &&Arc<str>| name.to_ascii_lowercase().contains(&part);
     let mut found = Vec::from_iter(catalogue.origin_names().filter(has_name).take(SUGGESTIONS));
     if found.is_empty() {
-        found.extend(
-            catalogue
-                .origin_names()
-                .filter(has_address)
-                .take(SUGGESTIONS),
-        );
+        let by_address = catalogue.origin_names().filter(has_address);
+        found.extend(by_address.take(SUGGESTIONS));
     }
     found.sort();
     found.into_iter().map(ToString::to_string).collect()
@@ -257,10 +242,9 @@ fn find_deciding_check(name: &str, checks: &[CheckWhy], driver: &GossipDriver) -
 fn explain_pending_verdict(all: &[CheckWhy]) -> Option<CheckWhy> {
     let waits = all.iter().find(|check| check.verdict == "unknown");
     let check = waits.or_else(|| all.first())?.clone();
-    let reason = Unmeasured::NotYet.cause();
     Some(CheckWhy {
         verdict: "unknown".to_owned(),
-        reason: reason.key().to_owned(),
+        reason: Unmeasured::NotYet.cause().key().to_owned(),
         explanation: "the verdict depends on a check that has no result yet".to_owned(),
         ..check
     })
@@ -269,19 +253,13 @@ fn explain_pending_verdict(all: &[CheckWhy]) -> Option<CheckWhy> {
 /// Returns the table entry that the origin `name` carries over from before its check restarted or
 /// changed. Returns `None` for an origin with several checks.
 fn carried_entry(name: &str, driver: &GossipDriver) -> Option<Entry> {
-    let one = matches!(
-        driver.host.catalogue().checks_of(name)?,
-        OriginChecks::One(_)
-    );
-    driver.host.publisher().carried_entry(name).filter(|_| one)
+    match driver.host.catalogue().checks_of(name)? {
+        OriginChecks::One(_) => driver.host.publisher().carried_entry(name),
+        OriginChecks::Several(_) => None,
+    }
 }
 
-fn explain_check(
-    name: &str,
-    check: CheckId,
-    spec: &CheckSpec,
-    driver: &GossipDriver,
-) -> Option<CheckWhy> {
+fn explain_check(name: &str, check: CheckId, spec: &CheckSpec, driver: &GossipDriver) -> CheckWhy {
     let node = driver.host.node();
     let catalogue = driver.host.catalogue();
     let published = node.published_verdict(check);
@@ -290,36 +268,27 @@ fn explain_check(
     // Ignore other members' verdicts if this agent's reason for refusing the check rules them out.
     let winner = winner.filter(|_| refusal.is_none_or(Refusal::accepts_peer_verdicts));
     let initial = spec.rule.initial();
-    let is_assumed = initial != Verdict::Unknown
-        && refusal.is_none()
-        && winner.is_none_or(|winner| winner.is_undecided());
-    let reason = match (refusal, winner) {
-        _ if is_assumed => Unmeasured::NotYet.cause(),
-        (_, Some(winner)) => winner.reason,
-        (Some(refusal), None) => refusal.reason.cause(),
-        (None, None) => Unmeasured::NotYet.cause(),
-    };
     let undecided = winner.is_none_or(|winner| winner.is_undecided());
+    let is_assumed = initial != Verdict::Unknown && refusal.is_none() && undecided;
     let carried = carried_entry(name, driver).filter(|_| undecided);
-    let reason = carried.map_or(reason, |entry| entry.reason);
+    let not_yet = Unmeasured::NotYet.cause();
+    let (verdict, reason) = match (carried, winner, refusal) {
+        (Some(entry), ..) => (entry.verdict.as_str(), entry.reason),
+        _ if is_assumed => (initial.as_str(), not_yet),
+        (_, Some(winner), _) => (winner.verdict.as_str(), winner.reason),
+        (.., Some(refusal)) => (Verdict::Unknown.as_str(), refusal.reason.cause()),
+        _ => (Verdict::Unknown.as_str(), not_yet),
+    };
     // An origin and its address entries always have the same checks.
-    let origin = catalogue
-        .origin_of_entry(name)
-        .map_or(name, |origin| origin);
+    let origin = catalogue.origin_of_entry(name).map_or(name, |it| it);
     let is_other =
         |other: &&Arc<str>| **catalogue.origin_of_entry(other).unwrap_or(other) != *origin;
     let shared = catalogue.origins_using_check(check).filter(is_other);
     let ranks = node.ranked_members(check).into_iter();
-    Some(CheckWhy {
-        check_name: None,
+    CheckWhy {
         check: check.to_string(),
         definition: Redacted(&spec.to_string()).to_string(),
-        verdict: match winner {
-            _ if carried.is_some() => carried?.verdict.as_str().to_owned(),
-            _ if is_assumed => initial.as_str().to_owned(),
-            Some(winner) => winner.verdict.as_str().to_owned(),
-            None => Verdict::Unknown.as_str().to_owned(),
-        },
+        verdict: verdict.to_owned(),
         reason: reason.key().to_owned(),
         explanation: match refusal {
             _ if carried.is_some() => format!(
@@ -352,12 +321,8 @@ fn explain_check(
             .map(|end_s| end_s * 1_000),
         ranks: ranks.map(|id| member_name(node, id)).collect(),
         shared_with: shared.map(ToString::to_string).collect(),
-        resolved: None,
-        sent: None,
-        probes: Vec::new(),
-        answers: Vec::new(),
-        timeout_advice: None,
         reported: reports::describe_local_reports(node, check),
         triggered: reports::describe_triggered_probes(node, check),
-    })
+        ..CheckWhy::default()
+    }
 }

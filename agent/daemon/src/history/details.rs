@@ -1,7 +1,7 @@
 //! Completes the Downs that other members decided with the status codes or errors that they recorded.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use watchfire_api::{HistorySpan, SpanKind};
 
@@ -9,6 +9,7 @@ use super::Recorder;
 use super::spans::{Notes, Span};
 use crate::clock;
 use crate::limits::{DETAIL_RETRY_MS, SPAN_DETAIL_CHARS};
+use crate::threads::lock;
 
 impl Recorder {
     /// Returns the Downs among `spans` whose detail is missing or can still change, by the other member that decided them. The same
@@ -23,24 +24,16 @@ impl Recorder {
                 && (span.detail.is_none() || span.ended_ms.is_none())
                 && span.decided_by != self.shared.node
             {
-                planned
-                    .entry(span.decided_by.clone())
-                    .or_default()
-                    .push(span.clone());
+                let of_member = planned.entry(span.decided_by.clone()).or_default();
+                of_member.push(span.clone());
             }
         }
         let now_ms = clock::now().as_millis();
-        let mut requested = self
-            .shared
-            .detail_requests
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut requested = lock(&self.shared.detail_requests);
         requested.retain(|_, at_ms| now_ms < *at_ms + DETAIL_RETRY_MS);
         planned.retain(|_, spans: &mut Vec<HistorySpan>| {
-            let newest = spans
-                .last()
-                .map(|it| (it.origin.clone(), it.began_ms))
-                .unwrap_or_default();
+            let newest = spans.last().map(|it| (it.origin.clone(), it.began_ms));
+            let newest = newest.unwrap_or_default();
             !requested.contains_key(&newest) && requested.insert(newest, now_ms).is_none()
         });
         planned
@@ -51,16 +44,12 @@ impl Recorder {
         let downs = response.iter().filter(|it| it.kind == SpanKind::Down);
         let theirs: HashMap<_, _> = downs.map(|it| ((&*it.origin, it.began_ms), it)).collect();
         for span in missing {
-            let Some(found) = theirs
-                .get(&(&*span.origin, span.began_ms))
-                .map(|it| it.detail.clone())
-            else {
+            let Some(found) = theirs.get(&(&*span.origin, span.began_ms)) else {
                 continue;
             };
-            let printable = found
-                .iter()
-                .flat_map(|it| it.chars())
-                .filter(|it| !it.is_control());
+            let detail = found.detail.as_deref().unwrap_or_default();
+            let printable = detail.chars().filter(|it| !it.is_control());
+            let detail = printable.take(SPAN_DETAIL_CHARS).collect();
             let notes = Notes {
                 kind: span.kind,
                 reason: span.reason,
@@ -73,11 +62,7 @@ impl Recorder {
                 first_failure_ms: span.first_failure_ms,
             };
             let key = (span.origin.into(), span.kind, span.began_ms);
-            (self.shared.spans()).set_detail(
-                key,
-                read,
-                printable.take(SPAN_DETAIL_CHARS).collect(),
-            );
+            self.shared.spans().set_detail(key, read, detail);
         }
     }
 }

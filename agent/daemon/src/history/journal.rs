@@ -90,10 +90,8 @@ impl Journal {
             self.drop_entry(excess);
         }
         while self.live_entries > TRANSITIONS && self.first_verdicts > TRANSITIONS / 2 {
-            if self.entries[self.oldest_first_verdict]
-                .record
-                .is_first_verdict()
-            {
+            let candidate = &self.entries[self.oldest_first_verdict];
+            if candidate.record.is_first_verdict() {
                 self.drop_entry(self.oldest_first_verdict);
             }
             self.oldest_first_verdict += 1;
@@ -179,11 +177,8 @@ impl Journal {
 
     /// Returns the verdict of the latest transition of `origin`.
     pub(super) fn last_verdict(&self, origin: &str) -> Option<Verdict> {
-        Some(
-            self.entries[self.entry_indices_for(origin).next()?]
-                .record
-                .to,
-        )
+        let latest = self.entry_indices_for(origin).next()?;
+        Some(self.entries[latest].record.to)
     }
 
     /// Returns the transitions of `origin` that follow the last one this agent sent and are not
@@ -193,10 +188,7 @@ impl Journal {
             let record = &self.entries[at].record;
             !record.sent && record.at_ms >= since_ms
         };
-        let unsent: Vec<_> = self
-            .entry_indices_for(origin)
-            .take_while(is_unsent)
-            .collect();
+        let unsent = Vec::from_iter(self.entry_indices_for(origin).take_while(is_unsent));
         let take = |at: usize| {
             self.entries[at].record.sent = true;
             self.unpack_entry(at)
@@ -218,10 +210,7 @@ impl Journal {
                 })
         };
         let latest = (from..self.entries.len()).rev().filter(is_match);
-        let mut found: Vec<_> = latest
-            .take(query.limit)
-            .map(|at| self.unpack_entry(at))
-            .collect();
+        let mut found = Vec::from_iter(latest.take(query.limit).map(|at| self.unpack_entry(at)));
         found.reverse();
         (found, self.last)
     }
@@ -262,12 +251,6 @@ impl Journal {
             + self.names.capacity()
             + self.latest.allocation_size()
     }
-
-    /// Returns the number of stored records.
-    #[cfg(test)]
-    pub(crate) const fn len(&self) -> usize {
-        self.live_entries
-    }
 }
 
 #[cfg(test)]
@@ -306,10 +289,10 @@ mod tests {
         );
         for at in 0..TRANSITIONS as u64 {
             journal.push(&sample_record(&format!("o{at}"), at), false);
-            assert!(journal.len() <= TRANSITIONS && journal.entries.len() < REBUILD_AT);
+            assert!(journal.live_entries <= TRANSITIONS && journal.entries.len() < REBUILD_AT);
         }
         assert_eq!(journal.records_for_origin("quiet").count(), 0);
-        assert_eq!(journal.len(), TRANSITIONS);
+        assert_eq!(journal.live_entries, TRANSITIONS);
     }
 
     #[test]
@@ -322,7 +305,7 @@ mod tests {
             journal.push(&first, false);
         }
         assert_eq!(journal.records_for_origin("failed").count(), 1);
-        assert_eq!(journal.len(), TRANSITIONS);
+        assert_eq!(journal.live_entries, TRANSITIONS);
     }
 
     #[test]
@@ -352,7 +335,7 @@ mod tests {
             transitions: 4,
         };
         assert_eq!(journal.flapping_origins(&(4..=11), 1), [flapper]);
-        assert_eq!(journal.len(), 11);
+        assert_eq!(journal.live_entries, 11);
         // Only the records after the last sent one are returned, and each only once.
         let mut unsent = |name, since_ms| -> Vec<u64> {
             let taken = journal.take_unsent(name, since_ms);
@@ -372,7 +355,7 @@ mod tests {
                 false,
             );
         }
-        assert_eq!(journal.len(), TRANSITIONS);
+        assert_eq!(journal.live_entries, TRANSITIONS);
         assert!(
             journal.allocated_bytes() < 4_500_000,
             "{} bytes",

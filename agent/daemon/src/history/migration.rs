@@ -77,10 +77,8 @@ fn describe_down(record: Record) -> (Key, Span) {
         ended_ms: None,
         first_failure_ms: None,
     };
-    (
-        (record.origin.into(), SpanKind::Down, record.since_ms),
-        span,
-    )
+    let key = (record.origin.into(), SpanKind::Down, record.since_ms);
+    (key, span)
 }
 
 /// Returns the overrides in the `history` file, and the Downs whose start and end it has.

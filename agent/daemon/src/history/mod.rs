@@ -28,7 +28,7 @@ mod timeline;
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -59,6 +59,7 @@ use crate::limits::{
     FIRST_VERDICTS_PER_MINUTE, HISTORY_BYTES, HISTORY_HEARTBEAT, RECORDER_BATCH_MESSAGES,
     RECORDER_QUEUE_MESSAGES, RESEND_WINDOW_MS, STATE_FLUSH_TIMEOUT, TRANSITIONS,
 };
+use crate::threads::{join_within, lock};
 
 /// The interval at which failed writes are retried, and the log summary is emitted.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
@@ -144,7 +145,7 @@ struct Shared {
     /// The number of events that were dropped because the buffer of the events file was full.
     unwritten: AtomicU64,
     /// The queues of the network destinations, such as a webhook or NATS.
-    posts: Vec<DeliveryQueue>,
+    posts: Vec<Arc<DeliveryQueue>>,
     labels: Labels,
 }
 
@@ -160,7 +161,7 @@ impl Drop for Recording {
     fn drop(&mut self) {
         let _ = self.quit.try_send(());
         if let Some(thread) = self.thread.take() {
-            crate::threads::join_within(thread, STATE_FLUSH_TIMEOUT);
+            join_within(thread, STATE_FLUSH_TIMEOUT);
         }
     }
 }
@@ -190,7 +191,7 @@ impl Recorder {
         });
         let (quit, quits) = bounded(1);
         let (write_signal, write_signals) = bounded(1);
-        let thread = RecorderWorker {
+        let worker = RecorderWorker {
             shared: Arc::clone(&shared),
             history: RotatingFile::new(&history, HISTORY_BYTES, 1),
             events: events.file.as_ref().map(|file| {
@@ -207,16 +208,15 @@ impl Recorder {
         };
         let (span_file, limits) = (state_dir.join(format!("{node}.spans")), config.history);
         let run = move || {
-            let writer = StoreWriter::open(Arc::clone(&thread.shared), limits);
-            thread
-                .shared
-                .load_history(&span_file, thread.clocks.wall_ms);
+            let (shared, started_ms) = (&worker.shared, worker.clocks.wall_ms);
+            let writer = StoreWriter::open(Arc::clone(shared), limits);
+            shared.load_history(&span_file, started_ms);
             std::thread::scope(|scope| {
                 let builder = std::thread::Builder::new().name("history".into());
                 if let Err(error) = builder.spawn_scoped(scope, || writer.run(&write_signals)) {
                     tracing::error!(%error, "failed to start the thread that writes the history");
                 }
-                thread.run(&receiver, &quits);
+                worker.run(&receiver, &quits);
             });
         };
         let thread = std::thread::Builder::new()
@@ -232,11 +232,9 @@ impl Recorder {
 
     /// Queues `message` for the recorder thread, or counts it as lost if the queue is full.
     pub(crate) fn submit(&self, message: RecorderMessage) {
-        let is_record = !matches!(message, RecorderMessage::Barrier(_));
+        let records = u64::from(!matches!(message, RecorderMessage::Barrier(_)));
         if self.sender.len() >= RECORDER_QUEUE_MESSAGES || self.sender.send(message).is_err() {
-            self.shared
-                .lost
-                .fetch_add(is_record.into(), Ordering::Relaxed);
+            self.shared.lost.fetch_add(records, Ordering::Relaxed);
         }
     }
 
@@ -258,14 +256,11 @@ impl Recorder {
     ) -> T {
         let shared = Arc::clone(&self.shared);
         let task = move || read(shared.take_snapshot(&query, clock::wall_ms()));
-        match tokio::task::spawn_blocking(task)
-            .await
-            .map_err(|it| it.try_into_panic())
-        {
+        match tokio::task::spawn_blocking(task).await {
             Ok(result) => result,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             // The runtime is shutting down, and will drop the caller.
-            Err(Err(_)) => std::future::pending().await,
+            Err(_) => std::future::pending().await,
         }
     }
 
@@ -278,7 +273,7 @@ impl Recorder {
 
     /// Returns the reason why the history may be incomplete, if the store has a problem.
     pub(crate) fn find_problem(&self) -> Option<HistoryProblem> {
-        self.shared.problem().clone()
+        lock(&self.shared.problem).clone()
     }
 
     /// Returns the origins whose shared Down has not ended, or `None` if that would have to wait.
@@ -301,7 +296,7 @@ impl Recorder {
     }
 
     /// Returns the queues of the network destinations, such as a webhook or NATS.
-    pub(crate) fn delivery_queues(&self) -> &[DeliveryQueue] {
+    pub(crate) fn delivery_queues(&self) -> &[Arc<DeliveryQueue>] {
         &self.shared.posts
     }
 
@@ -315,15 +310,11 @@ impl Recorder {
 
 impl Shared {
     fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.journal)
     }
 
     fn spans(&self) -> MutexGuard<'_, SpanLog> {
-        self.spans.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn problem(&self) -> MutexGuard<'_, Option<HistoryProblem>> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.spans)
     }
 
     fn damaged_path(&self) -> PathBuf {
@@ -405,14 +396,10 @@ impl RecorderWorker {
 
     /// Returns whether all submitted records have been written and logged.
     fn is_flushed(&self) -> bool {
-        let written = |lines: &RotatingFile| !lines.has_unwritten();
         self.log_limiter.has_no_suppressed_lines()
-            && written(&self.history)
-            && self
-                .events
-                .as_ref()
-                .is_none_or(|(events, _)| written(events))
-            && self.shared.posts.iter().all(DeliveryQueue::is_written)
+            && !self.history.has_unwritten()
+            && !self.events.iter().any(|(events, _)| events.has_unwritten())
+            && self.shared.posts.iter().all(|queue| queue.is_written())
     }
 
     fn handle_message(&mut self, message: RecorderMessage) {
@@ -456,15 +443,12 @@ impl RecorderWorker {
         }
         for origin in &transition.origins {
             let from = match transition.from {
-                Some(from) if from != Verdict::Unknown => from,
+                Some(from) if from != Verdict::Unknown => Some(from),
                 // After a restart or a redefinition, the check reaches its verdict again. That is
                 // only a transition if it differs from the last recorded verdict.
-                _ => self
-                    .shared
-                    .journal()
-                    .last_verdict(origin)
-                    .unwrap_or_default(),
+                _ => self.shared.journal().last_verdict(origin),
             };
+            let from = from.unwrap_or_default();
             self.shared.spans().apply_verdict(origin, transition);
             let is_first = from == Verdict::Unknown;
             if from == transition.to || is_first && self.skips_first_verdict(transition) {
@@ -549,10 +533,8 @@ impl RecorderWorker {
             );
             return;
         }
-        if !self
-            .log_limiter
-            .admit_or_count(transition.at_ms, &record.to, &record.reason)
-        {
+        let limiter = &mut self.log_limiter;
+        if !limiter.admit_or_count(transition.at_ms, &record.to, &record.reason) {
             return;
         }
         let because = transition.reason.words();
@@ -587,7 +569,7 @@ impl RecorderWorker {
         }
         // The history is written last, so that after a crash it implies that the events were
         // queued.
-        let file = self.history.path().to_owned();
+        let file = self.history.path.clone();
         crate::state::latency::measure(&file, || self.history.flush());
     }
 }

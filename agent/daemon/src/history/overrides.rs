@@ -58,16 +58,13 @@ impl OverrideHistory {
     /// Stores the override `decided`. At the limit, the first entries are evicted.
     pub(super) fn push(&mut self, mut decided: OverrideRecord) {
         let names = std::mem::take(&mut decided.names);
-        let same = self
-            .all
-            .back()
-            .map(|it| &it.1)
-            .filter(|it| ***it == decided);
-        let decided = same.map_or_else(|| Arc::new(decided), Arc::clone);
-        let each = names
-            .into_iter()
-            .map(|name| (name.into(), Arc::clone(&decided)));
-        self.all.extend(each);
+        let decided = match self.all.back() {
+            Some((_, last)) if **last == decided => Arc::clone(last),
+            _ => Arc::new(decided),
+        };
+        for name in names {
+            self.all.push_back((name.into(), Arc::clone(&decided)));
+        }
         let over = self.all.len().saturating_sub(DECISIONS);
         self.all.drain(..over);
         self.is_truncated |= over > 0;
@@ -80,28 +77,26 @@ impl OverrideHistory {
         all.dedup_by_key(|it| (&it.0, it.1.at_ms, &it.1.op));
         let to_span = |index: usize| {
             let (name, decided) = all[index];
-            let mut span = HistorySpan {
-                kind: match decided.op.as_str() {
-                    "drain" => SpanKind::Drained,
-                    "down" => SpanKind::ForcedDown,
-                    "up" => SpanKind::ForcedUp,
-                    "freeze" => SpanKind::Frozen,
-                    _ => return None,
-                },
-                ..HistorySpan::default()
+            let kind = match decided.op.as_str() {
+                "drain" => SpanKind::Drained,
+                "down" => SpanKind::ForcedDown,
+                "up" => SpanKind::ForcedUp,
+                "freeze" => SpanKind::Frozen,
+                _ => return None,
             };
             let next = all.get(index + 1).filter(|next| next.0 == *name);
             let expired_ms = decided.until_ms.filter(|until_ms| *until_ms <= now_ms);
-            span.ended_ms = next
-                .map(|it| it.1.at_ms)
-                .into_iter()
-                .chain(expired_ms)
-                .min();
-            (span.origin, span.reason) = (name.to_string(), "operator".to_owned());
-            (span.began_ms, span.expires_ms) = (decided.at_ms, decided.until_ms);
-            span.detail = Some(decided.reason.clone()).filter(|why| !why.is_empty());
-            span.decided_by.clone_from(&decided.author);
-            Some(span)
+            Some(HistorySpan {
+                kind,
+                origin: name.to_string(),
+                began_ms: decided.at_ms,
+                ended_ms: next.iter().map(|it| it.1.at_ms).chain(expired_ms).min(),
+                reason: "operator".to_owned(),
+                detail: Some(decided.reason.clone()).filter(|why| !why.is_empty()),
+                decided_by: decided.author.clone(),
+                expires_ms: decided.until_ms,
+                ..HistorySpan::default()
+            })
         };
         (0..all.len()).filter_map(to_span).collect()
     }

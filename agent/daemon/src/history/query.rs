@@ -24,12 +24,9 @@ impl NameFilter {
     fn new(name: Option<&str>) -> Self {
         let name = name.unwrap_or("*");
         let pattern = Pattern::new(name).ok();
-        let (first, last) = match name
-            .split_once(['*', '?', '['])
-            .filter(|_| pattern.is_some())
-        {
-            Some((prefix, _)) => (prefix.to_owned(), format!("{prefix}{}", char::MAX)),
-            None => (name.to_owned(), name.to_owned()),
+        let (first, last) = match (name.split_once(['*', '?', '[']), &pattern) {
+            (Some((prefix, _)), Some(_)) => (prefix.to_owned(), format!("{prefix}{}", char::MAX)),
+            _ => (name.to_owned(), name.to_owned()),
         };
         Self {
             pattern,
@@ -204,11 +201,8 @@ impl Snapshot<'_> {
             if history.spans.len() > limit + slack {
                 history.truncated = true;
                 let order = |it: &HistorySpan| {
-                    (
-                        it.ended_ms.is_none(),
-                        it.kind != SpanKind::Avoided,
-                        it.began_ms,
-                    )
+                    let is_open = it.ended_ms.is_none();
+                    (is_open, it.kind != SpanKind::Avoided, it.began_ms)
                 };
                 history.spans.sort_unstable_by_key(order);
                 history.spans.drain(..history.spans.len() - limit);

@@ -9,6 +9,7 @@ use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use super::store_writer::append_suffix;
 use crate::limits::BUFFERED_EVENTS_MAX;
 
 /// An upper bound on the length of a line. This many bytes at the end of the file are searched for
@@ -16,9 +17,9 @@ use crate::limits::BUFFERED_EVENTS_MAX;
 const LINE_BYTES: u64 = 256 << 10;
 
 /// A line-oriented file with buffered writes and rotation by size.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RotatingFile {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     file: Option<File>,
     /// The size in bytes of the complete lines in the file.
     bytes: u64,
@@ -34,13 +35,9 @@ impl RotatingFile {
     pub(super) fn new(path: &Path, max_bytes: u64, keep: u32) -> Self {
         Self {
             path: path.to_owned(),
-            file: None,
-            bytes: 0,
             max_bytes,
             keep,
-            waiting: VecDeque::new(),
-            lost: 0,
-            failing: false,
+            ..Self::default()
         }
     }
 
@@ -59,31 +56,22 @@ impl RotatingFile {
         !self.waiting.is_empty()
     }
 
-    pub(super) fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Writes the buffered lines. Logs once when writing starts to fail, and once when it recovers.
     pub(super) fn flush(&mut self) {
         let written = self.write_buffered_lines();
         let path = self.path.display();
+        let was_failing = std::mem::replace(&mut self.failing, written.is_err());
         match written {
-            Ok(()) if self.failing => {
-                self.failing = false;
-                tracing::info!(
-                    file = %path,
-                    lost = self.lost,
-                    "writing events to the file succeeds again"
-                );
-            }
-            Err(error) if !self.failing => {
-                self.failing = true;
-                tracing::warn!(
-                    file = %path, %error,
-                    "failed to write events to the file; buffering them in memory and retrying, \
-                     and dropping the oldest if the buffer fills"
-                );
-            }
+            Ok(()) if was_failing => tracing::info!(
+                file = %path,
+                lost = self.lost,
+                "writing events to the file succeeds again"
+            ),
+            Err(error) if !was_failing => tracing::warn!(
+                file = %path, %error,
+                "failed to write events to the file; buffering them in memory and retrying, \
+                 and dropping the oldest if the buffer fills"
+            ),
             Ok(()) | Err(_) => {}
         }
     }
@@ -140,9 +128,7 @@ impl RotatingFile {
         let begin = length.saturating_sub(LINE_BYTES);
         file.seek(SeekFrom::Start(begin))?;
         let mut end = Vec::new();
-        Read::by_ref(&mut file)
-            .take(LINE_BYTES)
-            .read_to_end(&mut end)?;
+        (&file).take(LINE_BYTES).read_to_end(&mut end)?;
         self.bytes = match end.iter().rposition(|byte| *byte == b'\n') {
             Some(at) => begin + at as u64 + 1,
             None if end.starts_with(b"{\"id\":") => begin,
@@ -155,11 +141,7 @@ impl RotatingFile {
 
     fn rotate(&mut self) -> io::Result<()> {
         self.file = None;
-        let numbered = |n: u32| {
-            let mut name = self.path.clone().into_os_string();
-            name.push(format!(".{n}"));
-            PathBuf::from(name)
-        };
+        let numbered = |n: u32| append_suffix(&self.path, &format!(".{n}"));
         for n in (1..self.keep).rev() {
             let older = numbered(n);
             if older.exists() {

@@ -205,20 +205,12 @@ impl SpanLog {
     /// Ends a span whose end was not observed, at the last time up to `now_ms` at which it is known
     /// to have applied.
     pub(super) fn abandon(&mut self, kind: SpanKind, origin: &Arc<str>, now_ms: u64) {
-        let is_loaded = self
-            .find_open(kind, origin)
-            .is_some_and(|it| !it.1.is_confirmed);
-        let previous = self
-            .coverage
-            .periods
-            .iter()
-            .nth_back(1)
-            .filter(|_| is_loaded);
-        self.end(
-            kind,
-            origin,
-            previous.map_or(now_ms, |it| it.ended_ms.min(now_ms)),
-        );
+        let open = self.find_open(kind, origin);
+        let ended_ms = match (open, &self.coverage.periods[..]) {
+            (Some((_, open)), [.., previous, _]) if !open.is_confirmed => previous.ended_ms,
+            _ => now_ms,
+        };
+        self.end(kind, origin, ended_ms.min(now_ms));
     }
 
     /// Ends the spans that cannot outlast the last period, which are all but the shared verdicts.
@@ -245,8 +237,8 @@ impl SpanLog {
                 .insert((origin, kind, step.apply(began_ms)), entry);
         }
         if let Some(period) = self.coverage.periods.last_mut() {
-            (period.began_ms, period.ended_ms) =
-                (step.apply(period.began_ms), step.apply(period.ended_ms));
+            period.began_ms = step.apply(period.began_ms);
+            period.ended_ms = step.apply(period.ended_ms);
         }
         self.steps.push(step);
     }

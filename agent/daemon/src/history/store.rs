@@ -98,10 +98,8 @@ fn read_time(row: &Row<'_>, column: usize) -> rusqlite::Result<Option<u64>> {
 }
 
 fn read_span(row: &Row<'_>) -> rusqlite::Result<(Key, Span)> {
-    let kind = KINDS
-        .get(usize::from(row.get::<_, u8>(1)?))
-        .copied()
-        .unwrap_or_default();
+    let index = usize::from(row.get::<_, u8>(1)?);
+    let kind = KINDS.get(index).copied().unwrap_or_default();
     let notes = Notes {
         kind,
         reason: row.get(5)?,
@@ -165,21 +163,16 @@ impl Store {
     }
 
     pub(super) fn read_coverage(&self) -> Result<Coverage> {
-        let read = self.0.query_one("SELECT json FROM coverage", [], |row| {
-            row.get::<_, String>(0)
-        });
-        Ok(serde_json::from_str(
-            read.optional()?.as_deref().unwrap_or("{}"),
-        )?)
+        let query = "SELECT json FROM coverage";
+        let json: Option<String> = self.0.query_one(query, [], |row| row.get(0)).optional()?;
+        Ok(serde_json::from_str(json.as_deref().unwrap_or("{}"))?)
     }
 
     pub(super) fn read_open_spans(&self) -> Result<Vec<(Key, Span)>> {
-        let mut statement = self
-            .0
-            .prepare("SELECT * FROM spans WHERE ended_ms IS NULL")?;
-        Ok(statement
-            .query_map([], read_span)?
-            .collect::<rusqlite::Result<_>>()?)
+        let query = "SELECT * FROM spans WHERE ended_ms IS NULL";
+        let mut statement = self.0.prepare(query)?;
+        let spans = statement.query_map([], read_span)?;
+        Ok(spans.collect::<rusqlite::Result<_>>()?)
     }
 
     /// Calls `visit` for each span of the origins that `is_wanted` selects among `names`, if it overlaps `period_ms`. The
@@ -246,20 +239,13 @@ impl Store {
     }
 
     fn write_span(&self, (origin, kind, began_ms): &Key, span: &Span) -> Result<()> {
-        let Span {
-            notes,
-            ended_ms,
-            first_failure_ms,
-        } = span;
+        let (notes, index) = (&span.notes, KINDS.iter().position(|it| it == kind));
         self.0.prepare_cached(WRITE_SPAN)?.execute(params![
             origin,
-            KINDS
-                .iter()
-                .position(|it| it == kind)
-                .unwrap_or(KINDS.len()) as u8,
+            index.unwrap_or(KINDS.len()) as u8,
             to_sql(*began_ms),
-            ended_ms.map(to_sql),
-            first_failure_ms.map(to_sql),
+            span.ended_ms.map(to_sql),
+            span.first_failure_ms.map(to_sql),
             notes.reason,
             notes.detail,
             notes.decided_by,
@@ -269,19 +255,12 @@ impl Store {
     }
 
     fn write_override(&self, decided: &OverrideRecord) -> Result<()> {
-        let mut statement = self
-            .0
-            .prepare_cached("INSERT OR IGNORE INTO overrides VALUES (?, ?, ?, ?, ?, ?)")?;
+        let query = "INSERT OR IGNORE INTO overrides VALUES (?, ?, ?, ?, ?, ?)";
+        let mut statement = self.0.prepare_cached(query)?;
         let (at_ms, until_ms) = (to_sql(decided.at_ms), decided.until_ms.map(to_sql));
+        let (op, author, reason) = (&decided.op, &decided.author, &decided.reason);
         for name in &decided.names {
-            statement.execute((
-                name,
-                at_ms,
-                &decided.op,
-                until_ms,
-                &decided.author,
-                &decided.reason,
-            ))?;
+            statement.execute((name, at_ms, op, until_ms, author, reason))?;
         }
         Ok(())
     }

@@ -18,6 +18,8 @@ use crate::clock;
 use crate::limits::{
     HISTORY_EXPIRY_INTERVAL, HISTORY_RESERVE_BYTES, HISTORY_WRITE_GAP, SPANS_PER_TRANSACTION,
 };
+use crate::overview::describe_history_problem;
+use crate::threads::lock;
 
 /// The number of times that one write drops the oldest records to make room.
 const EVICTIONS_PER_WRITE: usize = 8;
@@ -147,12 +149,9 @@ impl StoreWriter {
             let result = self.write_within_limit(store, &changes);
             self.shared.spans().finish_write(&changes, result.is_ok());
             result?;
-            after = changes
-                .spans
-                .get(SPANS_PER_TRANSACTION - 1)
-                .map(|it| it.0.clone());
-            if after.is_none() {
-                return Ok(());
+            match changes.spans.get(SPANS_PER_TRANSACTION - 1) {
+                Some((last, _)) => after = Some(last.clone()),
+                None => return Ok(()),
             }
         }
     }
@@ -212,11 +211,8 @@ impl StoreWriter {
             error,
         });
         self.shared.is_loaded.store(self.is_loaded, Relaxed);
-        if std::mem::replace(&mut *self.shared.problem(), problem.clone()) != problem {
-            match problem
-                .as_ref()
-                .map(crate::overview::describe_history_problem)
-            {
+        if std::mem::replace(&mut *lock(&self.shared.problem), problem.clone()) != problem {
+            match problem.as_ref().map(describe_history_problem) {
                 Some((text, remedy)) => tracing::warn!("{text}; {remedy}"),
                 None => tracing::info!("the history is written without a problem again"),
             }

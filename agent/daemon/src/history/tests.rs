@@ -281,7 +281,7 @@ fn a_store_that_cannot_be_opened_hides_no_new_outage_and_gets_it_later() {
     set_format(2);
     let mut run = Run::start(&dir, 50);
     run.record(SpanKind::Down, "new", 60);
-    assert!(run.writer.write().is_err() && run.shared.problem().is_some());
+    assert!(run.writer.write().is_err() && lock(&run.shared.problem).is_some());
     assert!(run.query("*").truncated && run.list_times("new") == [(60, Some(65))]);
     set_format(1);
     run.write_until(70);

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
@@ -24,6 +24,7 @@ use crate::limits::{
     MEMBER_RETRY_DELAY,
 };
 use crate::member_exchange::Exchange;
+use crate::threads::lock;
 
 /// The responses of the requested members, each sorted by name.
 #[derive(Default)]
@@ -164,10 +165,7 @@ impl MemberClient {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let from = {
-            let mut source = self.source.lock().unwrap_or_else(PoisonError::into_inner);
-            source.select(clock::now(), to)
-        };
+        let from = lock(&self.source).select(clock::now(), to);
         let socket = TcpSocket::from_std_stream(prepare_connection(from, to)?.into());
         socket.set_nodelay(true)?;
         socket.connect(to).await

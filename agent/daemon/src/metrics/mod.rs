@@ -24,7 +24,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use tokio::time::timeout;
 
-use self::page::{FallbackPage, Page};
+use self::page::{FallbackPage, Page, read_heartbeat_age};
 use crate::admin::connection_limits::LimitedListener;
 use crate::admin::handles::Handles;
 use crate::gossip::command::Command;
@@ -53,17 +53,12 @@ pub(crate) fn serve_metrics(listener: TcpListener, handles: Handles) -> io::Resu
 
 async fn handle_ready(State(handles): State<Handles>) -> (StatusCode, &'static str) {
     let reply = handles.gossip.send_and_await_reply(Command::IsReady);
-    match timeout(METRICS_STATUS, reply).await {
-        Ok(Some(true)) => (StatusCode::OK, "ready\n"),
-        Ok(Some(false)) => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "the agent has no verdicts yet\n",
-        ),
-        Ok(None) | Err(_) => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "the agent is not running\n",
-        ),
-    }
+    let problem = match timeout(METRICS_STATUS, reply).await {
+        Ok(Some(true)) => return (StatusCode::OK, "ready\n"),
+        Ok(Some(false)) => "the agent has no verdicts yet\n",
+        Ok(None) | Err(_) => "the agent is not running\n",
+    };
+    (StatusCode::SERVICE_UNAVAILABLE, problem)
 }
 
 /// Responds with 503 only on evidence, so that a fault of the agent cannot withdraw the server.
@@ -81,7 +76,7 @@ async fn handle_reachable(State(handles): State<Handles>) -> (StatusCode, &'stat
 async fn handle_scrape(State(handles): State<Handles>, headers: HeaderMap) -> impl IntoResponse {
     let mut registry = Registry::with_prefix("watchfire");
     let page: Box<dyn Collector> = match timeout(METRICS_STATUS, handles.collect_status()).await {
-        Ok(Some(status)) => Box::new(Page::new(*status, &handles.inspector)),
+        Ok(Some(status)) => Box::new(Page::new(*status, handles.inspector.clone())),
         Ok(None) => {
             return (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -90,7 +85,7 @@ async fn handle_scrape(State(handles): State<Handles>, headers: HeaderMap) -> im
             );
         }
         // The heartbeat's age shows how long the gossip thread has been unresponsive.
-        Err(_) => Box::new(FallbackPage::new(&handles.inspector)),
+        Err(_) => Box::new(FallbackPage(read_heartbeat_age(&handles.inspector))),
     };
     registry.register_collector(page);
     let accept = headers.get(header::ACCEPT).map(|value| value.as_bytes());

@@ -8,95 +8,70 @@ mod origins;
 mod probes;
 mod sources;
 
+use std::fmt;
+use std::sync::Arc;
+
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use watchfire_api::Status;
+use watchfire_api::{MemberStatus, Status};
 use watchfire_core::counters::Counter;
-use watchfire_probe::{Stats, ThreadFault};
+use watchfire_probe::ThreadFault;
+use watchfire_wire::NodeId;
 
-use super::native::{u64_to_f64, us_to_seconds};
+use super::native::u64_to_f64;
 use super::series::{ExportSelector, ExportedOrigins};
-use super::writer::{EncodeResult, FamilyWriter, ms_to_seconds, ns_to_seconds, saturating_i64};
+use super::writer::{EncodeResult, FamilyWriter, ms_to_seconds};
 use crate::admin::inspector::Inspector;
 use crate::clock;
-use crate::gossip::Timings;
 use crate::gossip::status::Snapshot;
-use crate::labels::Labels;
 
 /// The values of the `state` label.
 const MEMBER_STATES: [&str; 4] = ["alive", "suspect", "dead", "left"];
 
-/// A snapshot of everything that one scrape exports.
-#[derive(Debug)]
+/// The sources of everything that one scrape exports.
 pub(super) struct Page {
     status: Status,
     group_counts: watchfire_host::VerdictCounts,
     counters: Vec<Counter>,
-    stats: Stats,
-    cpu_us: u64,
-    timings: Timings,
     origins: ExportedOrigins,
-    labels: Labels,
-    heartbeat_age_ns: u64,
-    lines_lost: u64,
-    recorder_bytes: usize,
-    probes_forgotten: u64,
-    history_entries_lost: u64,
-    /// The name of each event destination, with its numbers of delivered, queued and lost events.
-    events: Vec<(&'static str, (u64, u64, u64))>,
+    inspector: Arc<Inspector>,
+}
+
+impl fmt::Debug for Page {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Page").finish_non_exhaustive()
+    }
 }
 
 impl Page {
-    pub(super) fn new(snapshot: Snapshot, inspector: &Inspector) -> Self {
-        let Snapshot {
-            status,
-            counters,
-            local_entries,
-            departed,
-            group_counts,
-            ..
-        } = snapshot;
-        let (history_entries_lost, unwritten) = inspector.recorder.dropped_counts();
-        let posts = inspector.recorder.delivery_queues().iter();
-        let events = posts.map(|post| (post.name, post.event_counts()));
+    pub(super) fn new(snapshot: Snapshot, inspector: Arc<Inspector>) -> Self {
+        let config = &inspector.initial_config;
+        let origins = ExportedOrigins::from_table(
+            &inspector.table,
+            &snapshot.local_entries,
+            &snapshot.departed,
+            &ExportSelector::new(NodeId::from_name(&config.name), &snapshot.status),
+            &config.metrics_origins,
+        );
         Self {
-            group_counts,
-            stats: inspector.statistics.sum(),
-            cpu_us: inspector.statistics.cpu_us(),
-            timings: inspector.timings.clone(),
-            origins: ExportedOrigins::from_table(
-                &inspector.table,
-                &local_entries,
-                &departed,
-                &ExportSelector::new(inspector.node_id, &status),
-                &inspector.metrics_origins,
-            ),
-            labels: inspector.recorder.labels().clone(),
-            heartbeat_age_ns: inspector.table.freshness(clock::now_ns()).age_ns,
-            lines_lost: inspector.dropped_log_lines(),
-            recorder_bytes: inspector.history_memory_bytes(),
-            probes_forgotten: inspector.statistics.trace_size().1,
-            history_entries_lost,
-            events: events.chain([("file", (0, 0, unwritten))]).collect(),
-            status,
-            counters,
+            status: snapshot.status,
+            group_counts: snapshot.group_counts,
+            counters: snapshot.counters,
+            origins,
+            inspector,
         }
     }
 
     fn encode_members(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let members = &self.status.members;
-        let count = |which: &dyn Fn(&&watchfire_api::MemberStatus) -> bool| {
-            members.iter().filter(which).count()
-        };
-        let states = MEMBER_STATES.map(|state| (state, count(&|member| member.state == state)));
-        writer.write_gauge_by_label(
+        let count = |which: &dyn Fn(&&MemberStatus) -> bool| members.iter().filter(which).count();
+        writer.write_labelled_gauge(
             "members",
             "Number of members that this agent knows, including itself. The `state` label is \
              `alive`, `suspect`, `dead` or `left`.",
-            "state",
-            &states,
+            MEMBER_STATES.map(|state| ([("state", state)], count(&|it| it.state == state))),
         )?;
-        let remarks = [
+        writer.write_gauges(&[
             (
                 "members_draining",
                 "Number of members that are draining, which means that they hand their checks over \
@@ -114,29 +89,25 @@ impl Page {
                 "Number of members that report that they are unable to run probes.",
                 count(&|member| !member.prober_healthy),
             ),
-        ];
-        writer.write_gauges(&remarks)
+        ])
     }
 
     fn encode_agent_state(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let status = &self.status;
-        let build = [
-            ("version", status.version.as_str()),
-            ("backend", status.backend.as_str()),
-        ];
+        let build = [("version", &status.version), ("backend", &status.backend)];
         writer.write_labelled_gauge(
             "build_info",
             "Build information, with a constant value of 1. The `version` label is the Watchfire \
              version, and the `backend` label is the I/O backend of the probe threads (io_uring or \
              epoll).",
-            &[(build, 1)],
+            [(build, 1)],
         )?;
         writer.write_seconds_gauge(
             "uptime",
             "Time since this agent started, in seconds.",
             u64_to_f64(status.uptime_s),
         )?;
-        encode_heartbeat_age(writer, self.heartbeat_age_ns)?;
+        encode_heartbeat_age(writer, read_heartbeat_age(&self.inspector))?;
         writer.write_seconds_gauge(
             "config_loaded_timestamp",
             "Unix time at which the active configuration was loaded.",
@@ -192,77 +163,69 @@ impl Page {
         ])?;
         let ailments = ThreadFault::ALL.map(|why| {
             let is = status.prober_ailment.as_deref() == Some(why.key());
-            (why.key(), usize::from(is))
+            ([("cause", why.key())], usize::from(is))
         });
-        writer.write_gauge_by_label(
+        writer.write_labelled_gauge(
             "prober_unhealthy",
             "1 if this agent cannot run probes for the reason in the `cause` label, otherwise 0. \
              The cause is `ended` (a probe thread exited), `stuck` (a probe thread stopped \
              responding) or `failing` (most probes fail because of local errors).",
-            "cause",
-            &ailments,
+            ailments,
         )?;
         self.encode_log_and_history(writer)
     }
 
     /// Encodes the metrics of the log and the history recorder.
     fn encode_log_and_history(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
+        let recorder = &self.inspector.recorder;
+        let (trace_bytes, probes_forgotten) = self.inspector.statistics.trace_size();
         writer.write_counter(
             "log_lines_lost",
             "Log lines that were dropped because the log output could not keep up.",
-            self.lines_lost,
+            self.inspector.dropped_log_counter.dropped_lines() as u64,
         )?;
         writer.write_gauges(&[(
             "recorder_memory_bytes",
             "Memory used by the history of recent transitions and probe results, in bytes.",
-            self.recorder_bytes,
+            recorder.allocated_bytes() + trace_bytes,
         )])?;
         writer.write_counter(
             "probes_forgotten",
             "Probe results that were omitted from the probe history because a buffer overflowed \
              while the history was being read. Verdicts are not affected.",
-            self.probes_forgotten,
+            probes_forgotten,
         )?;
         writer.write_counter(
             "happenings_lost",
             "Transitions and votes that were omitted from history and events because the history \
              recorder's queue was full. Verdicts are not affected.",
-            self.history_entries_lost,
+            recorder.dropped_counts().0,
         )
     }
 
     /// Encodes the metrics of event delivery.
     fn encode_event_delivery(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
-        let all = self.events.iter();
-        let lost: Vec<_> = all
-            .map(|(to, (_, _, lost))| ([("to", *to)], *lost))
-            .collect();
+        let recorder = &self.inspector.recorder;
+        let queues = recorder.delivery_queues().iter();
+        let counts = Vec::from_iter(queues.map(|it| ([("to", it.name)], it.event_counts())));
+        let lost = counts.iter().map(|&(to, (.., lost))| (to, lost));
         writer.write_labelled_counter(
             "events_lost",
             "Events that were dropped because a buffer was full or the destination rejected them. \
              The `to` label is the destination: `file`, `webhook` or `nats`.",
-            &lost,
+            lost.chain([([("to", "file")], recorder.dropped_counts().1)]),
         )?;
-        let sent = self.events.iter().filter(|(to, _)| *to != "file");
-        let delivered: Vec<_> = sent
-            .clone()
-            .map(|(to, (delivered, ..))| ([("to", *to)], *delivered))
-            .collect();
         writer.write_labelled_counter(
             "events_delivered",
             "Events that the destination acknowledged. The `to` label is the destination: \
              `webhook` or `nats`.",
-            &delivered,
+            counts.iter().map(|&(to, (delivered, ..))| (to, delivered)),
         )?;
-        let waiting: Vec<_> = sent
-            .map(|(to, (_, waiting, _))| (*to, usize::try_from(*waiting).unwrap_or(usize::MAX)))
-            .collect();
-        writer.write_gauge_by_label(
+        writer.write_labelled_gauge(
             "events_waiting",
             "Number of events that are queued for delivery. The `to` label is the destination: \
              `webhook` or `nats`.",
-            "to",
-            &waiting,
+            counts.iter().map(|&(to, (_, waiting, _))| (to, waiting)),
         )
     }
 
@@ -277,7 +240,7 @@ impl Page {
             "Configuration information, with a constant value of 1. The `digest` label is a hash \
              of the checks that this agent can probe, so members with the same checks have the \
              same digest.",
-            &[([("digest", digest)], 1)],
+            [([("digest", digest)], 1)],
         )?;
         let live_members: usize = status.generations.iter().map(|it| it.members.len()).sum();
         let newest = status.generations.first();
@@ -297,40 +260,25 @@ impl Page {
              live member has that configuration.",
             u64_to_f64(for_s),
         )?;
-        let opens = status.keys.opens.iter().map(|id| (*id, "open"));
-        let keys = status
-            .keys
-            .seals
-            .iter()
-            .map(|id| (*id, "seal"))
-            .chain(opens);
-        let keys: Vec<_> = keys.map(|(id, used)| ((id.to_string()), used)).collect();
-        let keys: Vec<_> = keys
-            .iter()
-            .map(|(id, used)| ([("key", id.as_str()), ("use", *used)], 1))
-            .collect();
+        let labels = |id: u32, used: &str| [("key", id.to_string()), ("use", used.to_owned())];
+        let seals = status.keys.seals.map(|id| (labels(id, "seal"), 1));
+        let opens = status.keys.opens.iter().map(|&id| (labels(id, "open"), 1));
         writer.write_labelled_gauge(
             "key_info",
             "Gossip encryption keys that this agent has loaded, with a constant value of 1. The \
              `key` label is the key ID. The `use` label is `seal` for the key that encrypts, and \
              `open` for each key that decrypts.",
-            &keys,
+            seals.into_iter().chain(opens),
         )?;
-        let known = status.keys.known.iter();
-        let known: Vec<_> = known.map(|it| (it.key.to_string(), it)).collect();
-        let members = known.iter().flat_map(|(id, it)| {
-            [("seal", &it.seals), ("open", &it.opens)].map(|(used, names)| {
-                (
-                    [("key", id.as_str()), ("use", used)],
-                    saturating_i64(names.len()),
-                )
-            })
+        let members = status.keys.known.iter().flat_map(|it| {
+            let uses = [("seal", it.seals.len()), ("open", it.opens.len())];
+            uses.map(|(used, count)| (labels(it.key, used), count))
         });
         writer.write_labelled_gauge(
             "key_members",
             "Number of live members that use each gossip encryption key. The `key` label is the \
              key ID. The `use` label is `seal` for encryption and `open` for decryption.",
-            &members.collect::<Vec<_>>(),
+            members,
         )
     }
 
@@ -341,23 +289,15 @@ impl Page {
         for counter in all.iter().filter(|counter| counter.family.is_none()) {
             writer.write_counter(counter.name, counter.help, counter.count)?;
         }
-        let mut families: Vec<&str> = Vec::new();
-        for family in all.iter().filter_map(|counter| counter.family) {
-            if families.contains(&family.name) {
-                continue;
+        let labelled = || all.iter().filter_map(|it| Some((it.family?, it)));
+        let mut written = Vec::new();
+        for (family, first) in labelled() {
+            if !written.contains(&family.name) {
+                written.push(family.name);
+                let members = labelled().filter(|(it, _)| it.name == family.name);
+                let counts = members.map(|(it, counter)| ([(it.label, it.value)], counter.count));
+                writer.write_labelled_counter(family.name, first.help, counts)?;
             }
-            families.push(family.name);
-            let of_it =
-                |counter: &&Counter| counter.family.is_some_and(|it| it.name == family.name);
-            let members: Vec<&Counter> = all.iter().filter(of_it).collect();
-            let counts: Vec<_> = members
-                .iter()
-                .filter_map(|counter| {
-                    let family = counter.family?;
-                    Some(([(family.label, family.value)], counter.count))
-                })
-                .collect();
-            writer.write_labelled_counter(family.name, members[0].help, &counts)?;
         }
         Ok(())
     }
@@ -368,56 +308,51 @@ impl Page {
             "Time from a verdict change on the check's owner until the change is written to this \
              agent's table, in seconds. The measurement includes any clock offset between the two \
              servers.",
-            &self.timings.transition_to_table,
+            &self.inspector.timings.transition_to_table,
         )?;
         writer.write_seconds_metric(
             "takeover_gap",
             "Time from when a member was first suspected of having failed until this agent \
              published a verdict for a check that it took over from that member, in seconds.",
-            &self.timings.takeover_gap,
+            &self.inspector.timings.takeover_gap,
         )?;
-        writer.write_seconds_counter(
+        writer.write_cpu_time(
             "gossip_cpu",
             "CPU time used by the gossip thread, in seconds. If the thread uses more than 5% of \
              one core, the agent throttles replication over TCP.",
-            us_to_seconds(self.status.gossip_cpu_us),
+            self.status.gossip_cpu_us,
         )?;
         writer.write_seconds_metric(
             "gossip_turn",
             "Duration of each iteration of the gossip loop, in seconds. Messages from other \
              members wait while an iteration is running.",
-            &self.timings.loop_iteration,
+            &self.inspector.timings.loop_iteration,
         )
     }
 }
 
-fn encode_heartbeat_age(writer: &mut FamilyWriter<'_, '_>, age_ns: u64) -> EncodeResult {
+/// Returns the age of the table's heartbeat, in seconds.
+pub(super) fn read_heartbeat_age(inspector: &Inspector) -> f64 {
+    u64_to_f64(inspector.table.freshness(clock::now_ns()).age_ns) / 1e9
+}
+
+fn encode_heartbeat_age(writer: &mut FamilyWriter<'_, '_>, age_s: f64) -> EncodeResult {
     writer.write_seconds_gauge(
         "table_heartbeat_age",
         "Time since this agent last updated the heartbeat of its shared-memory table, in seconds. \
          By default, proxies treat the table as stale after 3 seconds.",
-        ns_to_seconds(age_ns),
+        age_s,
     )
 }
 
 /// A reduced scrape result that is served while the gossip thread is unresponsive. It contains only
-/// the age of the table's heartbeat.
+/// the age of the table's heartbeat, in seconds.
 #[derive(Debug)]
-pub(super) struct FallbackPage {
-    heartbeat_age_ns: u64,
-}
-
-impl FallbackPage {
-    pub(super) fn new(inspector: &Inspector) -> Self {
-        Self {
-            heartbeat_age_ns: inspector.table.freshness(clock::now_ns()).age_ns,
-        }
-    }
-}
+pub(super) struct FallbackPage(pub(super) f64);
 
 impl Collector for FallbackPage {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> EncodeResult {
-        encode_heartbeat_age(&mut FamilyWriter(&mut encoder), self.heartbeat_age_ns)
+        encode_heartbeat_age(&mut FamilyWriter(&mut encoder), self.0)
     }
 }
 

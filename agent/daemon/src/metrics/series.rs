@@ -14,6 +14,8 @@ use watchfire_table::{Entry, Reader, TableVerdict};
 use watchfire_wire::{NodeId, Unmeasured};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::native::us_to_seconds;
+use super::writer::ms_to_seconds;
 use crate::limits::ORIGIN_SERIES;
 
 /// The label values and gauge values of one origin's per-origin metrics.
@@ -109,8 +111,8 @@ impl OriginSeries {
             name,
             verdict: entry.verdict.as_str(),
             reason: entry.reason.key(),
-            since_s: to_seconds(entry.since_ms, 1e3),
-            latency_s: to_seconds(u64::from(entry.latency_us), 1e6),
+            since_s: ms_to_seconds(entry.since_ms),
+            latency_s: us_to_seconds(entry.latency_us.into()),
         }
     }
 }
@@ -140,21 +142,13 @@ impl<'a> ExportSelector<'a> {
         if entry.owner != Some(self.local_id) {
             return false;
         }
-        if self.live_members.is_empty()
-            || OWNERLESS_REASONS
-                .iter()
-                .all(|it| it.cause() != entry.reason)
-        {
+        let ownerless = OWNERLESS_REASONS.map(|it| it.cause());
+        if self.live_members.is_empty() || !ownerless.contains(&entry.reason) {
             return true;
         }
         let index = xxh3_64(name.as_bytes()) % self.live_members.len() as u64;
         usize::try_from(index).is_ok_and(|index| self.live_members[index] == self.local_id)
     }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "times of this century fit")]
-fn to_seconds(count: u64, per_second: f64) -> f64 {
-    count as f64 / per_second
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::fmt;
 
 use hdrhistogram::Histogram;
 use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeGaugeValue, EncodeMetric, MetricEncoder, NoLabelSet,
+    DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, EncodeMetric, NoLabelSet,
 };
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
@@ -21,85 +21,68 @@ const BUCKETS_US: [u64; 16] = [
 
 pub(super) type EncodeResult = Result<(), fmt::Error>;
 
-/// The label names and values of one series.
-pub(super) type Labels<'a, const N: usize> = [(&'a str, &'a str); N];
-
-/// The labels of one series, and its histogram of durations in microseconds.
-pub(super) type LabelledHistogram<'a, const N: usize> = (Labels<'a, N>, &'a Histogram<u64>);
-
 /// A wrapper around the Prometheus encoder that writes one whole metric family per call.
 pub(super) struct FamilyWriter<'a, 'b>(pub(super) &'a mut DescriptorEncoder<'b>);
 
 impl FamilyWriter<'_, '_> {
-    fn write_family(
+    fn write_metric(
         &mut self,
         name: &str,
         help: &str,
         unit: Option<&Unit>,
-        kind: MetricType,
-        write: impl FnOnce(MetricEncoder<'_>) -> EncodeResult,
+        metric: &impl EncodeMetric,
     ) -> EncodeResult {
-        write(self.0.encode_descriptor(name, help.trim(), unit, kind)?)
+        let kind = metric.metric_type();
+        metric.encode(self.0.encode_descriptor(name, help.trim(), unit, kind)?)
     }
 
-    pub(super) fn write_gauges(&mut self, gauges: &[(&str, &str, usize)]) -> EncodeResult {
-        for (name, help, value) in gauges {
-            let metric = ConstGauge::new(saturating_i64(*value));
-            self.write_family(name, help, None, MetricType::Gauge, |encoder| {
-                metric.encode(encoder)
-            })?;
+    /// Writes a metric with one series for each label set in `all`.
+    fn write_family(
+        &mut self,
+        (name, help, unit, kind): (&str, &str, Option<&Unit>, MetricType),
+        all: impl Iterator<Item = (impl EncodeLabelSet, impl EncodeMetric)>,
+    ) -> EncodeResult {
+        let mut encoder = self.0.encode_descriptor(name, help.trim(), unit, kind)?;
+        for (labels, metric) in all {
+            metric.encode(encoder.encode_family(&labels)?)?;
         }
         Ok(())
     }
 
-    pub(super) fn write_gauge_by_label(
-        &mut self,
-        name: &str,
-        help: &str,
-        label: &str,
-        values: &[(&str, usize)],
-    ) -> EncodeResult {
-        let values: Vec<_> = values
-            .iter()
-            .map(|(value, count)| ([(label, *value)], saturating_i64(*count)))
-            .collect();
-        self.write_labelled_gauge(name, help, &values)
+    pub(super) fn write_gauges(&mut self, gauges: &[(&str, &str, usize)]) -> EncodeResult {
+        for &(name, help, value) in gauges {
+            self.write_gauge(name, help, i64::try_from(value).unwrap_or(i64::MAX))?;
+        }
+        Ok(())
     }
 
-    pub(super) fn write_labelled_gauge<const N: usize>(
+    pub(super) fn write_gauge(
         &mut self,
         name: &str,
         help: &str,
-        values: &[(Labels<'_, N>, i64)],
+        value: impl EncodeGaugeValue,
     ) -> EncodeResult {
-        self.write_gauge_family(name, help, None, values)
+        self.write_metric(name, help, None, &ConstGauge::new(value))
     }
 
-    pub(super) fn write_labelled_seconds_gauge<const N: usize>(
+    pub(super) fn write_labelled_gauge(
         &mut self,
         name: &str,
         help: &str,
-        values: &[(Labels<'_, N>, f64)],
+        values: impl IntoIterator<Item = (impl EncodeLabelSet, impl EncodeGaugeValue)>,
     ) -> EncodeResult {
-        self.write_gauge_family(name, help, Some(&Unit::Seconds), values)
+        let all = values.into_iter().map(|it| (it.0, ConstGauge::new(it.1)));
+        self.write_family((name, help, None, MetricType::Gauge), all)
     }
 
-    fn write_gauge_family<const N: usize, V: EncodeGaugeValue + Copy>(
+    pub(super) fn write_labelled_seconds_gauge(
         &mut self,
         name: &str,
         help: &str,
-        unit: Option<&Unit>,
-        values: &[(Labels<'_, N>, V)],
-    ) -> EncodeResult
-    where
-        ConstGauge<V>: EncodeMetric,
-    {
-        self.write_family(name, help, unit, MetricType::Gauge, |mut encoder| {
-            for (labels, value) in values {
-                ConstGauge::new(*value).encode(encoder.encode_family(labels)?)?;
-            }
-            Ok(())
-        })
+        values: impl IntoIterator<Item = (impl EncodeLabelSet, f64)>,
+    ) -> EncodeResult {
+        let all = values.into_iter().map(|it| (it.0, ConstGauge::new(it.1)));
+        self.write_family((name, help, Some(&Unit::Seconds), MetricType::Gauge), all)
     }
 
     pub(super) fn write_seconds_gauge(
@@ -111,66 +94,43 @@ impl FamilyWriter<'_, '_> {
         self.write_seconds_metric(name, help, &ConstGauge::new(value))
     }
 
-    pub(super) fn write_ratio_gauge(&mut self, name: &str, help: &str, value: f64) -> EncodeResult {
-        self.write_family(name, help, None, MetricType::Gauge, |encoder| {
-            ConstGauge::new(value).encode(encoder)
-        })
-    }
-
     pub(super) fn write_counter(&mut self, name: &str, help: &str, count: u64) -> EncodeResult {
-        self.write_family(name, help, None, MetricType::Counter, |encoder| {
-            ConstCounter::new(count).encode(encoder)
-        })
+        self.write_metric(name, help, None, &ConstCounter::new(count))
     }
 
-    pub(super) fn write_seconds_counter(
+    pub(super) fn write_cpu_time(&mut self, name: &str, help: &str, us: u64) -> EncodeResult {
+        self.write_seconds_metric(name, help, &ConstCounter::new(us_to_seconds(us)))
+    }
+
+    pub(super) fn write_labelled_counter(
         &mut self,
         name: &str,
         help: &str,
-        count: f64,
+        counts: impl IntoIterator<Item = (impl EncodeLabelSet, u64)>,
     ) -> EncodeResult {
-        self.write_seconds_metric(name, help, &ConstCounter::new(count))
-    }
-
-    pub(super) fn write_labelled_counter<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        counts: &[(Labels<'_, N>, u64)],
-    ) -> EncodeResult {
-        self.write_family(name, help, None, MetricType::Counter, |mut encoder| {
-            for (labels, count) in counts {
-                ConstCounter::new(*count).encode(encoder.encode_family(labels)?)?;
-            }
-            Ok(())
-        })
+        let all = counts.into_iter().map(|it| (it.0, ConstCounter::new(it.1)));
+        self.write_family((name, help, None, MetricType::Counter), all)
     }
 
     /// Writes a histogram family with both classic and native buckets. The values in `histograms`
     /// are in microseconds and are exported in seconds.
-    pub(super) fn write_histograms<const N: usize>(
+    pub(super) fn write_histograms<'h>(
         &mut self,
         name: &str,
         help: &str,
-        histograms: &[LabelledHistogram<'_, N>],
+        histograms: impl IntoIterator<Item = (impl EncodeLabelSet, &'h Histogram<u64>)>,
     ) -> EncodeResult {
-        let unit = Some(&Unit::Seconds);
-        self.write_family(name, help, unit, MetricType::Histogram, |mut encoder| {
-            for (labels, times) in histograms {
-                let (sum, buckets) = sum_and_classic_buckets(times);
-                let native = NativeBuckets::new(times);
-                encoder
-                    .encode_family(labels)?
-                    .encode_histogram_with_native::<NoLabelSet>(
-                        sum,
-                        times.len(),
-                        &buckets,
-                        None,
-                        native.as_histogram(),
-                    )?;
-            }
-            Ok(())
-        })
+        let (unit, kind) = (Some(&Unit::Seconds), MetricType::Histogram);
+        let mut encoder = self.0.encode_descriptor(name, help.trim(), unit, kind)?;
+        for (labels, times) in histograms {
+            let (sum, buckets) = sum_and_classic_buckets(times);
+            let native = NativeBuckets::new(times);
+            let (count, native) = (times.len(), native.as_histogram());
+            let mut series = encoder.encode_family(&labels)?;
+            series
+                .encode_histogram_with_native::<NoLabelSet>(sum, count, &buckets, None, native)?;
+        }
+        Ok(())
     }
 
     pub(super) fn write_seconds_metric(
@@ -179,10 +139,7 @@ impl FamilyWriter<'_, '_> {
         help: &str,
         metric: &impl EncodeMetric,
     ) -> EncodeResult {
-        let unit = Some(&Unit::Seconds);
-        self.write_family(name, help, unit, metric.metric_type(), |encoder| {
-            metric.encode(encoder)
-        })
+        self.write_metric(name, help, Some(&Unit::Seconds), metric)
     }
 }
 
@@ -202,16 +159,8 @@ fn sum_and_classic_buckets(times: &Histogram<u64>) -> (f64, Vec<(f64, u64)>) {
     (sum_us / 1e6, bounds.zip(counts).collect())
 }
 
-pub(super) fn saturating_i64(value: usize) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
-}
-
 pub(super) fn ms_to_seconds(count: u64) -> f64 {
     u64_to_f64(count) / 1e3
-}
-
-pub(super) fn ns_to_seconds(count: u64) -> f64 {
-    u64_to_f64(count) / 1e9
 }
 
 #[cfg(test)]
@@ -234,8 +183,8 @@ mod tests {
                 times.record(us).unwrap();
             }
             let mut writer = FamilyWriter(&mut encoder);
-            writer.write_labelled_counter("a", "A.", &[([("origin", NAME)], 2)])?;
-            writer.write_histograms("b", "B.", &[([("kind", "tcp")], &times)])
+            writer.write_labelled_counter("a", "A.", [([("origin", NAME)], 2)])?;
+            writer.write_histograms("b", "B.", [([("kind", "tcp")], &times)])
         }
     }
 

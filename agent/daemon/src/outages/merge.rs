@@ -91,26 +91,26 @@ impl<'a> Episode<'a> {
     }
 
     pub(super) fn to_outage(&self, now_ms: u64) -> Outage {
-        let (mut outage, span) = (Outage::default(), self.cause);
-        outage.origin.clone_from(&span.origin);
-        outage.pool = super::pool_of(&span.origin).map(str::to_owned);
-        span.kind.as_str().clone_into(&mut outage.kind);
-        outage.start_ms = self.start_ms;
-        outage.end_ms = (self.end_ms != u64::MAX).then_some(self.end_ms);
-        outage.end_unrecorded = self.is_end_unrecorded;
-        outage.duration_ms = outage
-            .end_ms
-            .unwrap_or(now_ms)
-            .saturating_sub(self.start_ms);
-        self.cause_key().clone_into(&mut outage.cause);
-        outage.detail = span.detail.clone().filter(|it| !it.is_empty());
-        outage.operator = is_override(span.kind).then(|| span.decided_by.clone());
-        outage.all_servers = self.servers.is_empty();
-        outage.servers = self.servers.iter().map(|&it| it.to_owned()).collect();
-        outage.detection_ms = self
-            .first_failure_ms
-            .and_then(|it| self.start_ms.checked_sub(it));
-        outage
+        let (span, start_ms) = (self.cause, self.start_ms);
+        let end_ms = (self.end_ms != u64::MAX).then_some(self.end_ms);
+        Outage {
+            origin: span.origin.clone(),
+            pool: super::pool_of(&span.origin).map(str::to_owned),
+            kind: span.kind.as_str().to_owned(),
+            start_ms,
+            end_ms,
+            end_unrecorded: self.is_end_unrecorded,
+            duration_ms: end_ms.unwrap_or(now_ms).saturating_sub(start_ms),
+            cause: self.cause_key().to_owned(),
+            detail: span.detail.clone().filter(|it| !it.is_empty()),
+            operator: is_override(span.kind).then(|| span.decided_by.clone()),
+            all_servers: self.servers.is_empty(),
+            servers: self.servers.iter().map(|&it| it.to_owned()).collect(),
+            detection_ms: self
+                .first_failure_ms
+                .and_then(|it| start_ms.checked_sub(it)),
+            group: None,
+        }
     }
 
     pub(super) fn cause_key(&self) -> &'a str {

@@ -26,7 +26,7 @@ const GAPS_MS_MIN: u64 = 1_000;
 const GAPS: usize = 64;
 
 /// Returns the pool of the origin `POOL/SERVER`. The slashes of a URL do not separate a pool.
-fn pool_of(origin: &str) -> Option<&str> {
+pub(crate) fn pool_of(origin: &str) -> Option<&str> {
     let (pool, _) = origin.split_once('/')?;
     (!origin.contains("://")).then_some(pool)
 }
@@ -72,10 +72,8 @@ pub(crate) fn build_report(
         .as_slice()
         .first()
         .map_or(report.until_ms, |it| it.0);
-    for &interval in recorded.as_slice() {
-        let mut range = RecordedRange::default();
-        (range.start_ms, range.end_ms) = interval;
-        report.recorded.push(range);
+    for &(start_ms, end_ms) in recorded.as_slice() {
+        report.recorded.push(RecordedRange { start_ms, end_ms });
     }
     let list_names = |filter: fn(&&ServerHistory) -> bool| {
         let names = histories.iter().filter(filter).map(|it| it.node.clone());

@@ -177,16 +177,14 @@ impl<'a> Summarizer<'a> {
         outages: usize,
         (downtime, degraded): (&Intervals, &Intervals),
     ) -> OutageSummary {
-        let mut summary = OutageSummary {
+        let (downtime_ms, recorded_ms) = (downtime.total_ms(), self.recorded.total_ms().max(1));
+        OutageSummary {
             name: name.to_owned(),
             origins,
             outages,
-            downtime_ms: downtime.total_ms(),
+            downtime_ms,
             degraded_ms: degraded.total_ms(),
-            ..OutageSummary::default()
-        };
-        let recorded_ms = self.recorded.total_ms().max(1);
-        summary.availability = 1.0 - summary.downtime_ms as f64 / recorded_ms as f64;
-        summary
+            availability: 1.0 - downtime_ms as f64 / recorded_ms as f64,
+        }
     }
 }

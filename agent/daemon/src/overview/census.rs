@@ -36,11 +36,7 @@ impl<'a> Census<'a> {
         }
         let is_usable =
             |row: &RowRef<'_>| matches!(row.verdict, TableVerdict::Up | TableVerdict::Unknown);
-        // The slashes of a URL do not separate a pool.
-        let pool_of = |row: RowRef<'a>| {
-            let (pool, _) = row.name.split_once('/')?;
-            (!row.name.contains("://")).then_some(pool)
-        };
+        let pool_of = |row: RowRef<'a>| crate::outages::pool_of(row.name);
         let mut empty: HashSet<_> = rows()
             .filter(|it| !is_usable(it))
             .filter_map(pool_of)

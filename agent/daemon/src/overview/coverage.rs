@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use watchfire_api::{Coverage, FollowedProxy, IntegrationStatus, Status};
 
-use crate::phrases::count_with_noun;
+use crate::phrases::{count_with_noun, join_with_limit};
 
 /// Returns the count of `coverage`, such as `2 of 4 servers`.
 pub fn format_count(coverage: &Coverage) -> String {
@@ -45,10 +45,7 @@ pub fn describe_count(proxy: &FollowedProxy, coverage: &Coverage) -> String {
 /// Returns a clause for each cause, with at most `limit` servers.
 pub fn describe_causes(coverage: &Coverage, limit: usize) -> Vec<String> {
     let describe = |(cause, servers): (&str, Vec<&str>)| {
-        let mut names = servers[..servers.len().min(limit)].join(", ");
-        if servers.len() > limit {
-            names += &format!(" and {} more", servers.len() - limit);
-        }
+        let names = join_with_limit(&servers, limit);
         let verb = if servers.len() == 1 { "is" } else { "are" };
         format!("{names} {verb} not covered, because {cause}")
     };

@@ -2,7 +2,7 @@
 
 use watchfire_api::{GossipFault, LocalStatus, Status};
 
-use crate::phrases::{count_with_noun, format_age};
+use crate::phrases::{count_with_noun, format_age, join_with_limit};
 
 /// A fault for people.
 pub struct GossipProblem {
@@ -57,9 +57,7 @@ fn describe(faults: &[&GossipFault], limit: usize) -> GossipProblem {
         let mut names = Vec::from_iter(faults.iter().map(|fault| name(fault)));
         names.sort_unstable();
         names.dedup();
-        let rest = names.split_off(limit.clamp(1, names.len())).len();
-        let more = (rest > 0).then(|| format!(" and {rest} more"));
-        names.join(", ") + &more.unwrap_or_default()
+        join_with_limit(&names, limit.max(1))
     };
     let authors = list(&|fault| fault.author.clone().unwrap_or_default());
     let addresses = list(&|fault| fault.address.clone());

@@ -18,6 +18,7 @@ pub use self::conditions::{
     describe_duplicate_name, describe_history_problem, describe_slow_write,
 };
 pub use self::gossip::{UPGRADE_MEMBER, describe_gossip_faults, describe_unsupported_members};
+pub(crate) use self::problems::describe_action;
 pub use self::problems::{NO_ORIGIN_REACHABLE, describe_dispute, describe_local_view, is_alone};
 pub(crate) use self::unmeasured::{UNMEASURED_LOCALLY, select_section};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use watchfire_api::{LocalDown, OverrideStatus, Problem, RowRef, Status};
+use watchfire_api::{LocalDown, MemberStatus, OverrideStatus, Problem, RowRef, Status};
 use watchfire_table::{Flags, TableVerdict};
 use watchfire_wire::Reason;
 
@@ -42,25 +42,14 @@ pub(super) fn find(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Pr
     problems.extend(shorten(files, limit));
     problems.extend(describe_refused_pools(status, limit));
     let named = census.empty_pools.iter().map(ToString::to_string);
-    let reported = status
-        .integrations
-        .iter()
-        .flat_map(|integration| &integration.empty_pools);
+    let reported = status.integrations.iter().flat_map(|it| &it.empty_pools);
     let pools = named.chain(reported.map(|backends| format!("the pool of {backends}")));
-    problems.extend(shorten(
-        pools.map(|pool| Problem::new("POOL", format!("{pool} has no usable origin"), "")),
-        limit,
-    ));
-    let disputes = status
-        .integrations
-        .iter()
-        .flat_map(|integration| &integration.disputes);
+    let pools = pools.map(|pool| Problem::new("POOL", format!("{pool} has no usable origin"), ""));
+    problems.extend(shorten(pools, limit));
+    let disputes = status.integrations.iter().flat_map(|it| &it.disputes);
     let disputes = disputes.map(describe_dispute).map(|(text, remedy)| {
-        Problem::new(
-            "DISPUTED",
-            format!("{text}\n  help: {remedy}"),
-            "WatchfireCheckDisputed",
-        )
+        let text = format!("{text}\n  help: {remedy}");
+        Problem::new("DISPUTED", text, "WatchfireCheckDisputed")
     });
     problems.extend(shorten(disputes, limit));
     let members = status.members.iter().filter_map(|member| {
@@ -72,14 +61,11 @@ pub(super) fn find(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Pr
             }
             _ => return None,
         };
-        Some(Problem::new(
-            "MEMBER",
-            format!("{} {state}", member.name),
-            section,
-        ))
+        let text = format!("{} {state}", member.name);
+        Some(Problem::new("MEMBER", text, section))
     });
     problems.extend(shorten(members, limit));
-    problems.extend(shorten(find_avoided(status, census), limit));
+    problems.extend(shorten(find_avoided(status, census).into_iter(), limit));
     problems.extend(find_in_origins(status, census, limit));
     let snapshots = status.outdated_snapshots.iter();
     problems.extend(snapshots.map(|text| Problem::new("OUTDATED", text.clone(), "")));
@@ -96,11 +82,8 @@ fn describe_refused_pools(status: &Status, limit: usize) -> Vec<Problem> {
             true => "its valid parts, or its last valid check, remain active",
             false => "it has no check",
         };
-        Problem::new(
-            "REFUSED",
-            format!("the pool {pool} of tenant {tenant}: {reason}\n  {active}"),
-            "",
-        )
+        let text = format!("the pool {pool} of tenant {tenant}: {reason}\n  {active}");
+        Problem::new("REFUSED", text, "")
     });
     let mut problems = Vec::from_iter(listed);
     if let rest @ 1.. = declared.pools_refused - problems.len() {
@@ -114,32 +97,17 @@ fn describe_refused_pools(status: &Status, limit: usize) -> Vec<Problem> {
 }
 
 /// Returns the avoided origins that are Up on this server. Any other state supersedes an avoidance.
-fn find_avoided<'a>(
-    status: &'a Status,
-    census: &Census<'a>,
-) -> impl Iterator<Item = Problem> + use<'a> {
+fn find_avoided(status: &Status, census: &Census<'_>) -> Vec<Problem> {
     let local_downs = status.local.down.iter().map(|down| &*down.origin);
-    let not_up: HashSet<_> = census
-        .failing
-        .iter()
-        .map(|row| row.name)
-        .chain(local_downs)
-        .collect();
+    let mut not_up: HashSet<&str> = local_downs.collect();
+    not_up.extend(census.failing.iter().map(|row| row.name));
     let avoided = status.local.avoided.iter();
-    avoided
-        .filter(move |avoided| !not_up.contains(&*avoided.origin))
-        .map(|avoided| {
-            let scope = if avoided.local {
-                " from this server"
-            } else {
-                ""
-            };
-            let text = format!(
-                "{} is Up, but its last probes{scope} were bad",
-                avoided.origin
-            );
-            Problem::new("AVOIDED", text, "")
-        })
+    let up = avoided.filter(|it| !not_up.contains(&*it.origin));
+    Vec::from_iter(up.map(|it| {
+        let scope = if it.local { " from this server" } else { "" };
+        let text = format!("{} is Up, but its last probes{scope} were bad", it.origin);
+        Problem::new("AVOIDED", text, "")
+    }))
 }
 
 fn find_in_origins(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Problem> {
@@ -156,11 +124,8 @@ fn find_in_origins(status: &Status, census: &Census<'_>, limit: usize) -> Vec<Pr
         rows.sort_by_key(|row| (row.flags.contains(Flags::FORCED), row.name));
         let origins = rows.iter().map(|row| {
             let age = (row.since_ms > 0).then(|| format!(" for {}", format_age(row.since_ms)));
-            Problem::new(
-                label,
-                format!("{}{}", row.name, age.unwrap_or_default()),
-                row.reason,
-            )
+            let text = format!("{}{}", row.name, age.unwrap_or_default());
+            Problem::new(label, text, row.reason)
         });
         problems.extend(shorten(origins, limit));
     }
@@ -182,11 +147,8 @@ fn shorten(mut problems: impl Iterator<Item = Problem>, limit: usize) -> Vec<Pro
 
 fn find_in_followed_proxies(status: &Status) -> Vec<Problem> {
     let absent = super::absent_proxies(status).map(|proxy| {
-        Problem::new(
-            "PROXY",
-            format!("no integration reports for {}", proxy.source),
-            "WatchfireIntegrationAbsent",
-        )
+        let text = format!("no integration reports for {}", proxy.source);
+        Problem::new("PROXY", text, "WatchfireIntegrationAbsent")
     });
     let staged = status.local.followed.iter().filter_map(|proxy| {
         let since_ms = proxy
@@ -228,7 +190,6 @@ pub fn describe_dispute(dispute: &watchfire_api::Dispute) -> (String, String) {
         origin,
         proxy,
         watchfire,
-        ..
     } = dispute;
     (
         format!(
@@ -281,10 +242,7 @@ pub fn describe_local_view(local: &watchfire_api::LocalStatus, limit: usize) -> 
 /// Returns how the probes of `down` fail, worded to follow "has" and to precede "from SOURCE".
 fn describe_failure(down: &LocalDown) -> String {
     let origin = format!("{} ({})", down.origin, down.address);
-    match Reason::ALL
-        .iter()
-        .find(|reason| reason.key() == down.reason)
-    {
+    match Reason::ALL.iter().find(|it| it.key() == down.reason) {
         None
         | Some(
             Reason::ConnectRefused
@@ -300,12 +258,12 @@ fn describe_failure(down: &LocalDown) -> String {
 
 /// Returns whether this agent should have contact with another member, and has none.
 pub fn is_alone(status: &Status) -> bool {
-    let states = status.members.iter().map(|member| &*member.state);
-    status.joins_others
-        && states
-            .filter(|it| matches!(*it, "alive" | "suspect"))
-            .count()
-            < 2
+    status.joins_others && count_living_members(status) < 2
+}
+
+pub(super) fn count_living_members(status: &Status) -> usize {
+    let is_living = |it: &&MemberStatus| matches!(&*it.state, "alive" | "suspect");
+    status.members.iter().filter(is_living).count()
 }
 
 /// Returns the problems of this agent and of its proxies' integrations.
@@ -318,12 +276,9 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
         let text = format!("the POP's uplink may have failed; holding {held} for {time}");
         add("BRAKED", text, "WatchfireBraked");
     }
-    for it in status
-        .sync_processes
-        .iter()
-        .filter(|it| it.state != "working")
-    {
+    for it in &status.sync_processes {
         let state = match (&*it.state, &it.problem) {
+            ("working", _) => continue,
             ("stopped", _) => "was stopped".to_owned(),
             ("failing", Some(problem)) => format!("fails: {problem}"),
             _ => format!("has been silent for {} s", it.heartbeat_age_s),
@@ -337,11 +292,8 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
         }
     }
     if let Some(cause) = &status.prober_ailment {
-        add(
-            "PROBING",
-            format!("this agent cannot probe: {cause}"),
-            "WatchfireProberUnhealthy",
-        );
+        let text = format!("this agent cannot probe: {cause}");
+        add("PROBING", text, "WatchfireProberUnhealthy");
     }
     for it in &status.local.host_faults {
         let text = format!("{}\n  help: {}", it.text, it.remedy);
@@ -355,18 +307,12 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
         add("OVER CAPACITY", text, "WatchfireIntervalsStretched");
     }
     for it in super::describe_gossip_faults(&status.local, super::LISTED) {
-        add(
-            it.label,
-            format!("{}\n  help: {}", it.found, it.remedy),
-            it.section,
-        );
+        let text = format!("{}\n  help: {}", it.found, it.remedy);
+        add(it.label, text, it.section);
     }
     if is_alone(status) {
-        add(
-            "ALONE",
-            "this agent has no contact with another member".to_owned(),
-            "WatchfireMembersMissing",
-        );
+        let text = "this agent has no contact with another member".to_owned();
+        add("ALONE", text, "WatchfireMembersMissing");
     }
     if status.files_held.is_empty()
         && let Some(error) = &status.config_error
@@ -382,29 +328,17 @@ fn find_in_agent(status: &Status) -> Vec<Problem> {
 fn find_in_overrides(status: &Status) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |label, text, section| problems.push(Problem::new(label, text, section));
-    if let Some(it) = &status.evicted {
-        add(
-            "EVICTED",
-            format!(
-                "the other members ignore this agent; evicted {}",
-                describe(it)
-            ),
-            "",
-        );
+    if let Some(action) = status.evicted.as_ref().map(describe_action) {
+        let text = format!("the other members ignore this agent; evicted {action}");
+        add("EVICTED", text, "");
     }
     for it in &status.evictions {
-        add(
-            "EVICTED",
-            format!("member {} was evicted {}", it.name, describe(it)),
-            "",
-        );
+        let text = format!("member {} was evicted {}", it.name, describe_action(it));
+        add("EVICTED", text, "");
     }
     if let Some(it) = &status.overrides.frozen {
-        add(
-            "FROZEN",
-            format!("{}; probe results do not change the tables", describe(it)),
-            "",
-        );
+        let text = describe_action(it) + "; probe results do not change the tables";
+        add("FROZEN", text, "");
     }
     if let count @ 1.. = status.origins_forced_over_down {
         let text = format!(
@@ -417,16 +351,10 @@ fn find_in_overrides(status: &Status) -> Vec<Problem> {
 }
 
 /// Returns the author, the age, the expiry and the reason of an operator's action.
-fn describe(it: &OverrideStatus) -> String {
-    let (expiry, reason) = (
-        format_expiry_suffix(it.until_ms),
-        format_reason_suffix(&it.reason),
-    );
-    format!(
-        "by {} {} ago{expiry}{reason}",
-        it.author,
-        format_age(it.at_ms)
-    )
+pub(crate) fn describe_action(it: &OverrideStatus) -> String {
+    let (age, expiry) = (format_age(it.at_ms), format_expiry_suffix(it.until_ms));
+    let reason = format_reason_suffix(&it.reason);
+    format!("by {} {age} ago{expiry}{reason}", it.author)
 }
 
 #[cfg(test)]

@@ -24,16 +24,11 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
     }
     for proxy in &status.local.followed {
         if let Some(covered) = &proxy.coverage {
-            let label = if proxy.state == "trial" {
-                "Trial: "
-            } else {
-                ""
-            };
-            lines.push(format!(
-                "{label}{}.",
-                coverage::describe_count(proxy, covered)
-            ));
-            if proxy.state == "trial" {
+            let is_trial = proxy.state == "trial";
+            let label = if is_trial { "Trial: " } else { "" };
+            let count = coverage::describe_count(proxy, covered);
+            lines.push(format!("{label}{count}."));
+            if is_trial {
                 let pools = covered.without_success.iter().take(limit);
                 details.extend(pools.map(|pool| format!("  {pool}: no server answers the health path with a 2xx status; `watchfire why` shows the error or redirect.")));
             }
@@ -61,11 +56,7 @@ pub(super) fn describe(status: &Status, limit: usize) -> Vec<String> {
             ));
         } else if integration.problem.is_none() {
             // A second count must not contradict the coverage above.
-            let mut coverages = status
-                .local
-                .followed
-                .iter()
-                .flat_map(|proxy| &proxy.coverage);
+            let mut coverages = status.local.followed.iter().flat_map(|it| &it.coverage);
             let is_complete = coverages.all(|coverage| coverage.uncovered.is_empty());
             let (matched, servers) = (integration.matched, integration.servers);
             readers.push(if is_complete && remark.is_empty() {
@@ -132,11 +123,9 @@ fn describe_trial(trial: &TrialSummary) -> Vec<String> {
 fn own_probes(status: &Status, scheduled: f64) -> Option<[f64; 2]> {
     let mut by_kind = BTreeMap::<&str, [f64; 2]>::new();
     for integration in &status.integrations {
-        if let Some((kind, probes)) = integration.kind.as_ref().zip(
-            integration
-                .own_probes
-                .filter(|probes| probes.alone_per_hour > 0),
-        ) {
+        if let (Some(kind), Some(probes)) = (&integration.kind, integration.own_probes)
+            && probes.alone_per_hour > 0
+        {
             let [running, alone] = by_kind.entry(kind).or_default();
             *running += probes.running_per_hour as f64;
             *alone += probes.alone_per_hour as f64;
@@ -165,18 +154,11 @@ fn describe_rates(status: &Status) -> Option<Vec<String>> {
     let planned =
         (scheduled + foreign) * 100.0 / f64::from(status.interval_stretch_percent.max(100));
     // The phases of the checks make the measurement vary by a few percent.
-    let measured = status
-        .local
-        .measured_probes_per_hour
-        .map(|rate| rate as f64);
-    let agents = measured
-        .filter(|rate| (rate - planned).abs() > 0.05 * planned)
-        .unwrap_or(planned);
-    let servers = status
-        .members
-        .iter()
-        .filter(|member| matches!(&*member.state, "alive" | "suspect"))
-        .count();
+    let agents = match status.local.measured_probes_per_hour {
+        Some(rate) if (rate as f64 - planned).abs() > 0.05 * planned => rate as f64,
+        _ => planned,
+    };
+    let servers = super::problems::count_living_members(status);
     let Some([running, alone]) =
         own_probes(status, scheduled).map(|rates| rates.map(|rate| rate * servers as f64))
     else {

@@ -12,7 +12,6 @@ use tokio::sync::{mpsc, watch};
 use tracing_appender::non_blocking::ErrorCounter;
 use watchfire_config::AgentConfig;
 use watchfire_table::{Reader, TableError};
-use watchfire_wire::NodeId;
 
 use super::access::MemberAccess;
 use super::disk_monitor::DiskMonitor;
@@ -24,7 +23,6 @@ use super::supervisor::Supervisor;
 use super::{address, declared, seeds};
 use crate::admin::handles::Handles;
 use crate::admin::inspector::Inspector;
-use crate::admin::overrides::OverridesHandle;
 use crate::admin::screen::ScreenService;
 use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::{ExitReason, Gossip};
@@ -110,7 +108,7 @@ impl Shutdown {
 }
 
 /// Runs the control loop on this thread until the gossip thread ends.
-pub(crate) fn run(parts: Services, config: &AgentConfig) -> Result<Exit, ControlError> {
+pub(super) fn run(parts: Services, config: &AgentConfig) -> Result<Exit, ControlError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -284,32 +282,23 @@ fn build_handles(
 ) -> Result<Handles, TableError> {
     let (configuration, gossip) = (&parts.configuration, &parts.gossip);
     let inspector = Arc::new(Inspector {
-        node_id: NodeId::from_name(&config.name),
         initial_config: config.clone(),
         check_host: super::preflight::collect_errors,
         statistics: gossip.statistics.clone(),
         timings: gossip.timings.clone(),
         table: Reader::open_unpopulated(&config.table.path)?,
-        metrics_origins: config.metrics_origins.clone(),
         dropped_log_counter: parts.lines_lost.clone(),
         recorder: parts.recorder.clone(),
-        user_agent: config.probe.user_agent.clone(),
         names: configuration.names_view(),
         reports: Arc::default(),
         sync_monitor: configuration.sync_monitor(),
     });
     let commands = gossip.commands.clone();
-    // The ID differs on every start. The PID distinguishes two starts in the same millisecond.
-    let instance_id = crate::clock::wall_ms() << 22 | u64::from(std::process::id());
     Ok(Handles {
         config: configuration.subscribe_to_state(),
-        overrides: OverridesHandle::new(&config.name, commands.clone(), on_disk),
+        on_disk,
         added: Arc::new(AddedOrigins::new(config, requests.clone())),
-        screens: Arc::new(ScreenService::new(
-            instance_id,
-            commands.clone(),
-            Arc::clone(&inspector),
-        )),
+        screens: Arc::new(ScreenService::new()),
         members: Arc::new(MemberClient::new(config, commands.clone())),
         outages: Arc::default(),
         inspector,
@@ -322,15 +311,11 @@ fn build_handles(
 fn spawn_membership_tasks(config: &AgentConfig, peers: Peers, gossip: &Gossip) {
     let (sender, persisted) = watch::channel(peers.seeds());
     let (overrides, commands) = (gossip.kept.clone(), &gossip.commands);
-    tokio::spawn(seeds::keep_peers_updated(
-        peers,
-        overrides,
-        gossip.departures.clone(),
-        sender,
-        commands.clone(),
-    ));
+    let (departures, config) = (gossip.departures.clone(), Arc::new(config.clone()));
+    let persist = seeds::keep_peers_updated(peers, overrides, departures, sender, commands.clone());
+    tokio::spawn(persist);
     tokio::spawn(seeds::keep_seeds_updated(
-        Arc::new(config.clone()),
+        config,
         persisted,
         commands.clone(),
     ));

@@ -9,11 +9,9 @@ use watchfire_haproxy::agent_check;
 use watchfire_table::Reader;
 
 use super::error::ControlError;
-use crate::admin::connection_limits::LimitedListener;
 use crate::admin::handles::Handles;
 use crate::admin::socket::{AdminSocket, ServedAdminSocket};
 use crate::credentials::admin_token::AdminToken;
-use crate::limits::{ADMIN_CONNECTIONS, ADMIN_PER_USER};
 use crate::reports::{Intake, ReportsSocket};
 use crate::state::agent_check::SentFiles;
 use crate::sync_monitor::SyncSocket;
@@ -96,12 +94,7 @@ impl Listeners {
         if let Some((listener, token)) = self.admin_tcp {
             let listener =
                 tokio::net::TcpListener::from_std(listener).map_err(ControlError::Setup)?;
-            let most = (ADMIN_CONNECTIONS, ADMIN_PER_USER);
-            admin::serve_admin_api(
-                LimitedListener::new(listener, most),
-                handles.clone(),
-                Some(token),
-            );
+            admin::serve_admin_api(listener, handles.clone(), Some(token));
         }
         if let Some(listener) = self.metrics {
             metrics::serve_metrics(listener, handles.clone()).map_err(ControlError::Setup)?;

@@ -27,10 +27,10 @@ pub const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 /// The log filter that applies unless `RUST_LOG` is set. The NATS client is silenced, because the
 /// delivery loop already logs its connection errors.
-const FILTER: &str = "info,async_nats=off";
+pub(super) const FILTER: &str = "info,async_nats=off";
 
 /// The default filter of a temporary agent, which prints its verdicts to standard output.
-const QUIET_FILTER: &str = "error";
+pub(super) const QUIET_FILTER: &str = "error";
 
 /// Filter directives that are applied on top of `RUST_LOG`, because these targets log the
 /// credentials that they send.
@@ -52,15 +52,8 @@ pub fn start(format: LogFormat, journal: &Path) -> (WorkerGuard, ErrorCounter) {
     start_with_filter(FILTER, format, journal)
 }
 
-/// Like [`start`], but logs only errors unless RUST_LOG is set.
-pub(super) fn start_quiet_logging(
-    format: LogFormat,
-    journal: &Path,
-) -> (WorkerGuard, ErrorCounter) {
-    start_with_filter(QUIET_FILTER, format, journal)
-}
-
-fn start_with_filter(
+/// Works like [`start`], with the filter `default` unless `RUST_LOG` is set.
+pub(super) fn start_with_filter(
     default: &str,
     format: LogFormat,
     journal: &Path,
@@ -70,10 +63,7 @@ fn start_with_filter(
         filter.add_directive(directive.parse().expect("a valid directive"))
     });
     let is_journal = matches!(format, LogFormat::Text) && is_stderr_journal();
-    let socket = is_journal
-        .then(|| connect_to_journal(journal).ok())
-        .flatten();
-    if let Some(socket) = socket {
+    if is_journal && let Ok(socket) = connect_to_journal(journal) {
         let (writer, guard) = non_blocking_writer(JournalWriter(socket));
         let lost = writer.error_counter();
         registry().with(filter).with(JournalLayer(writer)).init();
@@ -169,11 +159,8 @@ impl JournalLine {
     fn into_journal_entry(mut self, level: Level) -> Vec<u8> {
         self.message.push_str(&self.named);
         append_journal_field(&mut self.fields, "MESSAGE", &self.message);
-        append_journal_field(
-            &mut self.fields,
-            "PRIORITY",
-            &syslog_priority(level).to_string(),
-        );
+        let priority = syslog_priority(level).to_string();
+        append_journal_field(&mut self.fields, "PRIORITY", &priority);
         append_journal_field(&mut self.fields, "SYSLOG_IDENTIFIER", "watchfire");
         self.fields
     }
@@ -200,11 +187,7 @@ impl Visit for JournalLine {
 /// Appends one field to `entry` in the journal's native protocol, truncating a long `value`. A
 /// multi-line value is prefixed with its length.
 fn append_journal_field(entry: &mut Vec<u8>, name: &str, value: &str) {
-    let mut end = value.len().min(LOG_VALUE_BYTES);
-    while !value.is_char_boundary(end) {
-        end -= 1;
-    }
-    let value = &value[..end];
+    let value = &value[..value.floor_char_boundary(LOG_VALUE_BYTES)];
     entry.extend(name.as_bytes());
     if value.contains('\n') {
         entry.push(b'\n');

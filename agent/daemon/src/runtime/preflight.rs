@@ -23,85 +23,56 @@ const SOCKET_PATH_BYTES: usize = 107;
 
 /// Returns all errors that prevent the configuration `agent` from running on this host.
 pub(crate) fn collect_errors(agent: &AgentConfig) -> Vec<ConfigError> {
-    let error = |message: String, hint: String| ConfigError::for_file(&agent.file, message, hint);
-    let mut errors = agent.host_errors.clone();
-    let mut add_error = |found: Option<(String, String)>| {
-        errors.extend(found.map(|(message, hint)| error(message, hint)));
-    };
-    add_error(check_bind_address("gossip.bind", agent.gossip.bind));
-    let listens = [
+    let (probe, table, admin_tcp) = (&agent.probe, &agent.table, agent.admin_tcp.as_ref());
+    let mut found = Vec::new();
+    for (key, addr) in [
+        ("gossip.bind", Some(agent.gossip.bind)),
         ("metrics.listen", agent.metrics_listen),
         ("agent_check.listen", agent.agent_check_listen),
-        (
-            "admin.listen",
-            agent.admin_tcp.as_ref().map(|tcp| tcp.listen),
-        ),
-    ];
-    for (key, listen) in listens {
-        add_error(listen.and_then(|addr| check_bind_address(key, addr)));
+        ("admin.listen", admin_tcp.map(|tcp| tcp.listen)),
+    ] {
+        found.push(addr.and_then(|addr| check_bind_address(key, addr.ip())));
     }
-    for ip in &agent.probe.source_addrs {
-        add_error(check_bind_address(
-            "probe.source_addresses",
-            (*ip, 0).into(),
-        ));
+    for &ip in &probe.source_addrs {
+        found.push(check_bind_address("probe.source_addresses", ip));
     }
-    add_error(agent.probe.mark.and_then(check_firewall_mark));
-    add_error(
-        agent
-            .probe
-            .pin_cores
-            .as_deref()
-            .and_then(check_pinned_cores),
-    );
-    add_error(check_probe_backend(agent));
-    add_error(check_port_range(agent));
-    add_error(check_table_on_tmpfs(&agent.table.path));
-    add_error(check_table_space(&agent.table.path, agent.table.capacity));
-    add_error(check_group_membership(
-        "table.group",
-        agent.table.group.as_deref(),
-    ));
-    if agent.admin_group != agent.table.group {
-        add_error(check_group_membership(
-            "admin.group",
-            agent.admin_group.as_deref(),
-        ));
+    found.extend([
+        probe.mark.and_then(check_firewall_mark),
+        probe.pin_cores.as_deref().and_then(check_pinned_cores),
+        check_probe_backend(agent),
+        check_port_range(agent),
+        check_table_on_tmpfs(&table.path),
+        check_table_space(&table.path, table.capacity),
+        check_group("table.group", table.group.as_deref()),
+    ]);
+    if agent.admin_group != table.group {
+        found.push(check_group("admin.group", agent.admin_group.as_deref()));
     }
-    add_error(
-        agent
-            .events
-            .file
-            .as_ref()
-            .and_then(|it| check_events_file(&it.path)),
-    );
+    if let Some(file) = &agent.events.file {
+        found.push(check_events_file(&file.path));
+    }
     for to in &agent.events.to {
-        add_error(to.ca_file().and_then(|file| check_ca_file(to.name(), file)));
-        add_error(to.credentials_file().and_then(check_credentials_file));
+        found.push(to.ca_file().and_then(|file| check_ca_file(to.name(), file)));
+        found.push(to.credentials_file().and_then(check_credentials_file));
     }
-    add_error(check_socket_path("admin", &agent.admin_socket));
+    found.push(check_socket_path("admin", &agent.admin_socket));
     if let Some(reports) = &agent.reports {
-        add_error(check_socket_path("reports", &reports.socket));
-        add_error(check_reports_path(agent, &reports.socket));
-        if reports.group != agent.table.group {
-            add_error(check_group_membership(
-                "reports.group",
-                reports.group.as_deref(),
-            ));
+        found.push(check_socket_path("reports", &reports.socket));
+        found.push(check_reports_path(agent, &reports.socket));
+        if reports.group != table.group {
+            found.push(check_group("reports.group", reports.group.as_deref()));
         }
     }
-    let token = agent
-        .admin_tcp
-        .as_ref()
-        .map(|tcp| AdminToken::read(&tcp.token_file));
-    errors.extend(token.and_then(Result::err));
+    let mut errors = agent.host_errors.clone();
+    for (message, hint) in found.into_iter().flatten() {
+        errors.push(ConfigError::for_file(&agent.file, message, hint));
+    }
+    errors.extend(admin_tcp.and_then(|tcp| AdminToken::read(&tcp.token_file).err()));
     errors
 }
 
-/// Returns an error and a hint if the IP address of `addr`, configured under `key`, cannot be
-/// bound.
-fn check_bind_address(key: &str, addr: SocketAddr) -> Option<(String, String)> {
-    let ip = addr.ip();
+/// Returns an error and a hint if `ip`, configured under `key`, cannot be bound.
+fn check_bind_address(key: &str, ip: IpAddr) -> Option<(String, String)> {
     let source = bind_any_port(ip).err()?;
     let message = format!("{key}: failed to bind to {ip}: {source}");
     let hint = if source.kind() == io::ErrorKind::AddrNotAvailable {
@@ -223,7 +194,7 @@ fn check_table_space(table: &Path, names: usize) -> Option<(String, String)> {
     ))
 }
 
-fn check_group_membership(key: &str, name: Option<&str>) -> Option<(String, String)> {
+fn check_group(key: &str, name: Option<&str>) -> Option<(String, String)> {
     let name = name?;
     let Ok(Some(group)) = Group::from_name(name) else {
         return Some((

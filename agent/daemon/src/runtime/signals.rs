@@ -24,10 +24,11 @@ impl Signals {
     /// Installs the signal handlers and unblocks the signals, which delivers any that arrived
     /// during startup.
     pub(super) fn listen(stops_on_hangup: bool) -> Result<Self, ControlError> {
+        let listen = |kind| unix::signal(kind).map_err(ControlError::Signals);
         let signals = Self {
-            hangup: signal_stream(SignalKind::hangup())?,
-            terminate: signal_stream(SignalKind::terminate())?,
-            interrupt: signal_stream(SignalKind::interrupt())?,
+            hangup: listen(SignalKind::hangup())?,
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
             stops_on_hangup,
         };
         unblock_thread_signals(&[Signal::SIGHUP, Signal::SIGTERM, Signal::SIGINT])?;
@@ -50,20 +51,12 @@ impl Signals {
 /// Blocks the signals `which` on the calling thread, so that they stay pending. Threads that it
 /// starts in the meantime inherit the mask and never receive them.
 pub(crate) fn block_thread_signals(which: &[Signal]) -> Result<(), ControlError> {
-    let held = to_signal_set(which).thread_block();
+    let held = SigSet::from_iter(which.iter().copied()).thread_block();
     held.map_err(|errno| ControlError::Signals(errno.into()))
 }
 
 /// Unblocks the signals `which` on the calling thread, which delivers any that are pending.
 pub(crate) fn unblock_thread_signals(which: &[Signal]) -> Result<(), ControlError> {
-    let passed = to_signal_set(which).thread_unblock();
+    let passed = SigSet::from_iter(which.iter().copied()).thread_unblock();
     passed.map_err(|errno| ControlError::Signals(errno.into()))
-}
-
-fn to_signal_set(which: &[Signal]) -> SigSet {
-    which.iter().copied().collect()
-}
-
-fn signal_stream(kind: SignalKind) -> Result<unix::Signal, ControlError> {
-    unix::signal(kind).map_err(ControlError::Signals)
 }

@@ -127,11 +127,11 @@ fn run_until_exit(file: &Path, options: &RunOptions) -> Result<Exit, Box<dyn Err
     // A core dump would hold the POP's keys.
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
     watchfire_probe::heap::limit_free_memory_retention();
-    let (_log, lines_lost) = if options.is_temporary {
-        log::start_quiet_logging(options.log_format, &options.journal)
-    } else {
-        log::start(options.log_format, &options.journal)
+    let filter = match options.is_temporary {
+        true => log::QUIET_FILTER,
+        false => log::FILTER,
     };
+    let (_log, lines_lost) = log::start_with_filter(filter, options.log_format, &options.journal);
     let writer = background::Writer::start()
         .map_err(|error| format!("failed to start the thread for the state directory: {error}"))?;
     if !options.is_temporary {
@@ -200,13 +200,13 @@ fn build_node(config: &AgentConfig, keys: Sealing) -> Result<(Node, Peers), Box<
     let mut random = [0; 40];
     getrandom::fill(&mut random)?;
     let (boot, seed) = random.split_at(8);
-    let now = clock::now();
+    let (now, wall) = (clock::now(), clock::wall_clock_at_monotonic_zero());
     let mut node_config = NodeConfig {
         boot: u64::from_le_bytes(boot.try_into().expect("eight bytes")),
         rng_seed: seed.try_into().expect("thirty-two bytes"),
         persisted_epoch,
-        wall_at_zero_ms: clock::wall_clock_at_monotonic_zero().at_zero_ms,
-        wall_synchronised: clock::wall_clock_at_monotonic_zero().synchronised,
+        wall_at_zero_ms: wall.at_zero_ms,
+        wall_synchronised: wall.synchronised,
         overrides,
         seeds: seeds::combine_seeds(&config.gossip, &[], &peers.seeds()),
         awaits_seeds: !config.gossip.join_names.is_empty(),
@@ -233,15 +233,11 @@ fn open_table(config: &AgentConfig, actor: Actor) -> Result<TableWriter, String>
             )
         })?;
     }
+    let group = config.table.group.as_deref();
     let options = WriterOptions {
         capacity: config.table.capacity,
         mode: config.table.mode,
-        group: config
-            .table
-            .group
-            .as_deref()
-            .map(lookup_group_id)
-            .transpose()?,
+        group: group.map(lookup_group_id).transpose()?,
         ..WriterOptions::new(actor, &config.name)
     };
     TableWriter::open(&config.table.path, &options, clock::now_ns()).map_err(|e| e.to_string())

@@ -5,8 +5,8 @@
 //! in the fragment, which browsers do not send in requests.
 
 use axum::Router;
-use axum::http::{HeaderName, HeaderValue, header};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderValue, header};
+use axum::response::Response;
 use axum::routing::get;
 
 /// The Content-Security-Policy of the status page. The page may load resources and send requests
@@ -52,36 +52,27 @@ const FILES: [(&str, &str, &str); 16] = [
 
 /// Returns a router that serves the static files of the status page.
 pub(super) fn static_file_router() -> Router {
-    FILES
-        .into_iter()
-        .fold(Router::new(), |router, (path, kind, text)| {
-            let file = move || async move { ([(header::CONTENT_TYPE, kind)], text) };
-            router.route(path, get(file))
-        })
+    let mut router = Router::new();
+    for (path, kind, text) in FILES {
+        let file = move || async move { ([(header::CONTENT_TYPE, kind)], text) };
+        router = router.route(path, get(file));
+    }
+    router
 }
 
 /// Adds headers to `response` that set the content security policy and disable caching, MIME
 /// sniffing, referrers and cross-origin access.
-pub(super) async fn add_security_headers(response: Response) -> Response {
-    let headers = [
-        (header::CONTENT_SECURITY_POLICY, PAGE_CSP),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::REFERRER_POLICY, "no-referrer"),
-        (header::CACHE_CONTROL, "no-store"),
-        (
-            HeaderName::from_static("cross-origin-resource-policy"),
-            "same-origin",
-        ),
-        (
-            HeaderName::from_static("cross-origin-opener-policy"),
-            "same-origin",
-        ),
-    ];
-    let mut response = response.into_response();
-    for (name, value) in headers {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
+pub(super) async fn add_security_headers(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    for (name, value) in [
+        ("content-security-policy", PAGE_CSP),
+        ("x-content-type-options", "nosniff"),
+        ("referrer-policy", "no-referrer"),
+        ("cache-control", "no-store"),
+        ("cross-origin-resource-policy", "same-origin"),
+        ("cross-origin-opener-policy", "same-origin"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
     }
     response
 }

@@ -12,7 +12,7 @@ use crate::limits::{SCREEN_ORIGINS, SCREEN_REMOVED_ORIGINS};
 #[derive(Debug, Default)]
 pub(super) struct TableMirror {
     /// The current version, which increases with each scan of the table that finds a change.
-    version: u64,
+    pub(super) version: u64,
     /// The number of scans so far, used to detect rows that are missing from the latest scan.
     scan_count: u64,
     rows: HashMap<Arc<str>, Row>,
@@ -22,7 +22,7 @@ pub(super) struct TableMirror {
     /// receives a full snapshot.
     oldest_valid_version: u64,
     /// The number of origins in the table that are omitted because they exceed [`SCREEN_ORIGINS`].
-    omitted_count: usize,
+    pub(super) omitted_count: usize,
     /// The names of the entries that belong to groups, which the table does not mark.
     groups: BTreeSet<Arc<str>>,
 }
@@ -82,18 +82,13 @@ impl TableMirror {
         }
         if self.rows.len() > count {
             has_changed = true;
-            let removed = &mut self.removed;
-            self.rows.retain(|name, row| {
-                if row.last_scan < last_scan {
-                    removed.push_back((changed_version, Arc::clone(name)));
-                }
-                row.last_scan == last_scan
-            });
-        }
-        while self.removed.len() > SCREEN_REMOVED_ORIGINS {
-            if let Some((version, _)) = self.removed.pop_front() {
-                self.oldest_valid_version = version;
+            for (name, _) in self.rows.extract_if(|_, row| row.last_scan < last_scan) {
+                self.removed.push_back((changed_version, name));
             }
+        }
+        let excess = self.removed.len().saturating_sub(SCREEN_REMOVED_ORIGINS);
+        for (version, _) in self.removed.drain(..excess) {
+            self.oldest_valid_version = version;
         }
         if has_changed {
             self.version = changed_version;
@@ -131,22 +126,11 @@ impl TableMirror {
         };
     }
 
-    /// Returns the current version, which increases whenever the mirror's content changes.
-    pub(super) const fn version(&self) -> u64 {
-        self.version
-    }
-
-    /// Returns the number of origins that are omitted because they exceed [`SCREEN_ORIGINS`].
-    pub(super) const fn omitted_count(&self) -> usize {
-        self.omitted_count
-    }
-
     /// Returns the changes after `client_version`, or a full snapshot if that version is absent,
     /// too old or unknown.
     pub(super) fn changes_since(&self, client_version: Option<u64>) -> RowChanges<'_> {
-        let client_version = client_version.filter(|client_version| {
-            (self.oldest_valid_version..=self.version).contains(client_version)
-        });
+        let valid = self.oldest_valid_version..=self.version;
+        let client_version = client_version.filter(|version| valid.contains(version));
         let after = client_version.unwrap_or(0);
         let rows = self.rows.iter();
         let rows = rows.filter(|(_, row)| row.changed_version > after);
@@ -190,11 +174,10 @@ mod tests {
         mirror.apply_scan(table_entries(&[("a", Up), ("b", Up)]));
         let all = mirror.changes_since(None);
         assert!(all.is_full_snapshot && sorted_names(&all) == ["a", "b"]);
-        let first = mirror.version();
+        let first = mirror.version;
         mirror.apply_scan(table_entries(&[("a", Up), ("b", Up)]));
         assert_eq!(
-            mirror.version(),
-            first,
+            mirror.version, first,
             "an identical scan changed the version"
         );
         mirror.apply_scan(table_entries(&[("a", Down), ("c", Up)]));
@@ -204,7 +187,7 @@ mod tests {
                 && sorted_names(&changes) == ["a", "c"]
                 && changes.removed == ["b"]
         );
-        let second = mirror.version();
+        let second = mirror.version;
         mirror.apply_scan(table_entries(&[("a", Down), ("b", Up), ("c", Up)]));
         let changes = mirror.changes_since(Some(first));
         assert!(
@@ -226,16 +209,12 @@ mod tests {
             .collect();
         let many: Vec<_> = many.iter().map(|it| (&**it, TableVerdict::Up)).collect();
         mirror.apply_scan(table_entries(&many));
-        let first = mirror.version();
+        let first = mirror.version;
         mirror.apply_scan(table_entries(&[("left", TableVerdict::Up)]));
         assert_eq!(mirror.removed.len(), SCREEN_REMOVED_ORIGINS);
         let all = mirror.changes_since(Some(first));
         assert!(all.is_full_snapshot && sorted_names(&all) == ["left"] && all.removed.is_empty());
-        assert!(
-            !mirror
-                .changes_since(Some(mirror.version()))
-                .is_full_snapshot
-        );
+        assert!(!mirror.changes_since(Some(mirror.version)).is_full_snapshot);
     }
 
     #[test]
@@ -245,7 +224,7 @@ mod tests {
             ("a", TableVerdict::Up),
             ("b", TableVerdict::Up),
         ]));
-        let before = mirror.version();
+        let before = mirror.version;
         mirror.clear();
         mirror.apply_scan(table_entries(&[("a", TableVerdict::Up)]));
         let all = mirror.changes_since(Some(before));
@@ -268,7 +247,7 @@ mod tests {
         });
         mirror.apply_scan(many.collect());
         assert_eq!(
-            (mirror.rows.len(), mirror.omitted_count()),
+            (mirror.rows.len(), mirror.omitted_count),
             (SCREEN_ORIGINS, 5)
         );
         assert!(mirror.rows.contains_key("o100007") && mirror.rows.contains_key("o000007"));

@@ -8,8 +8,7 @@
 mod mirror;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -17,9 +16,9 @@ use watchfire_api::{AgentSummary, Latency, Overview, RowRef, Rows, Screen, Scree
 use watchfire_table::{Entry, Reader};
 
 use self::mirror::TableMirror;
-use super::inspector::Inspector;
+use super::handles::Handles;
 use crate::clock;
-use crate::gossip::command::{Command, CommandSender};
+use crate::gossip::command::Command;
 use crate::gossip::status::{Snapshot, summarize_latency};
 use crate::history::Query;
 use crate::limits::{
@@ -27,38 +26,35 @@ use crate::limits::{
     SCREEN_CACHE_IDLE_TIMEOUT, SCREEN_EVENTS, SUMMARY_REFRESH_INTERVAL,
 };
 use crate::overview::{LISTED, summarize};
+use crate::threads::lock;
 
 /// The shared state from which `/v1/screen` requests of the status page and `watchfire top` are
 /// answered.
 pub(crate) struct ScreenService {
     instance_id: String,
-    gossip: CommandSender,
-    inspector: Arc<Inspector>,
     long_poll_slots: Semaphore,
     state: Mutex<MirrorState>,
-    pop_summary: tokio::sync::Mutex<Option<(Instant, Arc<AgentSummary>)>>,
+    pop_summary: tokio::sync::Mutex<Option<(Instant, AgentSummary)>>,
 }
 
 /// The table mirror, and the state that determines when it is refreshed or freed.
 #[derive(Default)]
 struct MirrorState {
     mirror: TableMirror,
-    /// Whether clients have polled recently, in which case the idle cleanup task is running.
-    is_active: bool,
     /// The table's write counter at the last scan.
     writes: u64,
     last_refresh: Option<Instant>,
-    /// The time of the most recent client request.
+    /// The time of the most recent client request. While it is set, the idle cleanup task is running.
     last_request: Option<Instant>,
     lateness: Latency,
 }
 
 impl ScreenService {
-    pub(crate) fn new(instance_id: u64, gossip: CommandSender, inspector: Arc<Inspector>) -> Self {
+    pub(crate) fn new() -> Self {
+        // The ID differs on every start. The PID distinguishes two starts in the same millisecond.
+        let instance_id = clock::wall_ms() << 22 | u64::from(std::process::id());
         Self {
             instance_id: format!("{instance_id:016x}"),
-            gossip,
-            inspector,
             long_poll_slots: Semaphore::new(LONG_POLL_CLIENTS),
             state: Mutex::default(),
             pop_summary: tokio::sync::Mutex::default(),
@@ -69,65 +65,76 @@ impl ScreenService {
     /// shutting down.
     ///
     /// If `request.follow` is set and a long-polling slot is free, waits up to [`LONG_POLL_TIMEOUT`] for
-    /// a change. `status` is awaited only if the summary has expired.
+    /// a change.
     pub(crate) async fn poll_screen(
         self: &Arc<Self>,
         request: &ScreenQuery,
-        status: impl Future<Output = Option<Box<Snapshot>>>,
+        handles: &Handles,
     ) -> Option<Screen> {
+        let (table, recorder) = (&handles.inspector.table, &handles.inspector.recorder);
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let permit = self
             .long_poll_slots
             .try_acquire()
             .ok()
             .filter(|_| request.follow);
-        let has_permit = permit.is_some();
         let is_same_instance = request.instance.as_deref() == Some(&self.instance_id);
         loop {
-            self.refresh_mirror();
-            let has_update = !is_same_instance || self.has_changes_for(request);
+            self.refresh_mirror(table);
+            let has_update = !is_same_instance
+                || lock(&self.state).mirror.version != request.version
+                || recorder.lock_journal().last_sequence_number() != request.last;
             let is_expiring = Instant::now() + LONG_POLL_CHECK_INTERVAL > deadline;
-            if has_update || is_expiring || !has_permit {
+            if has_update || is_expiring || permit.is_none() {
                 break;
             }
             sleep(LONG_POLL_CHECK_INTERVAL).await;
         }
-        let pop_summary = self.cached_pop_summary(status).await?;
-        let pop = (*pop_summary).clone();
-        let mut screen =
-            self.lock_state()
-                .build_screen(request, is_same_instance, pop, &self.inspector);
-        screen.instance.clone_from(&self.instance_id);
-        if request.follow && !has_permit {
-            screen.again_ms = u64::try_from(LONG_POLL_RETRY_DELAY.as_millis()).unwrap_or(u64::MAX);
-        }
-        Some(screen)
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, MirrorState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut pop = self.cached_pop_summary(handles).await?;
+        let state = lock(&self.state);
+        let changes = state
+            .mirror
+            .changes_since(is_same_instance.then_some(request.version));
+        pop.local.groups = state.mirror.find_groups(&changes.rows);
+        let (events, last) = recorder.lock_journal().find_records(&Query {
+            after: if is_same_instance { request.last } else { 0 },
+            limit: SCREEN_EVENTS,
+            ..Query::default()
+        });
+        Some(Screen {
+            instance: self.instance_id.clone(),
+            version: state.mirror.version,
+            is_complete: changes.is_full_snapshot,
+            origins: rows_to_columns(&changes.rows, table),
+            removed: changes.removed.into_iter().map(str::to_owned).collect(),
+            left_out: state.mirror.omitted_count,
+            is_table_fresh: table.freshness(clock::now_ns()).fresh,
+            events,
+            last,
+            pop,
+            lateness: state.lateness,
+            now_ms: clock::wall_ms(),
+            again_ms: match request.follow && permit.is_none() {
+                true => LONG_POLL_RETRY_DELAY.as_millis() as u64,
+                false => 0,
+            },
+        })
     }
 
     /// Scans the table into the mirror, unless the mirror was refreshed very recently or the table
     /// has not changed.
-    fn refresh_mirror(self: &Arc<Self>) {
+    fn refresh_mirror(self: &Arc<Self>, table: &Reader) {
         let now = Instant::now();
-        let mut state = self.lock_state();
-        let was_idle = !std::mem::replace(&mut state.is_active, true);
+        let mut state = lock(&self.state);
+        let was_idle = state.last_request.replace(now).is_none();
         if was_idle {
             spawn_idle_cleanup(Arc::clone(self));
         }
-        state.last_request = Some(now);
-        let recent = |at: Instant, period: Duration| now.duration_since(at) < period;
-        if !was_idle
-            && state
-                .last_refresh
-                .is_some_and(|at| recent(at, LONG_POLL_CHECK_INTERVAL / 2))
-        {
+        let is_recent = |at: Instant| now - at < LONG_POLL_CHECK_INTERVAL / 2;
+        if !was_idle && state.last_refresh.is_some_and(is_recent) {
             return;
         }
         state.last_refresh = Some(now);
-        let table = &self.inspector.table;
         // If the table cannot be reopened, keep the old mapping and retry on the next refresh.
         let moved = table.refresh().unwrap_or(false);
         let writes = table.writes();
@@ -139,37 +146,24 @@ impl ScreenService {
         state.mirror.apply_scan(table.entries());
     }
 
-    fn has_changes_for(&self, request: &ScreenQuery) -> bool {
-        self.lock_state().mirror.version() != request.version
-            || self
-                .inspector
-                .recorder
-                .lock_journal()
-                .last_sequence_number()
-                != request.last
-    }
-
     /// Returns the gossip thread's summary of the POP, which is cached for [`SUMMARY_REFRESH_INTERVAL`].
     /// Returns `None` if the agent is shutting down.
-    async fn cached_pop_summary(
-        &self,
-        status: impl Future<Output = Option<Box<Snapshot>>>,
-    ) -> Option<Arc<AgentSummary>> {
+    async fn cached_pop_summary(&self, handles: &Handles) -> Option<AgentSummary> {
         // The lock is held during the query, so that concurrent requests share one reply.
         let mut cached = self.pop_summary.lock().await;
         if let Some((at, pop_summary)) = &*cached
             && at.elapsed() < SUMMARY_REFRESH_INTERVAL
         {
-            return Some(Arc::clone(pop_summary));
+            return Some(pop_summary.clone());
         }
-        let mut pop_summary = self.gossip.send_and_await_reply(Command::Summary).await?;
-        let snapshot = status.await?;
-        pop_summary.local.overview = Some(summarize_table(&snapshot, &self.inspector.table));
-        self.lock_state().mirror.set_groups(snapshot.groups);
-        let pop_summary: Arc<AgentSummary> = pop_summary.into();
-        *cached = Some((Instant::now(), Arc::clone(&pop_summary)));
-        self.lock_state().lateness =
-            summarize_latency(&self.inspector.statistics.sum().lateness_us);
+        let (gossip, inspector) = (&handles.gossip, &handles.inspector);
+        let mut pop_summary = *gossip.send_and_await_reply(Command::Summary).await?;
+        let snapshot = handles.collect_status_with_coverage().await?;
+        pop_summary.local.overview = Some(summarize_table(&snapshot, &inspector.table));
+        *cached = Some((Instant::now(), pop_summary.clone()));
+        let mut state = lock(&self.state);
+        state.mirror.set_groups(snapshot.groups);
+        state.lateness = summarize_latency(&inspector.statistics.sum().lateness_us);
         Some(pop_summary)
     }
 }
@@ -179,52 +173,14 @@ fn spawn_idle_cleanup(screens: Arc<ScreenService>) {
     tokio::spawn(async move {
         loop {
             sleep(SCREEN_CACHE_IDLE_TIMEOUT).await;
-            let mut state = screens.lock_state();
-            if state
-                .last_request
-                .is_none_or(|at| at.elapsed() >= SCREEN_CACHE_IDLE_TIMEOUT)
-            {
+            let mut state = lock(&screens.state);
+            let is_idle = |at: &mut Instant| at.elapsed() >= SCREEN_CACHE_IDLE_TIMEOUT;
+            if state.last_request.take_if(is_idle).is_some() {
                 state.mirror.clear();
-                state.is_active = false;
                 return;
             }
         }
     });
-}
-
-impl MirrorState {
-    fn build_screen(
-        &self,
-        request: &ScreenQuery,
-        is_same_instance: bool,
-        pop: AgentSummary,
-        inspector: &Inspector,
-    ) -> Screen {
-        let table = &inspector.table;
-        let mut screen = Screen {
-            pop,
-            lateness: self.lateness,
-            is_table_fresh: table.freshness(clock::now_ns()).fresh,
-            now_ms: clock::wall_ms(),
-            ..Screen::default()
-        };
-        let changes = self
-            .mirror
-            .changes_since(is_same_instance.then_some(request.version));
-        screen.version = self.mirror.version();
-        screen.left_out = self.mirror.omitted_count();
-        screen.is_complete = changes.is_full_snapshot;
-        screen.origins = rows_to_columns(&changes.rows, table);
-        screen.pop.local.groups = self.mirror.find_groups(&changes.rows);
-        screen.removed = changes.removed.into_iter().map(str::to_owned).collect();
-        let journal = inspector.recorder.lock_journal();
-        (screen.events, screen.last) = journal.find_records(&Query {
-            after: if is_same_instance { request.last } else { 0 },
-            limit: SCREEN_EVENTS,
-            ..Query::default()
-        });
-        screen
-    }
 }
 
 /// Summarizes the status in `snapshot` and the current entries of `table`.
@@ -256,41 +212,28 @@ fn rows_to_columns(rows: &[(&str, &Entry)], table: &Reader) -> Rows {
         columns.name.push((*name).to_owned());
         columns.verdict.push(entry.verdict as u8);
         columns.flags.push(entry.flags.0);
-        columns.reason.push(intern_string(
-            &mut reasons,
-            entry.reason,
-            &mut columns.reasons,
-            || entry.reason.key().to_owned(),
-        ));
-        columns.owner.push(intern_string(
-            &mut owners,
-            entry.owner,
-            &mut columns.owners,
-            || {
-                entry.owner.map_or_else(String::new, |owner| {
-                    table.owner_name(owner).unwrap_or_else(|| owner.to_string())
-                })
-            },
-        ));
+        let reason = *reasons
+            .entry(entry.reason)
+            .or_insert_with(|| append_string(&mut columns.reasons, entry.reason.key().to_owned()));
+        columns.reason.push(reason);
+        let owner = *owners.entry(entry.owner).or_insert_with(|| {
+            let name = entry
+                .owner
+                .map(|id| table.owner_name(id).unwrap_or_else(|| id.to_string()));
+            append_string(&mut columns.owners, name.unwrap_or_default())
+        });
+        columns.owner.push(owner);
         columns.since_ms.push(entry.since_ms);
         columns.latency_us.push(entry.latency_us);
     }
     columns
 }
 
-/// Returns the index of `key`'s string in `strings`, and appends the result of `make_string` if
-/// `key` is new.
+/// Appends `text` to `strings`, and returns its index.
 ///
 /// A `u16` index is sufficient, because a reason is one byte and the table can name only a limited
 /// number of owners.
-fn intern_string<K: std::hash::Hash + Eq>(
-    indices: &mut HashMap<K, u16>,
-    key: K,
-    strings: &mut Vec<String>,
-    make_string: impl FnOnce() -> String,
-) -> u16 {
-    *indices.entry(key).or_insert_with(|| {
-        strings.push(make_string());
-        u16::try_from(strings.len() - 1).unwrap_or(u16::MAX)
-    })
+fn append_string(strings: &mut Vec<String>, text: String) -> u16 {
+    strings.push(text);
+    u16::try_from(strings.len() - 1).unwrap_or(u16::MAX)
 }

@@ -47,7 +47,7 @@ impl Fixture {
             self.poll.poll(&mut events, wait).unwrap();
             let registry = self.poll.registry();
             self.streams.service_ready_streams(registry, &mut out);
-            let mut connected = self.streams.unaccepted;
+            let mut connected = self.streams.has_pending_accepts;
             for event in &events {
                 if event.token() == LISTENER {
                     connected = true;

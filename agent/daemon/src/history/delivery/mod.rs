@@ -28,16 +28,11 @@ pub(crate) use self::transport::mark_as_possible_duplicate;
 use self::transport::{DeliveryFailure, EventKey, Rejection, SizeFault, Transport};
 use crate::limits::{DELIVERY_SHUTDOWN_GRACE, STATE_FLUSH_TIMEOUT};
 
-/// A handle for queueing events for one destination.
-#[derive(Clone, Debug)]
+/// The queue of the events for one destination, which its delivery thread shares.
+#[derive(Debug)]
 pub(crate) struct DeliveryQueue {
     /// The name of the destination in metrics and logs.
     pub(crate) name: &'static str,
-    shared: Arc<Shared>,
-}
-
-#[derive(Debug)]
-struct Shared {
     spool: Mutex<Spool>,
     /// Wakes the delivery loop when events were queued or the agent is stopping.
     wakeup: Notify,
@@ -54,15 +49,15 @@ struct Shared {
 /// and undelivered events stay in the spool for the next start.
 #[derive(Debug)]
 pub(crate) struct DeliveryThread {
-    shared: Arc<Shared>,
+    queue: Arc<DeliveryQueue>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Drop for DeliveryThread {
     fn drop(&mut self) {
-        self.shared.is_stopping.store(true, Ordering::Relaxed);
-        self.shared.wakeup.notify_one();
-        self.shared.shutdown.notify_one();
+        self.queue.is_stopping.store(true, Ordering::Relaxed);
+        self.queue.wakeup.notify_one();
+        self.queue.shutdown.notify_one();
         if let Some(thread) = self.thread.take() {
             crate::threads::join_within(thread, DELIVERY_SHUTDOWN_GRACE + STATE_FLUSH_TIMEOUT);
         }
@@ -77,11 +72,12 @@ pub(crate) fn start_delivery_threads(
     state_dir: &Path,
     events: &EventsConfig,
     on_delivered: &(impl Fn(BTreeSet<String>) + Clone + Send + 'static),
-) -> std::io::Result<(Vec<DeliveryQueue>, Vec<DeliveryThread>)> {
-    let begin = |to: &Destination| {
+) -> std::io::Result<(Vec<Arc<DeliveryQueue>>, Vec<DeliveryThread>)> {
+    let begin = |to: &Destination| -> std::io::Result<_> {
         let name = to.name();
         let folder = state_dir.join(format!("{node}.{name}"));
-        let shared = Arc::new(Shared {
+        let queue = Arc::new(DeliveryQueue {
+            name,
             spool: Mutex::new(Spool::open(folder.clone(), to.spool_bytes())),
             wakeup: Notify::new(),
             is_stopping: AtomicBool::new(false),
@@ -89,67 +85,58 @@ pub(crate) fn start_delivery_threads(
             delivered: AtomicU64::new(0),
             counts: Default::default(),
         });
-        shared.with_spool(|_| {});
+        queue.with_spool(|_| {});
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let (to, known, on_delivered) = (to.clone(), Arc::clone(&shared), on_delivered.clone());
-        let thread = std::thread::Builder::new()
-            .name(name.into())
-            .spawn(move || {
-                match to {
-                    Destination::Webhook(to) => {
-                        let webhook = webhook::Webhook(Arc::new(to));
-                        runtime.block_on(known.deliver_until_shutdown(name, webhook, on_delivered));
-                    }
-                    #[cfg(feature = "nats")]
-                    Destination::Nats(to) => {
-                        let nats = nats::Nats::new(to, &folder);
-                        runtime.block_on(known.deliver_until_shutdown(name, nats, on_delivered));
-                    }
+        let (to, shared, on_delivered) = (to.clone(), Arc::clone(&queue), on_delivered.clone());
+        let run = move || {
+            match to {
+                Destination::Webhook(to) => {
+                    let webhook = webhook::Webhook(Arc::new(to));
+                    runtime.block_on(shared.deliver_until_shutdown(webhook, on_delivered));
                 }
-                // Dropping the runtime would wait for a blocking request to time out.
-                runtime.shutdown_background();
-            })?;
-        let queue = DeliveryQueue {
-            name,
-            shared: Arc::clone(&shared),
+                #[cfg(feature = "nats")]
+                Destination::Nats(to) => {
+                    let nats = nats::Nats::new(to, &folder);
+                    runtime.block_on(shared.deliver_until_shutdown(nats, on_delivered));
+                }
+            }
+            // Dropping the runtime would wait for a blocking request to time out.
+            runtime.shutdown_background();
         };
-        let thread = Some(thread);
-        Ok((queue, DeliveryThread { shared, thread }))
+        let thread = Some(std::thread::Builder::new().name(name.into()).spawn(run)?);
+        Ok((Arc::clone(&queue), DeliveryThread { queue, thread }))
     };
-    let started: std::io::Result<Vec<_>> = events.to.iter().map(begin).collect();
-    Ok(started?.into_iter().unzip())
+    events.to.iter().map(begin).collect()
 }
 
 impl DeliveryQueue {
     /// Queues `event`, which is one line of JSON without the trailing newline.
     pub(crate) fn push(&self, event: String) {
-        self.shared.with_spool(|spool| spool.push(event));
+        self.with_spool(|spool| spool.push(event));
     }
 
     /// Writes the queued events to the spool's files and wakes the delivery thread.
     pub(crate) fn flush(&self) {
         if !self.is_written() {
-            self.shared.with_spool(Spool::flush);
-            self.shared.wakeup.notify_one();
+            self.with_spool(Spool::flush);
+            self.wakeup.notify_one();
         }
     }
 
     /// Returns whether every queued event has been written to disk or delivered.
     pub(crate) fn is_written(&self) -> bool {
-        !self.shared.with_spool(|spool| spool.has_unwritten())
+        !self.with_spool(|spool| spool.has_unwritten())
     }
 
     /// Returns the numbers of delivered, pending and dropped events, in this order.
     pub(crate) fn event_counts(&self) -> (u64, u64, u64) {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        let [pending, lost] = self.shared.counts.each_ref().map(read);
-        (read(&self.shared.delivered), pending, lost)
+        let [pending, lost] = self.counts.each_ref().map(read);
+        (read(&self.delivered), pending, lost)
     }
-}
 
-impl Shared {
     fn with_spool<T>(&self, action: impl FnOnce(&mut Spool) -> T) -> T {
         let mut spool = self.spool.lock().unwrap_or_else(PoisonError::into_inner);
         let result = action(&mut spool);
@@ -162,7 +149,6 @@ impl Shared {
     /// Delivers events until the agent stops, and then for a short grace period.
     async fn deliver_until_shutdown(
         &self,
-        name: &'static str,
         transport: impl Transport,
         on_delivered: impl Fn(BTreeSet<String>),
     ) {
@@ -171,14 +157,13 @@ impl Shared {
             tokio::time::sleep(DELIVERY_SHUTDOWN_GRACE).await;
         };
         tokio::select! {
-            () = self.run_delivery_loop(name, transport, on_delivered) => {}
+            () = self.run_delivery_loop(transport, on_delivered) => {}
             () = end => {}
         }
     }
 
     async fn run_delivery_loop(
         &self,
-        name: &'static str,
         mut transport: impl Transport,
         on_delivered: impl Fn(BTreeSet<String>),
     ) {
@@ -202,14 +187,14 @@ impl Shared {
             match batch.send(&mut transport).await {
                 Ok(delivered) => {
                     for rejection in &batch.rejected {
-                        self.store_rejected_event(name, rejection);
+                        self.store_rejected_event(rejection);
                     }
                     self.with_spool(Spool::acknowledge_batch);
                     self.delivered.fetch_add(delivered, Ordering::Relaxed);
                     on_delivered(batch.origins);
                     retry.record_success(count);
                     if delivered > 0 && logged.take().is_some() {
-                        tracing::info!(to = name, "event delivery succeeds again");
+                        tracing::info!(to = self.name, "event delivery succeeds again");
                     }
                 }
                 Err(failure) => {
@@ -229,7 +214,7 @@ impl Shared {
                             "retrying"
                         };
                         tracing::warn!(
-                            to = name, error = %failure.reason, events = count,
+                            to = self.name, error = %failure.reason, events = count,
                             "failed to deliver events; {remedy}"
                         );
                         logged = Some(failure.reason);
@@ -242,16 +227,15 @@ impl Shared {
 
     /// Appends an undeliverable event to the file of rejected events. Logs the whole event instead
     /// if that write fails.
-    fn store_rejected_event(&self, name: &'static str, Rejection { event, reason }: &Rejection) {
-        let stored = self.with_spool(|spool| spool.store_rejected_event(event));
-        match stored {
+    fn store_rejected_event(&self, Rejection { event, reason }: &Rejection) {
+        match self.with_spool(|spool| spool.store_rejected_event(event)) {
             Ok(file) => tracing::error!(
-                to = name, error = %reason, bytes = event.len(), file = %file.display(),
+                to = self.name, error = %reason, bytes = event.len(), file = %file.display(),
                 "an event is permanently undeliverable and was moved to the file of rejected \
                  events"
             ),
             Err(file_error) => tracing::error!(
-                to = name, error = %reason, %file_error, event,
+                to = self.name, error = %reason, %file_error, event,
                 "dropped a permanently undeliverable event because writing it to the file of \
                  rejected events failed"
             ),

@@ -21,7 +21,7 @@ const DELIVERED: &str = "delivered";
 const REJECTED: [&str; 2] = ["rejected.jsonl", "rejected.jsonl.1"];
 
 /// A persistent queue of the undelivered events for one destination.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Spool {
     folder: PathBuf,
     /// The segment files, oldest first. Events are appended to the last one.
@@ -66,14 +66,8 @@ impl Spool {
     pub(super) fn open(folder: PathBuf, max_bytes: u64) -> Self {
         let mut spool = Self {
             folder,
-            files: VecDeque::new(),
-            written: None,
-            delivered: 0,
-            waiting: VecDeque::new(),
-            in_flight: InFlightBatch::Nothing,
             max_bytes,
-            lost: 0,
-            failing: false,
+            ..Self::default()
         };
         let (first, delivered) = spool.read_delivery_cursor().unwrap_or_default();
         for number in list_segment_numbers(&spool.folder) {
@@ -132,23 +126,18 @@ impl Spool {
         }
         let written = self.write_buffered_events();
         let folder = self.folder.display();
+        let was_failing = std::mem::replace(&mut self.failing, written.is_err());
         match written {
-            Ok(()) if self.failing => {
-                tracing::info!(
-                    %folder,
-                    "writing undelivered events to the spool directory succeeds again"
-                );
-                self.failing = false;
-            }
-            Err(error) if !self.failing => {
-                tracing::warn!(
-                    %folder,
-                    %error,
-                    "failed to write undelivered events to the spool directory; buffering them in \
-                     memory and retrying"
-                );
-                self.failing = true;
-            }
+            Ok(()) if was_failing => tracing::info!(
+                %folder,
+                "writing undelivered events to the spool directory succeeds again"
+            ),
+            Err(error) if !was_failing => tracing::warn!(
+                %folder,
+                %error,
+                "failed to write undelivered events to the spool directory; buffering them in \
+                 memory and retrying"
+            ),
             Ok(()) | Err(_) => {}
         }
     }
@@ -164,7 +153,6 @@ impl Spool {
         last.lines += lines;
         self.waiting.clear();
         while self.files.len() > 1 && self.total_bytes() > self.max_bytes {
-            self.lost += self.files[0].lines;
             self.drop_oldest_segment();
         }
         Ok(())
@@ -187,12 +175,8 @@ impl Spool {
                 lines: 0,
             });
         }
-        let file = self.written.as_ref().expect("the segment was opened above");
-        let last = self
-            .files
-            .back_mut()
-            .expect("an open segment is always listed");
-        Ok((file, last))
+        let open = self.written.as_ref().zip(self.files.back_mut());
+        Ok(open.expect("a segment is open and listed"))
     }
 
     fn total_bytes(&self) -> u64 {
@@ -223,7 +207,6 @@ impl Spool {
                 break;
             }
             // The segment is fully delivered or no longer readable.
-            self.lost += self.files[0].lines;
             self.drop_oldest_segment();
         }
         let mut bytes = 0;
@@ -277,7 +260,10 @@ impl Spool {
                 {
                     first.lines = first.lines.saturating_sub(lines);
                     self.delivered = end;
-                    self.write_delivery_cursor();
+                    // If this fails, some events are delivered again after a restart. The length is
+                    // fixed, so the write succeeds even on a full disk.
+                    let cursor = format!("{number:020} {end:020}\n");
+                    let _ = overwrite_in_place(&self.folder.join(DELIVERED), &cursor);
                 }
             }
         }
@@ -285,6 +271,7 @@ impl Spool {
 
     fn drop_oldest_segment(&mut self) {
         if let Some(first) = self.files.pop_front() {
+            self.lost += first.lines;
             self.remove_segment(first.number);
         }
         self.delivered = 0;
@@ -304,22 +291,13 @@ impl Spool {
         let (number, bytes) = text.trim().split_once(' ')?;
         Some((number.parse().ok()?, bytes.parse().ok()?))
     }
+}
 
-    /// Persists the delivery cursor. If this fails, some events are delivered again after a
-    /// restart.
-    fn write_delivery_cursor(&self) {
-        let Some(first) = self.files.front() else {
-            return;
-        };
-        // The length is fixed, so the file is overwritten in place even on a full disk.
-        let text = format!("{:020} {:020}\n", first.number, self.delivered);
-        let file = File::options()
-            .create(true)
-            .write(true)
-            .truncate(false)
-            .open(self.folder.join(DELIVERED));
-        let _ = file.and_then(|file| file.write_all_at(text.as_bytes(), 0));
-    }
+/// Writes `text` at the start of the file at `path`, without truncating it.
+pub(super) fn overwrite_in_place(path: &Path, text: &str) -> io::Result<()> {
+    let mut options = File::options();
+    options.create(true).write(true).truncate(false);
+    options.open(path)?.write_all_at(text.as_bytes(), 0)
 }
 
 fn count_lines(text: &[u8]) -> u64 {
@@ -329,12 +307,8 @@ fn count_lines(text: &[u8]) -> u64 {
 /// Returns the numbers of the segment files in `folder`, in ascending order.
 fn list_segment_numbers(folder: &Path) -> Vec<u64> {
     let found = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut numbers: Vec<u64> = found
-        .filter_map(|entry| {
-            let name = entry.file_name();
-            name.to_str()?.strip_suffix(".jsonl")?.parse().ok()
-        })
-        .collect();
+    let parse = |name: &str| name.strip_suffix(".jsonl")?.parse::<u64>().ok();
+    let mut numbers = Vec::from_iter(found.filter_map(|it| parse(it.file_name().to_str()?)));
     numbers.sort_unstable();
     numbers
 }

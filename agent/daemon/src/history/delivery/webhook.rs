@@ -18,21 +18,16 @@ impl Transport for Webhook {
         let (config, body) = (Arc::clone(&self.0), format!("[{}]", events.join(",")));
         // On another thread, so that shutdown does not wait for the request's timeout.
         let posted = tokio::task::spawn_blocking(move || post_json(&config, &body)).await;
-        match (posted.map_err(|error| error.to_string())?, events) {
-            (Ok(()), _) => Ok(Vec::new()),
-            // With `Retry-After`, a 413 is temporary (RFC 9110, section 15.5.14).
-            (
-                Err(DeliveryFailure {
-                    reason,
-                    size: SizeFault::Certain,
-                    retry_after: None,
-                }),
-                [event],
-            ) => Ok(vec![Rejection {
+        let Err(failure) = posted.map_err(|error| error.to_string())? else {
+            return Ok(Vec::new());
+        };
+        // With `Retry-After`, a 413 is temporary (RFC 9110, section 15.5.14).
+        match (events, failure.size, failure.retry_after) {
+            ([event], SizeFault::Certain, None) => Ok(vec![Rejection {
                 event: event.clone(),
-                reason,
+                reason: failure.reason,
             }]),
-            (Err(failure), _) => Err(failure),
+            _ => Err(failure),
         }
     }
 }

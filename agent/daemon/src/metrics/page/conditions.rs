@@ -21,12 +21,12 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
             ("address", &it.address),
             ("other_address", &it.other_address),
         ];
-        (labels.map(|(key, value)| (key, value.as_str())), 1)
+        (labels, 1)
     });
     writer.write_labelled_gauge(
         "members_duplicate_name",
         "1 for each `member` at `address` whose name an agent at `other_address` has used in the \
          last minute. An agent exports at most 16 of these series.",
-        &Vec::from_iter(series),
+        series,
     )
 }

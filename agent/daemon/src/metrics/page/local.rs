@@ -1,5 +1,7 @@
 //! The metrics of this server's own view of the origins.
 
+use std::collections::BTreeSet;
+
 use watchfire_api::LocalStatus;
 
 use crate::metrics::writer::{EncodeResult, FamilyWriter};
@@ -45,23 +47,19 @@ pub(super) fn encode(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
     ])?;
     encode_gossip_faults(local, writer)?;
     encode_unmeasured(local, writer)?;
-    let series = local.down.iter().map(|it| {
-        let labels = [
+    // An origin can have several checks with the same labels.
+    let distinct = BTreeSet::from_iter(local.down.iter().map(|it| {
+        [
             ("origin", &it.origin),
             ("source", &it.source),
             ("reason", &it.reason),
-        ];
-        (labels.map(|(key, value)| (key, value.as_str())), 1)
-    });
-    let mut series: Vec<_> = series.collect();
-    // An origin can have several checks with the same labels.
-    series.sort_unstable();
-    series.dedup();
+        ]
+    }));
     writer.write_labelled_gauge(
         "origin_local_down",
         "1 for each `origin` that this server cannot reach from the address `source`, although \
          the POP considers it Up. An agent exports at most 1,000 of these series.",
-        &series,
+        distinct.into_iter().map(|labels| (labels, 1)),
     )
 }
 
@@ -76,10 +74,7 @@ fn encode_gossip_faults(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) 
         |cause, member, address| [("cause", cause), ("member", member), ("address", address)];
     let mut series = Vec::from_iter(local.gossip_faults.iter().map(|it| {
         let member = it.author.as_deref().or(it.peer.as_deref());
-        (
-            labels(&*it.kind, member.unwrap_or_default(), &*it.address),
-            1,
-        )
+        (labels(&*it.kind, member.unwrap_or(""), &*it.address), 1)
     }));
     for (_, cause) in crate::gossip::faults::KINDS {
         if local.gossip_faults.iter().all(|it| it.kind != cause) {
@@ -92,7 +87,7 @@ fn encode_gossip_faults(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) 
          `request_unanswered` and `wrong_source`, the verdicts of `member` do not arrive. With `ignored`, \
          `join_unfinished` and `join_from_wrong_source`, the POP has not admitted this agent. `address` \
          fails to answer, or is the wrong source.",
-        &series,
+        series,
     )
 }
 
@@ -103,17 +98,15 @@ fn encode_unmeasured(local: &LocalStatus, writer: &mut FamilyWriter<'_, '_>) -> 
         .map(|it| [&it.origin, &it.address, &it.reason]);
     let unrouted = local.down.iter().filter(|it| is_missing_route(&it.reason));
     let unrouted = unrouted.map(|it| [&it.origin, &it.address, &it.reason]);
-    let series = unmeasured.chain(unrouted).map(|[origin, address, reason]| {
+    let distinct = BTreeSet::from_iter(unmeasured.chain(unrouted));
+    let series = distinct.into_iter().map(|[origin, address, reason]| {
         let labels = [("origin", origin), ("address", address), ("reason", reason)];
-        (labels.map(|(key, value)| (key, value.as_str())), 1)
+        (labels, 1)
     });
-    let mut series: Vec<_> = series.collect();
-    series.sort_unstable();
-    series.dedup();
     writer.write_labelled_gauge(
         "origin_local_unmeasured",
         "1 for each reported `origin` that this server cannot probe at `address`, so that it is Down \
          here or its verdict is not current. An agent exports at most 2,000 of these series.",
-        &series,
+        series,
     )
 }

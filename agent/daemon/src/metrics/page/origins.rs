@@ -81,31 +81,31 @@ impl Page {
 
     fn encode_verdict_counts(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let status = &self.status;
+        let label = |(verdict, count)| ([("verdict", verdict)], count);
         let verdicts = [
             ("up", status.up),
             ("down", status.down),
             ("unknown", status.unknown),
             ("draining", status.origins_draining),
         ];
-        writer.write_gauge_by_label(
+        writer.write_labelled_gauge(
             "origins_by_verdict",
             "Number of origins with each verdict in this agent's table. The `verdict` label is \
              `up`, `down`, `unknown` or `draining`.",
-            "verdict",
-            &verdicts,
+            verdicts.map(label),
         )?;
         let groups = &self.group_counts;
-        writer.write_gauge_by_label(
+        let verdicts = [
+            ("up", groups.up),
+            ("down", groups.down),
+            ("unknown", groups.unknown),
+            ("draining", groups.draining),
+        ];
+        writer.write_labelled_gauge(
             "origin_groups_by_verdict",
             "Number of table entries of service discovery groups with each `verdict`. A group can \
              have a series in `watchfire_origin_verdict`, but does not count as an origin.",
-            "verdict",
-            &[
-                ("up", groups.up),
-                ("down", groups.down),
-                ("unknown", groups.unknown),
-                ("draining", groups.draining),
-            ],
+            verdicts.map(label),
         )
     }
 
@@ -121,55 +121,44 @@ impl Page {
             "The POP's verdict of an origin that is not Up or that matches `metrics.origins`, with a \
              constant value of 1. The labels are the origin's name, its verdict and the reason \
              key. Normally only the member that decided the verdict exports the series.",
-            &verdict_series("origin", shown),
+            verdict_series("origin", shown),
         )?;
-        let tenants = shown
-            .iter()
-            .filter_map(|it| Some((it, self.labels.tenant(&it.name)?)));
-        let tenants = Vec::from_iter(tenants);
-        let info = tenants
-            .iter()
-            .map(|(it, tenant)| ([("origin", it.name.as_str()), ("tenant", tenant)], 1_i64));
+        let tenants = shown.iter().filter_map(|it| {
+            let tenant = self.inspector.recorder.labels().tenant(&it.name)?;
+            Some(([("origin", it.name.clone()), ("tenant", tenant)], 1))
+        });
         writer.write_labelled_gauge(
             "origin_tenant",
             "The `tenant` of each `origin` in `watchfire_origin_verdict`, with a constant value of 1.",
-            &Vec::from_iter(info),
+            tenants,
         )?;
         writer.write_labelled_gauge(
             "reference_verdict",
             "Current verdict of a reference address, which the POP probes to test its own uplink, \
              with a constant value of 1. The labels are the reference address's name, its verdict \
              and the reason key. Only the member that probes the address exports the series.",
-            &verdict_series("reference", &self.origins.references),
+            verdict_series("reference", &self.origins.references),
         )?;
-        let by_origin = |value: fn(&OriginSeries) -> f64| -> Vec<_> {
-            let each = shown.iter();
-            each.map(|origin| ([("origin", origin.name.as_str())], value(origin)))
-                .collect()
-        };
+        let by_origin = || shown.iter().map(|it| ([("origin", &it.name)], it));
         writer.write_labelled_seconds_gauge(
             "origin_since_timestamp",
             "Unix time at which the origin's verdict last changed, for each origin in \
              `watchfire_origin_verdict`. The `origin` label is the origin's name.",
-            &by_origin(|origin| origin.since_s),
+            by_origin().map(|(labels, it)| (labels, it.since_s)),
         )?;
         writer.write_labelled_seconds_gauge(
             "origin_probe_latency",
             "Duration of the probe that last updated the origin's table entry, in seconds, for \
              each origin in `watchfire_origin_verdict`. The `origin` label is the origin's name.",
-            &by_origin(|origin| origin.latency_s),
+            by_origin().map(|(labels, it)| (labels, it.latency_s)),
         )?;
-        let certificates: Vec<_> = status
-            .certificates
-            .iter()
-            .map(|(origin, ends_ms)| ([("origin", origin.as_str())], ms_to_seconds(*ends_ms)))
-            .collect();
+        let certificates = status.certificates.iter();
         writer.write_labelled_seconds_gauge(
             "origin_certificate_expiry_timestamp",
             "Unix time at which the origin's TLS certificate expires, according to the last full \
              handshake. The `origin` label is the origin's name. Each agent exports the origins \
              that it probes, starting with the earliest expiry.",
-            &certificates,
+            certificates.map(|(origin, &ends_ms)| ([("origin", origin)], ms_to_seconds(ends_ms))),
         )?;
         writer.write_gauges(&[(
             "origin_certificates_left_out",
@@ -182,13 +171,11 @@ impl Page {
     pub(super) fn encode_overrides(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
         let overrides = &self.status.overrides;
         let active = overrides.in_force.iter();
-        let active: Vec<_> = active.map(|(op, count)| (op.as_str(), *count)).collect();
-        writer.write_gauge_by_label(
+        writer.write_labelled_gauge(
             "overrides",
             "Number of active overrides of origins in the POP. The `op` label is the state that \
              the override sets: `up`, `down` or `drain`.",
-            "op",
-            &active,
+            active.map(|(op, &count)| ([("op", op)], count)),
         )?;
         writer.write_gauges(&[
             (
@@ -223,15 +210,12 @@ impl Page {
             ms_to_seconds(oldest.map_or(0, |at| now_ms.saturating_sub(at))),
         )?;
         // The series is absent if no override expires.
-        let ends = overrides.next_end_ms.into_iter();
-        let ends: Vec<_> = ends
-            .map(|end| ([("of", "next")], ms_to_seconds(end.saturating_sub(now_ms))))
-            .collect();
+        let left_ms = overrides.next_end_ms.map(|end| end.saturating_sub(now_ms));
         writer.write_labelled_seconds_gauge(
             "override_end",
             "Time until the next override, freeze or eviction expires, in seconds. The `of` label \
              is always `next`. The series is absent if nothing has an expiry time.",
-            &ends,
+            left_ms.map(|ms| ([("of", "next")], ms_to_seconds(ms))),
         )
     }
 }

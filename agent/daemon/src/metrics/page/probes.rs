@@ -1,37 +1,31 @@
 //! The metrics of the probe threads.
 
-use watchfire_probe::{HostFault, KIND_KEYS};
+use watchfire_probe::HostFault;
 use watchfire_wire::{Reason, Unmeasured};
 
 use super::Page;
-use crate::metrics::native::us_to_seconds;
-use crate::metrics::writer::{EncodeResult, FamilyWriter, LabelledHistogram};
+use crate::gossip::status::{list_phase_histograms, probe_thread_counters};
+use crate::metrics::writer::{EncodeResult, FamilyWriter};
 
 impl Page {
     pub(super) fn encode_probe_stats(&self, writer: &mut FamilyWriter<'_, '_>) -> EncodeResult {
-        let stats = &self.stats;
+        let stats = &self.inspector.statistics.sum();
         let mut outcomes = Vec::new();
         for (&reason, &count) in Reason::ALL.iter().zip(&stats.by_reason) {
-            let result = if reason == Reason::Passed {
-                "pass"
-            } else {
-                "fail"
-            };
+            let result = reason.cause().outcome_key();
             outcomes.push(([("result", result), ("outcome", reason.key())], count));
         }
         for (&reason, &count) in Unmeasured::ALL.iter().zip(&stats.by_unmeasured) {
-            outcomes.push((
-                [("result", "not_measured"), ("outcome", reason.key())],
-                count,
-            ));
+            let labels = [("result", "not_measured"), ("outcome", reason.key())];
+            outcomes.push((labels, count));
         }
         writer.write_labelled_counter(
             "probes",
             "Probes that this agent has finished. The `result` label is `pass`, `fail` or \
              `not_measured`, and the `outcome` label is the reason key, such as `connect_refused`.",
-            &outcomes,
+            outcomes,
         )?;
-        for counter in crate::gossip::status::probe_thread_counters(stats) {
+        for counter in probe_thread_counters(stats) {
             writer.write_counter(counter.name, counter.help, counter.count)?;
         }
         let gauge = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
@@ -54,29 +48,29 @@ impl Page {
             ),
         ])?;
         self.encode_host_faults(writer)?;
-        writer.write_ratio_gauge(
+        writer.write_gauge(
             "probe_interval_stretch_ratio",
             "Factor by which this agent currently stretches all probe intervals because it is \
              overloaded. The value is 1 while the agent is on schedule.",
             f64::from(self.status.interval_stretch_percent) / 100.0,
         )?;
-        writer.write_seconds_counter(
+        writer.write_cpu_time(
             "probe_cpu",
             "CPU time used by the probe threads, in seconds.",
-            us_to_seconds(self.cpu_us),
+            self.inspector.statistics.cpu_us(),
         )?;
         writer.write_histograms(
             "probe_lateness",
             "Delay between the scheduled and the actual start of each probe, in seconds.",
-            &[([], &stats.lateness_us)],
+            [(Vec::<(&str, &str)>::new(), &stats.lateness_us)],
         )?;
-        let phases = self.phase_histograms();
+        let phases = list_phase_histograms(stats).filter(|(.., times)| !times.is_empty());
         writer.write_histograms(
             "probe_duration",
             "Time from the start of a probe to the end of each of its phases, in seconds. The \
              `kind` label is the check's kind, and the `phase` label is `connect`, `tls`, \
              `first_byte` or `total`.",
-            &phases,
+            phases.map(|(kind, phase, times)| ([("kind", kind), ("phase", phase)], times)),
         )
     }
 
@@ -95,26 +89,7 @@ impl Page {
             "1 if a fault of this server prevents measurements, otherwise 0. The `cause` label is \
              `conntrack_table_full`, `neighbour_table_full` or `link_lost`, and the `subject` label \
              names the table or the interface.",
-            &Vec::from_iter(series),
+            series,
         )
-    }
-
-    /// Returns the duration histogram of each check kind and probe phase that has at least one
-    /// sample.
-    fn phase_histograms(&self) -> Vec<LabelledHistogram<'_, 2>> {
-        let mut phases = Vec::new();
-        for (kind, times) in KIND_KEYS.iter().zip(&self.stats.kinds) {
-            for (phase, times) in [
-                ("connect", &times.connect_us),
-                ("tls", &times.tls_us),
-                ("first_byte", &times.first_byte_us),
-                ("total", &times.total_us),
-            ] {
-                if !times.is_empty() {
-                    phases.push(([("kind", *kind), ("phase", phase)], times));
-                }
-            }
-        }
-        phases
     }
 }

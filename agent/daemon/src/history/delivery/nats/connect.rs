@@ -136,13 +136,10 @@ async fn build_connect_options(config: &NatsConfig) -> Result<ConnectOptions, St
 }
 
 fn build_tls_config(config: &NatsConfig) -> Result<ClientConfig, String> {
-    let trusted =
-        load_ca_certificates(config.ca_file.as_deref()).map_err(|error| error.to_string())?;
-    let builder = own_client_config(trusted.into()).map_err(|error| error.to_string())?;
-    Ok(match &config.identity {
-        Some(identity) => {
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.read()?)))
-        }
-        None => builder.with_no_client_auth(),
-    })
+    let trusted = load_ca_certificates(config.ca_file.as_deref()).map_err(|it| it.to_string())?;
+    let builder = own_client_config(trusted.into()).map_err(|it| it.to_string())?;
+    let Some(identity) = &config.identity else {
+        return Ok(builder.with_no_client_auth());
+    };
+    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.read()?))))
 }

@@ -5,10 +5,10 @@
 //! leave the older event as the origin's last one.
 
 use std::collections::HashMap;
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::history::delivery::spool::overwrite_in_place;
 use crate::limits::TRANSITIONS;
 
 /// The name of the file that persists the highest stream sequence number across restarts.
@@ -71,10 +71,7 @@ impl StreamPositions {
         self.by_origin.extend(batch);
         // The length is fixed, so that a full disk still allows overwriting. The spool
         // reports a folder that cannot be written.
-        let text = format!("{:020}\n", self.highest);
-        let mut options = File::options();
-        let file = options.create(true).write(true).open(&self.file);
-        let _ = file.and_then(|file| file.write_all_at(text.as_bytes(), 0));
+        let _ = overwrite_in_place(&self.file, &format!("{:020}\n", self.highest));
     }
 }
 
