@@ -84,7 +84,12 @@ pub(super) async fn get_screen(
     State(handles): State<Handles>,
     Params(query): Params<ScreenQuery>,
 ) -> JsonResult<Screen> {
-    require_running(handles.screens.poll_screen(&query, &handles).await).map(Json)
+    let (gossip, inspector) = (&handles.gossip, &handles.inspector);
+    let status = handles.collect_status_with_coverage();
+    let screen = handles
+        .screens
+        .poll_screen(&query, gossip, inspector, status);
+    require_running(screen.await).map(Json)
 }
 
 /// Lists the names of all origins that are configured on this agent.

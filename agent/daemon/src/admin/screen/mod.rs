@@ -16,9 +16,9 @@ use watchfire_api::{AgentSummary, Latency, Overview, RowRef, Rows, Screen, Scree
 use watchfire_table::{Entry, Reader};
 
 use self::mirror::TableMirror;
-use super::handles::Handles;
+use super::inspector::Inspector;
 use crate::clock;
-use crate::gossip::command::Command;
+use crate::gossip::command::{Command, CommandSender};
 use crate::gossip::status::{Snapshot, summarize_latency};
 use crate::history::Query;
 use crate::limits::{
@@ -65,13 +65,15 @@ impl ScreenService {
     /// shutting down.
     ///
     /// If `request.follow` is set and a long-polling slot is free, waits up to [`LONG_POLL_TIMEOUT`] for
-    /// a change.
+    /// a change. `status` is awaited only if the cached summary has expired.
     pub(crate) async fn poll_screen(
         self: &Arc<Self>,
         request: &ScreenQuery,
-        handles: &Handles,
+        gossip: &CommandSender,
+        inspector: &Inspector,
+        status: impl Future<Output = Option<Box<Snapshot>>>,
     ) -> Option<Screen> {
-        let (table, recorder) = (&handles.inspector.table, &handles.inspector.recorder);
+        let (table, recorder) = (&inspector.table, &inspector.recorder);
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let permit = self
             .long_poll_slots
@@ -90,7 +92,7 @@ impl ScreenService {
             }
             sleep(LONG_POLL_CHECK_INTERVAL).await;
         }
-        let mut pop = self.cached_pop_summary(handles).await?;
+        let mut pop = self.cached_pop_summary(gossip, inspector, status).await?;
         let state = lock(&self.state);
         let changes = state
             .mirror
@@ -148,7 +150,12 @@ impl ScreenService {
 
     /// Returns the gossip thread's summary of the POP, which is cached for [`SUMMARY_REFRESH_INTERVAL`].
     /// Returns `None` if the agent is shutting down.
-    async fn cached_pop_summary(&self, handles: &Handles) -> Option<AgentSummary> {
+    async fn cached_pop_summary(
+        &self,
+        gossip: &CommandSender,
+        inspector: &Inspector,
+        status: impl Future<Output = Option<Box<Snapshot>>>,
+    ) -> Option<AgentSummary> {
         // The lock is held during the query, so that concurrent requests share one reply.
         let mut cached = self.pop_summary.lock().await;
         if let Some((at, pop_summary)) = &*cached
@@ -156,9 +163,8 @@ impl ScreenService {
         {
             return Some(pop_summary.clone());
         }
-        let (gossip, inspector) = (&handles.gossip, &handles.inspector);
         let mut pop_summary = *gossip.send_and_await_reply(Command::Summary).await?;
-        let snapshot = handles.collect_status_with_coverage().await?;
+        let snapshot = status.await?;
         pop_summary.local.overview = Some(summarize_table(&snapshot, &inspector.table));
         *cached = Some((Instant::now(), pop_summary.clone()));
         let mut state = lock(&self.state);
