@@ -16,11 +16,8 @@ pub(super) const ALONE_IN_DIRECTORS: &str = "no other backend belongs to the sam
 impl crate::ProxyServer {
     /// Returns whether early avoidance could move this server's requests to another server.
     pub fn has_alternative(&self) -> bool {
-        !self.is_only_primary
-            && !matches!(
-                self.avoidance_obstacle,
-                Some(ALONE_IN_POOL | ALONE_IN_DIRECTORS)
-            )
+        let obstacle = self.avoidance_obstacle;
+        !self.is_only_primary && !matches!(obstacle, Some(ALONE_IN_POOL | ALONE_IN_DIRECTORS))
     }
 }
 
@@ -29,12 +26,8 @@ impl Converted {
     pub(super) fn find_avoidance_obstacles(&mut self) {
         let mut primaries = HashMap::<String, usize>::new();
         for server in self.origins.iter().map(|origin| &origin.server) {
-            let is_many = server.has_several_addresses
-                && server
-                    .host
-                    .trim_matches(['[', ']'])
-                    .parse::<IpAddr>()
-                    .is_err();
+            let host = server.host.trim_matches(['[', ']']);
+            let is_many = server.has_several_addresses && host.parse::<IpAddr>().is_err();
             let count = primaries.entry(server.pool.clone()).or_default();
             if !server.is_backup && !server.is_disabled {
                 // Only the difference between one server and several matters.

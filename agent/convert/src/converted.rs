@@ -87,17 +87,6 @@ pub struct Uncovered {
     pub checked_by: String,
 }
 
-impl Uncovered {
-    /// Records that `server` is not covered because of `cause`.
-    pub(crate) fn new(server: impl Into<String>, cause: impl Into<String>) -> Self {
-        Self {
-            server: server.into(),
-            cause: cause.into(),
-            checked_by: String::new(),
-        }
-    }
-}
-
 /// A server that has an origin, but still depends on the proxy's own check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct OwnCheck {
@@ -144,6 +133,10 @@ impl ConvertedOrigin {
     pub(super) fn key_sets(&self) -> impl Iterator<Item = &KeyValues> {
         std::iter::once(&self.keys).chain(&self.checks)
     }
+
+    pub(super) fn key_sets_mut(&mut self) -> impl Iterator<Item = &mut KeyValues> {
+        std::iter::once(&mut self.keys).chain(&mut self.checks)
+    }
 }
 
 impl Converted {
@@ -158,12 +151,7 @@ impl Converted {
         self.findings.iter().map(|remark| remark.severity).max()
     }
 
-    pub(super) fn remark(
-        &mut self,
-        line: usize,
-        message: impl Into<String>,
-        help: impl Into<String>,
-    ) {
+    pub(super) fn remark(&mut self, line: usize, message: impl Into<String>, help: &str) {
         self.findings.push(Remark::new(line, message, help));
     }
 
@@ -173,28 +161,16 @@ impl Converted {
     }
 
     pub(super) fn skip(&mut self, server: impl Into<String>, cause: &str) {
-        self.uncovered.push(Uncovered::new(server, cause));
+        self.skip_checked_host("", server.into(), cause);
     }
 
     /// Records that `server` gets no origin, although Envoy checks it as a host of `cluster`.
     pub(super) fn skip_checked_host(&mut self, cluster: &str, server: String, cause: &str) {
         self.uncovered.push(Uncovered {
+            server,
+            cause: cause.to_owned(),
             checked_by: cluster.to_owned(),
-            ..Uncovered::new(server, cause)
         });
-    }
-
-    pub(super) fn keep_own_check(&mut self, origin: &str, cause: OwnCheckCause) {
-        let origin = origin.to_owned();
-        self.own_checks.push(OwnCheck { origin, cause });
-    }
-
-    /// Returns whether `line` has a remark that contains `message` and has a help text.
-    #[cfg(test)]
-    pub(super) fn has_remark_with_help(&self, line: usize, message: &str) -> bool {
-        let is_it =
-            |it: &Remark| it.line == line && it.message.contains(message) && !it.help.is_empty();
-        self.findings.iter().any(is_it)
     }
 
     /// Fails at `line` if `servers` further origins would exceed the number that an agent loads.
@@ -219,11 +195,11 @@ impl Converted {
         let values: usize = origin.key_sets().map(KeyValues::bytes).sum();
         self.expanded_bytes += origin.name.len() + values;
         if self.expanded_bytes > EXPANDED_BYTES {
+            let mib = EXPANDED_BYTES >> 20;
             return Err(ConvertError::new(
                 origin.line,
                 format!(
-                    "the checks contain more than {} MiB of data after defaults are applied",
-                    EXPANDED_BYTES >> 20
+                    "the checks contain more than {mib} MiB of data after defaults are applied"
                 ),
                 "split the configuration, and convert each part; an inherited value counts once \
                  for each server",

@@ -1,6 +1,7 @@
 //! Recognises a proxy by the syntax of its configuration.
 
-use crate::converted::Program;
+use crate::converted::Program::{self, Envoy, Haproxy, Nginx, Varnish};
+use crate::is_listed;
 
 const HAPROXY_KEYWORDS: &str = "acl backend balance bind default-server default_backend defaults \
     frontend global http-check listen mode option resolvers server server-template timeout \
@@ -14,19 +15,11 @@ const ENVOY_FIELDS: &str = "@type clusters configs health_checks healthChecks lo
 pub(super) fn detect_program(text: &str) -> Option<Program> {
     // The other lines of a VCL can all be `include` statements, which nginx has too.
     if text.lines().any(declares_vcl_version) {
-        return Some(Program::Varnish);
+        return Some(Varnish);
     }
-    let mut scores = [
-        (0, Program::Haproxy),
-        (0, Program::Nginx),
-        (0, Program::Envoy),
-        (0, Program::Varnish),
-    ];
-    for program in text.lines().filter_map(classify_line) {
-        for score in &mut scores {
-            score.0 += usize::from(score.1 == program);
-        }
-    }
+    let lines = Vec::from_iter(text.lines().filter_map(classify_line));
+    let count = |program: Program| lines.iter().filter(|it| **it == program).count();
+    let mut scores = [Haproxy, Nginx, Envoy, Varnish].map(|program| (count(program), program));
     scores.sort_by_key(|it| it.0);
     let [.., second, first] = scores;
     (first.0 > second.0).then_some(first.1)
@@ -42,7 +35,6 @@ fn declares_vcl_version(line: &str) -> bool {
 
 fn classify_line(line: &str) -> Option<Program> {
     let line = line.split('#').next().unwrap_or_default().trim();
-    let is_in = |list: &str, word: &str| list.split(' ').any(|it| it == word);
     let first = line.split([' ', '\t', '{']).next()?;
     let field = line.trim_start_matches(['{', '[', '-', ' ', '"', '\'']);
     let field = field
@@ -52,17 +44,15 @@ fn classify_line(line: &str) -> Option<Program> {
     let has_block = line.ends_with([';', '{', '}']) && !line.contains("${");
     let is_attribute = first.starts_with('.') && line.contains('=');
     let includes_vcl = first == "include" && line.contains(".vcl\"");
-    if field.is_some_and(|it| is_in(ENVOY_FIELDS, it)) {
-        Some(Program::Envoy)
-    } else if is_attribute
-        || includes_vcl
-        || has_block && is_in("backend import probe sub vcl", first)
-    {
-        Some(Program::Varnish)
-    } else if first == "upstream" || has_block && is_in(NGINX_KEYWORDS, first) {
-        Some(Program::Nginx)
+    let is_declaration = has_block && is_listed("backend import probe sub vcl", first);
+    if field.is_some_and(|it| is_listed(ENVOY_FIELDS, it)) {
+        Some(Envoy)
+    } else if is_attribute || includes_vcl || is_declaration {
+        Some(Varnish)
+    } else if first == "upstream" || has_block && is_listed(NGINX_KEYWORDS, first) {
+        Some(Nginx)
     } else {
-        (!has_block && is_in(HAPROXY_KEYWORDS, first)).then_some(Program::Haproxy)
+        (!has_block && is_listed(HAPROXY_KEYWORDS, first)).then_some(Haproxy)
     }
 }
 

@@ -9,7 +9,7 @@ use watchfire_config::{ConfigError, OriginDefaults, Source};
 
 use crate::converted::{Converted, ConvertedOrigin, Program};
 use crate::keys::{KeyValues, ValueId};
-use crate::remark::{Remark, printable};
+use crate::remark::{Remark, SPLIT_HINT, printable};
 use crate::write;
 
 /// The keys whose value is the path of a file.
@@ -51,10 +51,8 @@ pub(super) fn finish(
     validate(&mut converted, program, path)?;
     if converted.origins.is_empty() && converted.findings.is_empty() {
         let unexplained = converted.uncovered.first().map(|it| {
-            let message = format!(
-                "no origin was created for {}, because {}",
-                it.server, it.cause
-            );
+            let (server, cause) = (&it.server, &it.cause);
+            let message = format!("no origin was created for {server}, because {cause}");
             Remark::new(1, message, "define the origins by hand")
         });
         converted.findings.extend(unexplained);
@@ -73,11 +71,11 @@ pub(super) fn finish(
 }
 
 fn nothing_converted(remarks: &[Remark], program: Program, path: &Path) -> ConfigError {
-    let mut message = format!("found no {} health check to convert", program.name());
+    let name = program.name();
+    let mut message = format!("found no {name} health check to convert");
     let Some((first, rest)) = remarks.split_first() else {
         let hint = format!(
-            "check that this is the {} configuration that defines the servers and their checks",
-            program.name()
+            "check that this is the {name} configuration that defines the servers and their checks"
         );
         return ConfigError::for_file(path, message, hint);
     };
@@ -88,10 +86,7 @@ fn nothing_converted(remarks: &[Remark], program: Program, path: &Path) -> Confi
     if rest.len() > REMARKS_LISTED {
         hint.push(format!("  and {} more", rest.len() - REMARKS_LISTED));
     }
-    ConfigError {
-        line: Some(first.line),
-        ..ConfigError::for_file(path, message, hint.join("\n"))
-    }
+    ConfigError::for_file(path, message, hint.join("\n")).at_line(first.line)
 }
 
 /// Makes origin names unique by appending a number to each duplicate.
@@ -100,21 +95,19 @@ fn rename_duplicates(converted: &mut Converted) {
     let names = converted.origins.iter().map(|it| (it.name.clone(), 0));
     let mut numbers: HashMap<String, usize> = names.collect();
     for (index, origin) in converted.origins.iter_mut().enumerate() {
-        let mut number = numbers[&origin.name] + 1;
+        let name = &origin.name;
+        let mut number = numbers[name] + 1;
         if number == 1 {
-            numbers.insert(origin.name.clone(), number);
+            numbers.insert(name.clone(), number);
             continue;
         }
-        while numbers.contains_key(&format!("{}-{number}", origin.name)) {
+        while numbers.contains_key(&format!("{name}-{number}")) {
             number += 1;
         }
-        let renamed = format!("{}-{number}", origin.name);
+        let renamed = format!("{name}-{number}");
         let remark = Remark::new(
             origin.line,
-            format!(
-                "the name \"{}\" is already in use, so this origin is named \"{renamed}\"",
-                origin.name
-            ),
+            format!("the name \"{name}\" is already in use, so this origin is named \"{renamed}\""),
             "give the two origins distinct names, and make the proxy look up those names",
         );
         let location = converted.locations.get(&index);
@@ -142,12 +135,10 @@ fn make_paths_absolute(converted: &mut Converted, input: &Path) {
         std::path::absolute(&path).unwrap_or(path)
     };
     let mut resolved: HashMap<String, String> = HashMap::new();
-    for origin in &mut converted.origins {
-        for keys in std::iter::once(&mut origin.keys).chain(&mut origin.checks) {
-            for key in PATH_KEYS {
-                let Some(path) = keys.get(key).and_then(toml::Value::as_str) else {
-                    continue;
-                };
+    let origins = converted.origins.iter_mut();
+    for keys in origins.flat_map(ConvertedOrigin::key_sets_mut) {
+        for key in PATH_KEYS {
+            if let Some(path) = keys.text(key) {
                 let absolute = resolved
                     .entry(path.to_owned())
                     .or_insert_with(|| resolve(path).to_string_lossy().into_owned());
@@ -161,19 +152,15 @@ fn make_paths_absolute(converted: &mut Converted, input: &Path) {
 /// and the bundle has more certificates than `ca_file` accepts.
 fn use_system_roots(converted: &mut Converted) {
     // A proxy in a chroot has its own copy of the bundle.
-    let root = converted
-        .mounts
-        .iter()
-        .filter(|(inner, _)| inner.parent().is_none());
+    let mounts = converted.mounts.iter();
+    let root = mounts.filter(|(inner, _)| inner.parent().is_none());
     let root = Mounts::from_iter(root.map(|(inner, outer)| (inner.into(), outer.into())));
     let bundles = SYSTEM_CA_PATHS.map(|bundle| root.to_agent(bundle.as_ref()));
     let is_system = |path: &str| bundles.iter().any(|bundle| bundle == Path::new(path));
-    for origin in &mut converted.origins {
-        for keys in std::iter::once(&mut origin.keys).chain(&mut origin.checks) {
-            let path = keys.get("ca_file").and_then(toml::Value::as_str);
-            if path.is_some_and(is_system) {
-                keys.remove("ca_file");
-            }
+    let origins = converted.origins.iter_mut();
+    for keys in origins.flat_map(ConvertedOrigin::key_sets_mut) {
+        if keys.text("ca_file").is_some_and(is_system) {
+            keys.remove("ca_file");
         }
     }
 }
@@ -262,10 +249,7 @@ fn validate(converted: &mut Converted, program: Program, path: &Path) -> Result<
         }
     }
     parse_file(converted).map_err(|message| {
-        ConfigError::for_file(
-            path,
-            format!("the agent would reject the converted file: {message}"),
-            "split the configuration, and convert each part",
-        )
+        let message = format!("the agent would reject the converted file: {message}");
+        ConfigError::for_file(path, message, SPLIT_HINT)
     })
 }

@@ -30,15 +30,11 @@ impl Converted {
     /// Removes the advice that applies only to a snapshot from the remarks.
     pub fn reword_for_following(&mut self) {
         for remark in &mut self.findings {
-            reword(&mut remark.message);
-            reword(&mut remark.help);
+            for (phrase, replacement) in SNAPSHOT_PHRASES {
+                remark.message = remark.message.replace(phrase, replacement);
+                remark.help = remark.help.replace(phrase, replacement);
+            }
         }
-    }
-}
-
-pub(crate) fn reword(text: &mut String) {
-    for (phrase, replacement) in SNAPSHOT_PHRASES {
-        *text = text.replace(phrase, replacement);
     }
 }
 

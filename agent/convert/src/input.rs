@@ -9,6 +9,7 @@ use watchfire_config::{ConfigError, decode_text};
 
 use crate::converted::Converted;
 use crate::options::Dependency;
+use crate::remark::SPLIT_HINT;
 
 /// The text of a proxy's configuration. Several files are concatenated, as HAProxy does.
 #[derive(Debug)]
@@ -54,11 +55,8 @@ impl Input {
     /// Reads the input again with `mounts`, if these can change the files of a directory.
     pub(super) fn read_as_mounted(&self, mounts: &Mounts) -> Result<Option<Self>, ConfigError> {
         let has_directory = self.paths.iter().any(|path| path.is_dir());
-        let has_pipe = self
-            .paths
-            .iter()
-            .any(|path| !path.is_dir() && !path.is_file());
-        if mounts.is_empty() || !has_directory || has_pipe {
+        let is_pipe = |path: &PathBuf| !path.is_dir() && !path.is_file();
+        if mounts.is_empty() || !has_directory || self.paths.iter().any(is_pipe) {
             return Ok(None);
         }
         Self::read_through(&self.paths, &self.errors, mounts).map(Some)
@@ -74,10 +72,8 @@ impl Input {
             let directory = path.is_dir().then(|| Dependency::new(path, None));
             positions.dependencies.extend(directory);
             for mut dependency in list_files(path, mounts, &mut positions.dependencies)? {
-                dependency.error = errors
-                    .iter()
-                    .find(|error| error.file == dependency.path)
-                    .map(|error| error.message.clone());
+                let error = errors.iter().find(|error| error.file == dependency.path);
+                dependency.error = error.map(|error| error.message.clone());
                 match dependency.error {
                     Some(_) => positions.dependencies.push(dependency),
                     None => text.push_str(&positions.read_file(dependency)?.0),
@@ -168,10 +164,8 @@ impl Positions {
         let mut located = parts.next().unwrap_or_default().to_owned();
         for part in parts {
             let rest = part.trim_start_matches(|it: char| it.is_ascii_digit());
-            located += &match part[..part.len() - rest.len()]
-                .parse()
-                .map(|it| self.locate(it))
-            {
+            let number = part[..part.len() - rest.len()].parse::<usize>();
+            located += &match number.map(|it| self.locate(it)) {
                 Ok((path, line)) => format!("{}:{line}{rest}", path.display()),
                 Err(_) => format!("line {part}"),
             };
@@ -201,10 +195,9 @@ impl Positions {
         for (index, origin) in converted.origins.iter_mut().enumerate() {
             let (path, line) = self.locate(origin.line);
             origin.line = line;
-            origin.disabled_reason = origin
-                .disabled_reason
-                .as_deref()
-                .map(|it| self.locate_in_text(it));
+            if let Some(reason) = &mut origin.disabled_reason {
+                *reason = self.locate_in_text(reason);
+            }
             (converted.locations).insert(index, format!("{}:{line}", path.display()));
         }
     }
@@ -252,14 +245,9 @@ fn read(path: &Path, budget_bytes: u64) -> Result<String, ConfigError> {
     };
     filled.map_err(|error| read_error(path, &error))?;
     if bytes.len() as u64 > budget_bytes {
-        return Err(ConfigError::for_file(
-            path,
-            format!(
-                "the configuration exceeds the size limit of {} MiB",
-                FILE_BYTES >> 20
-            ),
-            "split the configuration, and convert each part",
-        ));
+        let mib = FILE_BYTES >> 20;
+        let message = format!("the configuration exceeds the size limit of {mib} MiB");
+        return Err(ConfigError::for_file(path, message, SPLIT_HINT));
     }
     Ok(decode_text(&bytes).0.into_owned())
 }

@@ -112,6 +112,18 @@ impl KeyValues {
         self.insert(key, Rc::new(Value::new(value.into())));
     }
 
+    /// Sets `key` if there is a `value`.
+    pub(super) fn set_optional(&mut self, key: &'static str, value: Option<impl Into<Toml>>) {
+        if let Some(value) = value {
+            self.set(key, value);
+        }
+    }
+
+    /// Sets `key`, unless `table` is empty.
+    pub(super) fn set_table(&mut self, key: &'static str, table: Table) {
+        self.set_optional(key, (!table.is_empty()).then_some(table));
+    }
+
     /// Sets all keys of `other`, without copying their values.
     pub(super) fn extend(&mut self, other: &Self) {
         for (key, value) in other.0.iter() {
@@ -135,6 +147,11 @@ impl KeyValues {
     pub fn get(&self, key: &str) -> Option<&Toml> {
         let found = self.0.iter().find(|(name, _)| *name == key);
         found.map(|(_, value)| &value.toml)
+    }
+
+    /// Returns the value of `key`, if it is a string.
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
+        self.get(key)?.as_str()
     }
 
     /// Returns the total length of the strings in all values.
@@ -166,28 +183,20 @@ impl KeyValues {
         Self(Rc::new(kept.cloned().collect()))
     }
 
-    /// Disables SNI for a TLS check that has an IP address and no `server_name`. Sets `server_name`
-    /// to that address, because a probe sends no SNI for an IP address.
-    pub(super) fn without_sni(&mut self) {
-        let address = match self.get("address") {
-            Some(Toml::String(text)) => text.parse::<std::net::SocketAddr>().ok(),
-            _ => None,
-        };
-        let has_name = self.get("server_name").is_some();
-        if let Some(address) = address.filter(|_| self.get("verify").is_some() && !has_name) {
-            self.set("server_name", address.ip().to_string());
-        }
-    }
-
     pub(super) fn iter(&self) -> impl Iterator<Item = (&'static str, &Toml)> {
         self.0.iter().map(|(name, value)| (*name, &value.toml))
     }
 
-    /// Removes every key that `other` lacks or sets to a different value.
-    pub(super) fn retain_common(&mut self, other: &Self) {
-        if self != other {
-            Rc::make_mut(&mut self.0).retain(|entry| other.0.contains(entry));
+    /// Returns the keys that have the same value in all `sets`.
+    pub(super) fn common<'a>(sets: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut sets = sets.into_iter();
+        let mut common = sets.next().cloned().unwrap_or_default();
+        for other in sets {
+            if common != *other {
+                Rc::make_mut(&mut common.0).retain(|entry| other.0.contains(entry));
+            }
         }
+        common
     }
 
     /// Sets the interval and timeout keys from `pace`. A value that is out of range is clamped, and
@@ -209,19 +218,12 @@ impl KeyValues {
             let Some(wanted) = wanted else { continue };
             let given = wanted.clamp(INTERVAL_MIN, INTERVAL_MAX);
             if given != wanted {
-                remarks.push(Remark::new(
-                    line,
-                    format!(
-                        "the interval of {} is out of range and was changed to {key} = \"{}\"",
-                        span(wanted),
-                        span(given)
-                    ),
-                    format!(
-                        "{key} must be between {} and {}",
-                        span(INTERVAL_MIN),
-                        span(INTERVAL_MAX)
-                    ),
-                ));
+                let [old, new, min, max] = [wanted, given, INTERVAL_MIN, INTERVAL_MAX].map(span);
+                let message = format!(
+                    "the interval of {old} is out of range and was changed to {key} = \"{new}\""
+                );
+                let help = format!("{key} must be between {min} and {max}");
+                remarks.push(Remark::new(line, message, help));
             }
             self.set(key, span(given));
         }
@@ -230,7 +232,7 @@ impl KeyValues {
     /// Sets `proxy_protocol` to version 2 if `v2` is true, and to version 1 otherwise. A `tcp`
     /// check sends no data, so it gets a remark in `remarks` instead. `kind` must already be set.
     pub(super) fn set_proxy(&mut self, v2: bool, line: usize, remarks: &mut Vec<Remark>) {
-        if self.get("kind").and_then(Toml::as_str) == Some("tcp") {
+        if self.text("kind") == Some("tcp") {
             remarks.push(Remark::new(
                 line,
                 "the PROXY protocol header is not converted, because a tcp check sends no \
@@ -265,20 +267,8 @@ impl KeyValues {
     }
 }
 
-#[cfg(test)]
-impl KeyValues {
-    /// Formats the keys in `names` as `name=value`, or as `no name` if a key is not set.
-    pub(super) fn shown(&self, names: &[&str]) -> String {
-        let shown = names.iter().map(|name| match self.get(name) {
-            Some(value) => format!("{name}={}", super::value::value(value)),
-            None => format!("no {name}"),
-        });
-        shown.collect::<Vec<_>>().join(" ")
-    }
-}
-
 /// The probe intervals and the timeout of a check.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Timing {
     pub(super) interval: Duration,
     pub(super) timeout: Duration,
@@ -292,19 +282,10 @@ pub(super) struct Timing {
 pub(super) fn limit_timeout(wanted: Duration, line: usize, remarks: &mut Vec<Remark>) -> Duration {
     let timeout = wanted.clamp(TIMEOUT_MIN, TIMEOUT_MAX);
     if timeout != wanted {
-        remarks.push(Remark::new(
-            line,
-            format!(
-                "the timeout of {} is out of range and was changed to {}",
-                span(wanted),
-                span(timeout)
-            ),
-            format!(
-                "timeout must be between {} and {}",
-                span(TIMEOUT_MIN),
-                span(TIMEOUT_MAX)
-            ),
-        ));
+        let [old, new, min, max] = [wanted, timeout, TIMEOUT_MIN, TIMEOUT_MAX].map(span);
+        let message = format!("the timeout of {old} is out of range and was changed to {new}");
+        let help = format!("timeout must be between {min} and {max}");
+        remarks.push(Remark::new(line, message, help));
     }
     timeout
 }
@@ -355,30 +336,33 @@ pub(super) fn escape_regex(text: &str) -> String {
 
 /// Decodes pairs of hexadecimal `digits` to bytes. Returns `None` if the input is malformed.
 pub(super) fn hex(digits: &[u8]) -> Option<Vec<u8>> {
-    let pairs = digits.chunks(2).map(|pair| {
-        let text = std::str::from_utf8(pair)
-            .ok()
-            .filter(|text| text.len() == 2)?;
-        u8::from_str_radix(text, 16).ok()
-    });
-    pairs.collect()
+    let (pairs, []) = digits.as_chunks::<2>() else {
+        return None;
+    };
+    let decode = |pair: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    pairs.iter().map(decode).collect()
 }
 
 /// Creates a step of a `send-expect` check, where `verb` is `send` or `expect`. `bytes` are written
 /// as text if they are printable, and in hexadecimal otherwise.
 pub(super) fn step(verb: &str, bytes: &[u8]) -> Toml {
-    let (key, text) = match std::str::from_utf8(bytes) {
-        Ok(text)
-            if text
-                .chars()
-                .all(|c| !c.is_control() || "\r\n\t".contains(c)) =>
-        {
-            (verb.to_owned(), text.to_owned())
+    let is_printable = |c: char| !c.is_control() || "\r\n\t".contains(c);
+    match std::str::from_utf8(bytes) {
+        Ok(text) if text.chars().all(is_printable) => table(verb, text),
+        _ => {
+            let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            table(&format!("{verb}_hex"), digits)
         }
-        _ => (
-            format!("{verb}_hex"),
-            bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
-        ),
-    };
-    Toml::Table([(key, Toml::String(text))].into_iter().collect())
+    }
+}
+
+/// Creates the table `{ key = value }`.
+pub(super) fn table(key: &str, value: impl Into<Toml>) -> Toml {
+    Toml::Table(Table::from_iter([(key.to_owned(), value.into())]))
+}
+
+/// Returns whether `text`, which follows a `{` in a regular expression, starts with `N}`, `N,}` or `N,M}`.
+pub(super) fn starts_repetition(text: &str) -> bool {
+    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
+    text.starts_with(|c: char| c.is_ascii_digit()) && rest.starts_with('}')
 }

@@ -79,14 +79,10 @@ impl Input {
         options: &Options,
     ) -> Result<Converted, ConfigError> {
         if self.positions.has_several_files() && program != Program::Haproxy {
-            return Err(ConfigError::for_file(
-                self.path(),
-                format!(
-                    "failed to convert several {} files together",
-                    program.name()
-                ),
-                "specify only the main configuration file",
-            ));
+            let name = program.name();
+            let message = format!("failed to convert several {name} files together");
+            let hint = "specify only the main configuration file";
+            return Err(ConfigError::for_file(self.path(), message, hint));
         }
         let mounted = self.read_as_mounted(&options.mounts)?;
         let input = mounted.as_ref().unwrap_or(self);
@@ -111,10 +107,8 @@ fn convert_text(
     positions: &mut input::Positions,
     options: &Options,
 ) -> Result<Converted, ConfigError> {
-    let (path, used) = (
-        &positions.first_file().to_owned(),
-        RefCell::new(BTreeMap::new()),
-    );
+    let path = &positions.first_file().to_owned();
+    let used = RefCell::new(BTreeMap::new());
     // Every proxy rejects this result of concatenating files, and it would hide a keyword.
     if let Some((before, _)) = text.split_once("\n\u{feff}") {
         let message = "the line begins with a byte order mark";
@@ -136,12 +130,7 @@ fn convert_text(
         Program::Varnish => varnish::read(text, positions, options),
         Program::Nginx => nginx::read(text, path, options),
     };
-    let mut converted = read.map_err(|error| ConfigError {
-        file: path.to_owned(),
-        line: Some(error.line),
-        message: remark::printable(&error.message),
-        hint: remark::printable(&error.hint),
-    })?;
+    let mut converted = read.map_err(|error| error.in_file(path))?;
     let mut variables = used.take();
     if options.variables.is_none() {
         haproxy::relevance::retain_relevant(&mut variables, text, &converted);
@@ -154,6 +143,14 @@ fn convert_text(
             .iter()
             .any(|key| text.contains(key));
     finish::finish(converted, program, path)
+}
+
+/// Returns whether `word` is in the space-separated `list`, where a trailing `*` matches any suffix.
+fn is_listed(list: &str, word: &str) -> bool {
+    list.split(' ').any(|entry| match entry.strip_suffix('*') {
+        Some(start) => word.starts_with(start),
+        None => word == entry,
+    })
 }
 
 #[cfg(test)]

@@ -1,10 +1,13 @@
 //! Remarks and errors about lines of another program's configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use watchfire_config::limits::TOKENS;
-use watchfire_config::{Redacted, shorten};
+use watchfire_config::{ConfigError, Redacted, shorten};
+
+/// The remedy for a configuration that exceeds a limit.
+pub(super) const SPLIT_HINT: &str = "split the configuration, and convert each part";
 
 /// Returns `text` as one line of bounded length that contains no terminal control characters.
 pub(super) fn printable(text: &str) -> String {
@@ -82,6 +85,15 @@ impl ConvertError {
             hint: hint.into(),
         }
     }
+
+    pub(super) fn in_file(self, path: &Path) -> ConfigError {
+        ConfigError {
+            file: path.to_owned(),
+            line: Some(self.line),
+            message: printable(&self.message),
+            hint: printable(&self.hint),
+        }
+    }
 }
 
 /// Counts the tokens of one configuration, including those of its included files.
@@ -95,10 +107,7 @@ impl TokenCount {
         if self.0 <= TOKENS {
             return Ok(());
         }
-        Err(ConvertError::new(
-            line,
-            format!("the configuration has more than {TOKENS} tokens"),
-            "split the configuration, and convert each part",
-        ))
+        let message = format!("the configuration has more than {TOKENS} tokens");
+        Err(ConvertError::new(line, message, SPLIT_HINT))
     }
 }

@@ -7,6 +7,25 @@ use watchfire_config::OriginDefaults;
 
 use super::*;
 
+impl Converted {
+    /// Returns whether `line` has a remark that contains `message` and has a help text.
+    pub(crate) fn has_remark_with_help(&self, line: usize, message: &str) -> bool {
+        let mut remarks = self.findings.iter();
+        remarks.any(|it| it.line == line && it.message.contains(message) && !it.help.is_empty())
+    }
+}
+
+impl KeyValues {
+    /// Formats the keys in `names` as `name=value`, or as `no name` if a key is not set.
+    pub(crate) fn shown(&self, names: &[&str]) -> String {
+        let shown = names.iter().map(|name| match self.get(name) {
+            Some(value) => format!("{name}={}", crate::value::value(value)),
+            None => format!("no {name}"),
+        });
+        shown.collect::<Vec<_>>().join(" ")
+    }
+}
+
 fn haproxy(text: &str) -> (String, Converted) {
     let path = Path::new("/etc/haproxy.cfg");
     let source = Source::from_text(path, text.to_owned());

@@ -125,16 +125,10 @@ fn append_keys(keys: &KeyValues, text: &mut String) {
 /// Returns the keys that all `origins` share, or no keys if there is only one origin. Origins that
 /// are commented out are included, so that they are correct when they are uncommented.
 fn common(origins: &[ConvertedOrigin]) -> KeyValues {
-    let [first, rest @ ..] = origins else {
+    if origins.len() < 2 {
         return KeyValues::default();
-    };
-    let mut common = match rest {
-        [] => KeyValues::default(),
-        _ => first.keys.clone(),
-    };
-    common.remove("address");
-    for origin in rest {
-        common.retain_common(&origin.keys);
     }
+    let mut common = KeyValues::common(origins.iter().map(|origin| &origin.keys));
+    common.remove("address");
     common
 }

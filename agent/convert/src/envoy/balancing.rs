@@ -5,6 +5,7 @@
 
 use super::field::Field;
 use crate::avoidance::SLOW_START;
+use crate::is_listed;
 use crate::proxy_server::{AFFINITY, Obstacle};
 
 /// The fields of a cluster that do not affect the selection of a host.
@@ -19,11 +20,10 @@ const NEUTRAL_FIELDS: &str = "@type alt_stat_name circuit_breakers close_connect
     upstream_http_protocol_options use_tcp_for_dns_lookups wait_for_warm_on_init";
 
 /// The fields that configure a policy, whose own fields must be [safe](SAFE_POLICY_FIELDS).
-const POLICY_FIELDS: [&str; 3] = [
-    "common_lb_config",
-    "least_request_lb_config",
-    "round_robin_lb_config",
-];
+const POLICY_FIELDS: &str = "common_lb_config least_request_lb_config round_robin_lb_config";
+
+/// The names and the numbers of the values of `lb_policy` that are not obstacles themselves.
+const SAFE_POLICIES: &str = "ROUND_ROBIN LEAST_REQUEST RANDOM LOAD_BALANCING_POLICY_CONFIG 0 1 3";
 
 const SAFE_POLICY_FIELDS: &str = "@type active_request_bias choice_count healthy_panic_threshold \
     ignore_new_hosts_until_first_hc selection_method update_merge_window";
@@ -33,40 +33,24 @@ pub(super) fn find_obstacle(cluster: Field<'_>) -> Option<Obstacle> {
     Obstacle::strongest(cluster.entries().iter().map(|entry| {
         let field = cluster.child(entry, "the field");
         if entry.is("lb_policy") {
-            match field
-                .as_text()
-                .unwrap_or_default()
-                .to_ascii_uppercase()
-                .as_str()
-            {
-                "ROUND_ROBIN"
-                | "LEAST_REQUEST"
-                | "RANDOM"
-                | "LOAD_BALANCING_POLICY_CONFIG"
-                | "0"
-                | "1"
-                | "3" => None,
-                policy @ ("RING_HASH" | "MAGLEV" | "2" | "5") => {
-                    Some(Obstacle::new(AFFINITY, &format!("lb_policy: {policy}")))
-                }
-                policy => Some(Obstacle::unknown(&format!("lb_policy: {policy}"))),
+            let policy = field.as_text().unwrap_or_default().to_ascii_uppercase();
+            let setting = format!("lb_policy: {policy}");
+            match policy.as_str() {
+                "RING_HASH" | "MAGLEV" | "2" | "5" => Some(Obstacle::new(AFFINITY, &setting)),
+                policy => (!is_listed(SAFE_POLICIES, policy)).then(|| Obstacle::unknown(&setting)),
             }
         } else if entry.is("load_balancing_policy") {
-            field
-                .list("policies")
-                .into_iter()
-                .find_map(find_in_typed_policy)
-        } else if entry.is("ring_hash_lb_config") || entry.is("maglev_lb_config") {
+            let mut policies = field.list("policies").into_iter();
+            policies.find_map(find_in_typed_policy)
+        } else if entry.is_any("ring_hash_lb_config maglev_lb_config") {
             Some(Obstacle::new(AFFINITY, &entry.key))
         } else if entry.is("cluster_type") {
             let is_dns = field.get("typed_config").and_then(Field::type_name) == Some("DnsCluster");
             (!is_dns).then(|| Obstacle::unknown(&entry.key))
-        } else if POLICY_FIELDS.iter().any(|name| entry.is(name)) {
+        } else if entry.is_any(POLICY_FIELDS) {
             find_in_policy(field)
-        } else if NEUTRAL_FIELDS.split(' ').any(|name| entry.is(name)) {
-            None
         } else {
-            Some(Obstacle::unknown(&entry.key))
+            (!entry.is_any(NEUTRAL_FIELDS)).then(|| Obstacle::unknown(&entry.key))
         }
     }))
 }
@@ -82,8 +66,7 @@ fn find_in_typed_policy(policy: Field<'_>) -> Option<Obstacle> {
 
 fn find_in_policy(policy: Field<'_>) -> Option<Obstacle> {
     let mut entries = policy.entries().iter();
-    let unsafe_entry =
-        entries.find(|entry| !SAFE_POLICY_FIELDS.split(' ').any(|name| entry.is(name)))?;
+    let unsafe_entry = entries.find(|entry| !entry.is_any(SAFE_POLICY_FIELDS))?;
     Some(match unsafe_entry.is("slow_start_config") {
         true => Obstacle::new(SLOW_START, &unsafe_entry.key),
         false => Obstacle::unknown(&unsafe_entry.key),

@@ -8,6 +8,11 @@ use super::protocol::{Protocol, read_alpn};
 use crate::keys::{KeyValues, Timing, step};
 use crate::remark::Severity;
 
+/// The fields that cannot change a verdict. Envoy accepts `alt_port`, but does not implement it.
+const UNRELATED: &str = "name alt_port initial_jitter interval_jitter interval_jitter_percent \
+    event_log_path event_logger event_service always_log_health_check_failures \
+    always_log_health_check_success";
+
 pub(super) struct Check {
     pub(super) line: usize,
     pub(super) protocol: Protocol,
@@ -23,19 +28,7 @@ pub(super) struct Check {
 impl Check {
     pub(super) fn read(mut field: Field<'_>, cluster: &str) -> Self {
         field.name = "the health check";
-        field.ignore(&[
-            "name",
-            // Envoy accepts this field, but does not implement it.
-            "alt_port",
-            "initial_jitter",
-            "interval_jitter",
-            "interval_jitter_percent",
-            "event_log_path",
-            "event_logger",
-            "event_service",
-            "always_log_health_check_failures",
-            "always_log_health_check_success",
-        ]);
+        field.ignore(UNRELATED);
         let mut keys = KeyValues::default();
         let mut follows_alpn = false;
         let protocol = if let Some(http) = field.get("http_health_check") {
@@ -75,9 +68,7 @@ impl Check {
     /// elsewhere.
     pub(super) fn placeholder(line: usize, cluster: &str) -> Self {
         let mut keys = KeyValues::default();
-        if http::is_valid_host(cluster) {
-            keys.set("host", cluster);
-        }
+        keys.set_optional("host", http::is_valid_host(cluster).then_some(cluster));
         Self {
             line,
             protocol: Protocol::Http1,
@@ -103,9 +94,8 @@ fn read_timing(check: Field<'_>, keys: &mut KeyValues) {
             let timing = Timing {
                 interval,
                 timeout,
-                connect: None,
-                fast: None,
                 down,
+                ..Timing::default()
             };
             keys.set_pace(&timing, check.line, remarks);
         }
@@ -151,9 +141,7 @@ fn read_tcp(tcp: Field<'_>, keys: &mut KeyValues) -> Protocol {
     let replies = receive.into_iter().filter_map(Field::as_payload);
     steps.extend(replies.map(|bytes| step("expect", &bytes)));
     keys.set("steps", steps);
-    if let Some(version) = proxy_version {
-        keys.set("proxy_protocol", version);
-    }
+    keys.set_optional("proxy_protocol", proxy_version);
     Protocol::SendExpect
 }
 

@@ -21,52 +21,18 @@ use crate::remark::{ConvertError, Remark, Severity};
 const CHECK_WORK: usize = 100;
 
 /// The fields of a cluster that affect only traffic, statistics or the timing of DNS queries.
-const UNRELATED: &[&str] = &[
-    "@type",
-    "alt_stat_name",
-    "circuit_breakers",
-    "cleanup_interval",
-    "close_connections_on_host_health_failure",
-    "common_http_protocol_options",
-    "common_lb_config",
-    "connect_timeout",
-    "connection_pool_per_downstream_connection",
-    "dns_failure_refresh_rate",
-    "dns_jitter",
-    "dns_lookup_family",
-    "dns_refresh_rate",
-    "drain_connections_on_host_removal",
-    "http2_protocol_options",
-    "http_protocol_options",
-    "ignore_health_on_host_removal",
-    "lb_policy",
-    "lb_subset_config",
-    "least_request_lb_config",
-    "load_balancing_policy",
-    "lrs_report_endpoint_metrics",
-    "lrs_server",
-    "maglev_lb_config",
-    "max_requests_per_connection",
-    "metadata",
-    "original_dst_lb_config",
-    "per_connection_buffer_high_watermark_timeout",
-    "per_connection_buffer_limit_bytes",
-    "preconnect_policy",
-    "protocol_selection",
-    "queuing_policies",
-    "respect_dns_ttl",
-    "ring_hash_lb_config",
-    "round_robin_lb_config",
-    "stats_matcher",
-    "track_cluster_stats",
-    "track_timeout_budgets",
-    "typed_extension_protocol_options",
-    "upstream_config",
-    "upstream_connection_options",
-    "upstream_http_protocol_options",
-    "use_tcp_for_dns_lookups",
-    "wait_for_warm_on_init",
-];
+const UNRELATED: &str = "@type alt_stat_name circuit_breakers cleanup_interval \
+    close_connections_on_host_health_failure common_http_protocol_options common_lb_config \
+    connect_timeout connection_pool_per_downstream_connection dns_failure_refresh_rate dns_jitter \
+    dns_lookup_family dns_refresh_rate drain_connections_on_host_removal http2_protocol_options \
+    http_protocol_options ignore_health_on_host_removal lb_policy lb_subset_config \
+    least_request_lb_config load_balancing_policy lrs_report_endpoint_metrics lrs_server \
+    maglev_lb_config max_requests_per_connection metadata original_dst_lb_config \
+    per_connection_buffer_high_watermark_timeout per_connection_buffer_limit_bytes \
+    preconnect_policy protocol_selection queuing_policies respect_dns_ttl ring_hash_lb_config \
+    round_robin_lb_config stats_matcher track_cluster_stats track_timeout_budgets \
+    typed_extension_protocol_options upstream_config upstream_connection_options \
+    upstream_http_protocol_options use_tcp_for_dns_lookups wait_for_warm_on_init";
 
 const TYPES: &[&str] = &["STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST"];
 const HEALTH_STATUSES: &[&str] = &[
@@ -185,10 +151,8 @@ pub(super) fn convert(
         (probing.finish(Unknown::Disables, out)).or(general.finish(Unknown::IsReported, out));
     let first = out.origins.len();
     let weight_of = |member: Field<'_>| member.number("load_balancing_weight").unwrap_or(1);
-    let total_weight = members
-        .iter()
-        .map(|(member, _)| weight_of(*member))
-        .fold(0, u64::saturating_add);
+    let weights = members.iter().map(|(member, _)| weight_of(*member));
+    let total_weight = weights.fold(0, u64::saturating_add);
     for (member, locality) in members {
         let index = out.origins.len();
         shared.add_endpoint(member, locality.as_deref().map(Vec::as_slice), out)?;
@@ -206,15 +170,11 @@ pub(super) fn convert(
         .collect();
     let has_priorities = !backup_counts.is_empty();
     let obstacle = if is_aggregated {
-        Some(Obstacle::new(
-            "requests would spill to another cluster of an aggregate",
-            "",
-        ))
+        let reason = "requests would spill to another cluster of an aggregate";
+        Some(Obstacle::new(reason, ""))
     } else if has_priorities {
-        Some(Obstacle::new(
-            "requests would spill to another priority",
-            "priority",
-        ))
+        let reason = "requests would spill to another priority";
+        Some(Obstacle::new(reason, "priority"))
     } else {
         balancing::find_obstacle(cluster)
     };
@@ -331,10 +291,10 @@ fn read_family(untracked: Field<'_>) -> AddressFamily {
 type Member<'a> = (Field<'a>, Option<Rc<Vec<String>>>);
 
 fn read_members(assignment: Field<'_>) -> Vec<Member<'_>> {
-    assignment.ignore(&["@type", "cluster_name", "policy"]);
+    assignment.ignore("@type cluster_name policy");
     let mut members = Vec::new();
     for locality in assignment.list("endpoints") {
-        locality.ignore(&["locality", "load_balancing_weight", "priority", "proximity"]);
+        locality.ignore("locality load_balancing_weight priority proximity");
         let metadata = Rc::new(match_metadata(locality));
         let endpoints = locality.list("lb_endpoints").into_iter();
         members.extend(endpoints.map(|it| (it, Some(Rc::clone(&metadata)))));
@@ -345,7 +305,7 @@ fn read_members(assignment: Field<'_>) -> Vec<Member<'_>> {
 /// Returns the metadata with which an endpoint or a locality selects a transport socket.
 fn match_metadata(owner: Field<'_>) -> Vec<String> {
     let metadata = owner.get("metadata");
-    metadata.inspect(|it| it.ignore(&["typed_filter_metadata"]));
+    metadata.inspect(|it| it.ignore("typed_filter_metadata"));
     let namespaces = metadata.and_then(|it| it.get("filter_metadata"));
     let pairs = namespaces.and_then(|namespaces| {
         let mut entries = namespaces.entries().iter();
@@ -357,9 +317,9 @@ fn match_metadata(owner: Field<'_>) -> Vec<String> {
 
 /// Returns the host and port of an `Address`, if it is a TCP address.
 fn read_address(address: Field<'_>) -> Option<(&str, u16)> {
-    address.ignore(&["pipe", "envoy_internal_address"]);
+    address.ignore("pipe envoy_internal_address");
     let socket = address.get("socket_address")?;
-    socket.ignore(&["ipv4_compat"]);
+    socket.ignore("ipv4_compat");
     // Envoy connects over TCP whatever this field specifies.
     socket.choice("protocol", &["TCP", "UDP"]);
     let (host, port) = (socket.text("address"), socket.port("port_value"));
@@ -387,11 +347,8 @@ impl Cluster<'_> {
             }
             return Ok(());
         };
-        origin.disabled_reason = self
-            .disabled_reason
-            .clone()
-            .or(origin.disabled_reason)
-            .or(off);
+        let of_cluster = self.disabled_reason.clone();
+        origin.disabled_reason = of_cluster.or(origin.disabled_reason).or(off);
         origin.server.is_unchecked = self.is_unchecked;
         out.add(origin)
     }
@@ -401,17 +358,14 @@ impl Cluster<'_> {
     fn report_status(&self, member: Field<'_>, status: Option<&str>, name: &str) -> bool {
         // Envoy's own failed check is no reason to stop checking the endpoint.
         let status = status.filter(|it| !self.has_live_status || *it == "DRAINING");
-        if let Some(status @ ("UNHEALTHY" | "DRAINING" | "TIMEOUT")) = status {
-            let help = "uncomment the origin when the endpoint returns to service";
-            let remark = Remark::new(
-                member.line,
-                format!("{name} has health_status {status}"),
-                help,
-            );
-            member.record(|findings| findings.block(remark.with_severity(Severity::Note)));
-            return true;
-        }
-        false
+        let Some(status @ ("UNHEALTHY" | "DRAINING" | "TIMEOUT")) = status else {
+            return false;
+        };
+        let message = format!("{name} has health_status {status}");
+        let help = "uncomment the origin when the endpoint returns to service";
+        let remark = Remark::new(member.line, message, help).with_severity(Severity::Note);
+        member.record(|findings| findings.block(remark));
+        true
     }
 
     fn read_endpoint(
@@ -419,11 +373,11 @@ impl Cluster<'_> {
         member: Field<'_>,
         locality: Option<&[String]>,
     ) -> Option<ConvertedOrigin> {
-        member.ignore(&["load_balancing_weight"]);
+        member.ignore("load_balancing_weight");
         let metadata = match_metadata(member);
         let status = member.choice("health_status", HEALTH_STATUSES);
         let endpoint = locality.map_or(Some(member), |_| member.get("endpoint"));
-        endpoint.inspect(|it| it.ignore(&["additional_addresses", "observability_name"]));
+        endpoint.inspect(|it| it.ignore("additional_addresses observability_name"));
         let hostname = endpoint.and_then(|it| it.text("hostname"));
         let config = endpoint.and_then(|it| it.get("health_check_config"));
         let check_address = config.and_then(|it| read_address(it.get("address")?));
@@ -486,23 +440,16 @@ impl Cluster<'_> {
         }
         self.binding.write(target_ip, &mut origin.keys);
         let hostname = hostname.or(ip.is_none().then_some(host));
-        for check in self
-            .checks
-            .iter()
-            .take_while(|_| self.budget.spend(CHECK_WORK))
-        {
+        let locality = locality.unwrap_or_default();
+        let checks = self.checks.iter();
+        for check in checks.take_while(|_| self.budget.spend(CHECK_WORK)) {
             let metadata = check.match_criteria.as_deref().unwrap_or(&metadata);
-            let transport = self
-                .transports
-                .select(metadata, locality.unwrap_or_default());
+            let transport = self.transports.select(metadata, locality);
             let mut keys = transport.apply(check, hostname, target_ip, member);
-            if let Some(host) = check_host.filter(|_| check.has_host()) {
-                keys.set("host", host);
+            keys.set_optional("host", check_host.filter(|_| check.has_host()));
+            if origin.disabled_reason.is_none() {
+                origin.disabled_reason = transport.disabled_reason.clone();
             }
-            origin.disabled_reason = origin
-                .disabled_reason
-                .take()
-                .or_else(|| transport.disabled_reason.clone());
             origin.checks.push(keys);
         }
         if let [only] = origin.checks.as_slice() {

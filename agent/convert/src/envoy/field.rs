@@ -98,6 +98,9 @@ impl Scope {
     }
 
     fn mark(&self, node: &Rc<Node>, entries: usize, read: impl IntoIterator<Item = usize>) {
+        if entries == 0 {
+            return;
+        }
         let (mut indices, mut opened) = (self.indices.borrow_mut(), self.opened.borrow_mut());
         let index = *indices.entry(Rc::as_ptr(node)).or_insert_with(|| {
             opened.push((Rc::clone(node), vec![false; entries]));
@@ -190,9 +193,7 @@ impl<'a> Field<'a> {
     pub(super) fn get(self, name: &'static str) -> Option<Self> {
         let entries = self.entries();
         let index = entries.iter().rposition(|entry| entry.is(name));
-        if !entries.is_empty() {
-            self.scope.mark(self.node, entries.len(), index);
-        }
+        self.scope.mark(self.node, entries.len(), index);
         let entry = &entries[index?];
         (!matches!(entry.node.value, Value::Null)).then(|| self.child(entry, name))
     }
@@ -211,22 +212,17 @@ impl<'a> Field<'a> {
         path.iter().try_fold(self, |field, name| field.get(name))
     }
 
-    /// Marks the fields in `names` as read, because they have no effect on a health check.
-    pub(super) fn ignore(self, names: &[&str]) {
+    /// Marks the fields in the space-separated `names` as read, because they do not affect a check.
+    pub(super) fn ignore(self, names: &str) {
         let entries = self.entries();
-        let ignored = |index: &usize| names.iter().any(|name| entries[*index].is(name));
-        if !entries.is_empty() {
-            let indices = (0..entries.len()).filter(ignored);
-            self.scope.mark(self.node, entries.len(), indices);
-        }
+        let ignored = (0..entries.len()).filter(|index| entries[*index].is_any(names));
+        self.scope.mark(self.node, entries.len(), ignored);
     }
 
     /// Marks all fields as read, because a remark already covers the whole map.
     pub(super) fn ignore_all(self) {
         let entries = self.entries().len();
-        if entries > 0 {
-            self.scope.mark(self.node, entries, 0..entries);
-        }
+        self.scope.mark(self.node, entries, 0..entries);
     }
 
     /// Returns the items of this list. As in Envoy, a single value counts as a list of one item,
@@ -382,11 +378,8 @@ impl<'a> Field<'a> {
         let mut pairs: Vec<String> = entries
             .take_while(|entry| self.scope.budget.spend(8 + entry.key.len()))
             .map(|entry| {
-                format!(
-                    "{:?}:{}",
-                    entry.key,
-                    self.child(entry, self.name).canonical()
-                )
+                let value = self.child(entry, self.name).canonical();
+                format!("{:?}:{value}", entry.key)
             })
             .collect();
         pairs.sort();

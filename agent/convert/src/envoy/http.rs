@@ -1,14 +1,13 @@
 //! Converts the request and the response rules of HTTP and gRPC health checks.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::ops::Range;
 
-use toml::{Table, Value as Toml};
+use toml::Value as Toml;
 
 use super::field::Field;
 use super::protocol::Protocol;
-use crate::keys::{KeyValues, escape_regex, statuses};
+use crate::keys::{KeyValues, escape_regex, statuses, table};
 
 const METHODS: &[&str] = &[
     "METHOD_UNSPECIFIED",
@@ -31,15 +30,9 @@ const APPEND_ACTIONS: &[&str] = &[
 const USER_AGENT: &str = "user-agent";
 
 pub(super) fn read_http(http: Field<'_>, cluster: &str, keys: &mut KeyValues) -> Protocol {
-    if let Some(method) = http
-        .choice("method", METHODS)
-        .filter(|it| *it != METHODS[0])
-    {
-        keys.set("method", method);
-    }
-    if let Some(path) = http.require("path").and_then(Field::as_text) {
-        keys.set("path", path);
-    }
+    let method = http.choice("method", METHODS);
+    keys.set_optional("method", method.filter(|it| *it != METHODS[0]));
+    keys.set_optional("path", http.require("path").and_then(Field::as_text));
     read_host(http, "host", cluster, keys);
     let mut removed = http.list("request_headers_to_remove").into_iter();
     // Envoy removes headers before it adds any, and User-Agent is the only removable default.
@@ -61,20 +54,15 @@ pub(super) fn read_http(http: Field<'_>, cluster: &str, keys: &mut KeyValues) ->
     }
     read_statuses(http, keys);
     read_receive(http, keys);
-    let degraded = [("x-envoy-degraded".to_owned(), Toml::Boolean(true))];
-    keys.set("degraded_headers", Table::from_iter(degraded));
+    keys.set("degraded_headers", table("x-envoy-degraded", true));
     // `service_name` and `use_http2` belong to the v2 API.
     let prefix = http
         .text("service_name")
         .map(|it| format!("^{}", escape_regex(it)));
-    if let Some(pattern) = http
-        .get("service_name_matcher")
-        .and_then(read_matcher)
-        .or(prefix)
-    {
-        let name = "x-envoy-upstream-healthchecked-cluster".to_owned();
-        let rule = [(name, Toml::String(format!("~{pattern}")))];
-        keys.set("expect_headers", Table::from_iter(rule));
+    let matcher = http.get("service_name_matcher").and_then(read_matcher);
+    if let Some(pattern) = matcher.or(prefix) {
+        let name = "x-envoy-upstream-healthchecked-cluster";
+        keys.set("expect_headers", table(name, format!("~{pattern}")));
     }
     let use_http2 = http.flag("use_http2").is_some();
     match http.choice("codec_client_type", &["HTTP1", "HTTP2", "HTTP3"]) {
@@ -92,9 +80,7 @@ pub(super) fn read_http(http: Field<'_>, cluster: &str, keys: &mut KeyValues) ->
 }
 
 pub(super) fn read_grpc(grpc: Field<'_>, cluster: &str, keys: &mut KeyValues) -> Protocol {
-    if let Some(service) = grpc.text("service_name") {
-        keys.set("service", service);
-    }
+    keys.set_optional("service", grpc.text("service_name"));
     read_host(grpc, "authority", cluster, keys);
     read_headers(grpc.list("initial_metadata"), None, keys);
     Protocol::Grpc
@@ -108,10 +94,8 @@ fn read_host(check: Field<'_>, name: &'static str, cluster: &str, keys: &mut Key
         keys.set("host", host);
         return;
     }
-    let message = format!(
-        "{:?} is not a valid Host header",
-        host.chars().take(80).collect::<String>()
-    );
+    let start: String = host.chars().take(80).collect();
+    let message = format!("{start:?} is not a valid Host header");
     let help = "if the origin requires a specific host, set host = \"...\"";
     match check.get(name).filter(|_| configured.is_some()) {
         Some(field) => field.disable(message, help),
@@ -154,36 +138,24 @@ fn read_range(range: Field<'_>) -> Option<Range<usize>> {
 
 /// Converts `receive`, whose payloads must occur in the response body in their order.
 fn read_receive(http: Field<'_>, keys: &mut KeyValues) {
-    let payloads = http
-        .list("receive")
-        .into_iter()
-        .filter_map(Field::as_payload);
-    let payloads: Vec<Vec<u8>> = payloads.collect();
+    let payloads = http.list("receive").into_iter();
+    let payloads = Vec::from_iter(payloads.filter_map(Field::as_payload));
     let texts: Result<Vec<&str>, _> = payloads.iter().map(|it| std::str::from_utf8(it)).collect();
     match texts.as_deref() {
         Ok([]) => {}
         Ok([text]) => keys.set("expect_body", *text),
         _ => {
-            let patterns = payloads.iter().map(|bytes| {
-                bytes.iter().fold(String::new(), |mut pattern, &byte| {
-                    if byte.is_ascii_graphic() || byte == b' ' {
-                        pattern.push_str(&escape_regex(&char::from(byte).to_string()));
-                    } else {
-                        let _ = write!(pattern, "\\x{byte:02x}");
-                    }
-                    pattern
-                })
-            });
-            let patterns: Vec<String> = patterns.collect();
-            keys.set(
-                "expect_body_regex",
-                format!("(?s-u){}", patterns.join(".*")),
-            );
+            let escape = |&byte: &u8| match byte {
+                b' '..=b'~' => escape_regex(&char::from(byte).to_string()),
+                _ => format!("\\x{byte:02x}"),
+            };
+            let pattern = |bytes: &Vec<u8>| String::from_iter(bytes.iter().map(escape));
+            let regex = Vec::from_iter(payloads.iter().map(pattern)).join(".*");
+            keys.set("expect_body_regex", format!("(?s-u){regex}"));
         }
     }
-    if let Some(field) = http
-        .get("response_buffer_size")
-        .filter(|_| !payloads.is_empty())
+    if let Some(field) = http.get("response_buffer_size")
+        && !payloads.is_empty()
     {
         field.remark(
             "response_buffer_size is not converted; the probe searches the first 64 KiB of the body",
@@ -245,15 +217,12 @@ fn read_headers(options: Vec<Field<'_>>, removal: Option<Field<'_>>, keys: &mut 
             let values: Vec<String> = first.into_iter().chain(appended).collect();
             (name.to_owned(), Toml::String(values.join(separator)))
         });
-    let headers: Table = headers.collect();
-    if !headers.is_empty() {
-        keys.set("headers", headers);
-    }
+    keys.set_table("headers", headers.collect());
 }
 
 fn read_header(header: Field<'_>) -> Option<(&str, String)> {
     // Envoy uses this field only for external processing.
-    header.ignore(&["raw_value"]);
+    header.ignore("raw_value");
     let value = header.text("value").unwrap_or_default();
     let name = header.require("key")?.as_text()?;
     // A percent sign starts a substitution, and two of them are a literal percent sign.
@@ -271,7 +240,7 @@ fn read_header(header: Field<'_>) -> Option<(&str, String)> {
 fn read_matcher(matcher: Field<'_>) -> Option<String> {
     let case = matcher.flag("ignore_case").map_or("", |_| "(?i)");
     if let Some(regex) = matcher.get("safe_regex") {
-        regex.ignore(&["google_re2"]);
+        regex.ignore("google_re2");
         return Some(format!("^(?:{})$", regex.require("regex")?.as_text()?));
     }
     let forms = [

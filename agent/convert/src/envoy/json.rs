@@ -7,7 +7,7 @@ use watchfire_config::ConfigError;
 
 use super::budget::Budget;
 use super::tree::{self, Node, Value};
-use crate::remark::{ConvertError, printable};
+use crate::remark::ConvertError;
 
 /// Converts `text`, the content of the YAML file at `path`, to JSON. Every scalar except `null` becomes a
 /// string, so that a value such as `1.10` keeps its spelling.
@@ -29,12 +29,7 @@ pub fn yaml_to_json(path: &Path, text: &str) -> Result<Json, ConfigError> {
         }
         convert_node(&document.root, &budget)
     };
-    convert().map_err(|error| ConfigError {
-        file: path.to_owned(),
-        line: Some(error.line),
-        message: printable(&error.message),
-        hint: error.hint,
-    })
+    convert().map_err(|error| error.in_file(path))
 }
 
 fn convert_node(node: &Node, budget: &Budget) -> Result<Json, ConvertError> {

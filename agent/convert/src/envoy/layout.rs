@@ -25,13 +25,13 @@ pub(super) fn describe(
     let outliers = cluster.get("outlier_detection");
     let threshold = balancing.and_then(|balancing| balancing.get("healthy_panic_threshold"));
     let percent = |threshold: Field<'_>| {
-        let value = threshold
-            .text("value")
-            .and_then(|text| text.parse::<f64>().ok());
+        let value: Option<f64> = threshold.text("value").and_then(|text| text.parse().ok());
         value.unwrap_or(0.0).round().clamp(0.0, 100.0) as u8
     };
     let changes_panic = cluster.get("lb_subset_config").is_some()
         || balancing.is_some_and(|balancing| balancing.get("zone_aware_lb_config").is_some());
+    let replaced = ["update_merge_window", "healthy_panic_threshold"];
+    let first_check = cluster.list("health_checks").first().copied();
     EnvoyCluster {
         name: name.to_owned(),
         uses_module,
@@ -41,14 +41,8 @@ pub(super) fn describe(
         overprovisioning_factor: cluster
             .at(&["load_assignment", "policy"])
             .and_then(|policy| policy.number("overprovisioning_factor")),
-        load_balancing: balancing
-            .map(|block| other_fields(block, &["update_merge_window", "healthy_panic_threshold"]))
-            .unwrap_or_default(),
-        event_log: cluster
-            .list("health_checks")
-            .first()
-            .map(|check| list_event_fields(*check))
-            .unwrap_or_default(),
+        load_balancing: balancing.map_or_default(|block| other_fields(block, &replaced)),
+        event_log: first_check.map_or_default(list_event_fields),
         outlier_detection: outliers.map(|block| list_outlier_fields(block, cluster)),
     }
 }
@@ -97,11 +91,8 @@ fn other_fields(block: Field<'_>, replaced: &[&str]) -> Vec<String> {
     entries
         .filter(|entry| !replaced.iter().any(|name| entry.is(name)))
         .map(|entry| {
-            format!(
-                "{}: {}",
-                format_scalar(&entry.key),
-                format_value(block.child(entry, "the field"))
-            )
+            let value = format_value(block.child(entry, "the field"));
+            format!("{}: {value}", format_scalar(&entry.key))
         })
         .collect()
 }

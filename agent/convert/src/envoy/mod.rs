@@ -47,26 +47,14 @@ pub(super) fn read(text: &str, checks: Checks) -> Result<Converted, ConvertError
              /config_dump?include_eds from Envoy's admin interface",
         ));
     }
-    let aggregates = resources
-        .clusters
-        .iter()
-        .filter_map(|cluster| cluster.at(&["cluster_type", "typed_config"]));
-    let members: HashSet<_> = aggregates
+    let members: HashSet<_> = (resources.clusters.iter())
+        .filter_map(|cluster| cluster.at(&["cluster_type", "typed_config"]))
         .flat_map(|aggregate| aggregate.list("clusters"))
         .filter_map(Field::as_text)
         .collect();
-    for cluster in &resources.clusters {
-        let is_aggregated = cluster
-            .text("name")
-            .is_some_and(|name| members.contains(name));
-        cluster::convert(
-            *cluster,
-            &resources,
-            &budget,
-            checks,
-            is_aggregated,
-            &mut out,
-        )?;
+    for &cluster in &resources.clusters {
+        let is_member = cluster.text("name").is_some_and(|it| members.contains(it));
+        cluster::convert(cluster, &resources, &budget, checks, is_member, &mut out)?;
         budget.check(cluster.line)?;
     }
     Ok(out)

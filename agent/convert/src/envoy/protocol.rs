@@ -40,7 +40,7 @@ pub(super) fn read_alpn(owner: Field<'_>) -> Option<Toml> {
 /// Returns the version in a `ProxyProtocolConfig`.
 pub(super) fn read_proxy_version(config: Field<'_>) -> &'static str {
     // A health check has no downstream connection whose TLVs it could pass through.
-    config.ignore(&["pass_through_tlvs"]);
+    config.ignore("pass_through_tlvs");
     match config.choice("version", &["V1", "V2"]) {
         Some("V2") => "v2",
         _ => "v1",

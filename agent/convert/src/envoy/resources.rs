@@ -32,13 +32,10 @@ impl<'a> Resources<'a> {
                 root.at(&["dynamic_resources", "cds_config"]),
                 root.get("hds_config"),
             ];
-            for field in dynamic.into_iter().flatten() {
+            for Field { line, name, .. } in dynamic.into_iter().flatten() {
                 out.remark(
-                    field.line,
-                    format!(
-                        "the clusters that {} supplies are not in this file",
-                        field.name
-                    ),
+                    line,
+                    format!("the clusters that {name} supplies are not in this file"),
                     "convert the output of /config_dump?include_eds from Envoy's admin interface \
                      instead",
                 );

@@ -11,6 +11,12 @@ use crate::keys::KeyValues;
 
 const VERSIONS: &[&str] = &["TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3"];
 
+/// The fields of `tls_params` that restrict the algorithms.
+const ALGORITHM_FIELDS: &str = "cipher_suites ecdh_curves signature_algorithms compliance_policies";
+
+/// The fields of a validation context that reject further certificates.
+const STRICT_FIELDS: &str = "verify_certificate_spki verify_certificate_hash crl max_verify_depth";
+
 #[derive(Default)]
 pub(super) struct Tls {
     keys: KeyValues,
@@ -33,10 +39,8 @@ impl Tls {
         // By default, Envoy uses at most TLS 1.2, which has no hybrid groups.
         tls.keys.set("tls_hybrid_first", false);
         let Some(context) = context else { return tls };
-        context.ignore(&["@type", "allow_renegotiation", "enforce_rsa_key_usage"]);
-        if let Some(sni) = context.text("sni") {
-            tls.keys.set("server_name", sni);
-        }
+        context.ignore("@type allow_renegotiation enforce_rsa_key_usage");
+        tls.keys.set_optional("server_name", context.text("sni"));
         if context.number("max_session_keys") == Some(0) {
             tls.keys.set("tls_resumption", false);
         }
@@ -45,7 +49,7 @@ impl Tls {
         let Some(common) = context.get("common_tls_context") else {
             return tls;
         };
-        common.ignore(&["key_log"]);
+        common.ignore("key_log");
         tls.alpn = read_alpn(common);
         if let Some(parameters) = common.get("tls_params") {
             tls.read_parameters(parameters);
@@ -69,14 +73,13 @@ impl Tls {
             .into_iter();
         certificates.extend(configs.filter_map(|config| secret(config, "tls_certificate")));
         for certificate in certificates {
-            certificate.ignore(&["watched_directory", "ocsp_staple"]);
+            certificate.ignore("watched_directory ocsp_staple");
             for (name, key) in [
                 ("certificate_chain", "client_certificate"),
                 ("private_key", "client_key"),
             ] {
-                if let Some(path) = certificate.get(name).and_then(|it| read_path(it, key)) {
-                    tls.keys.set(key, path);
-                }
+                let path = certificate.get(name).and_then(|it| read_path(it, key));
+                tls.keys.set_optional(key, path);
             }
         }
         tls
@@ -88,10 +91,8 @@ impl Tls {
         match version("tls_minimum_protocol_version") {
             Some(("TLSv1_3", _)) => self.keys.set("tls_min_version", "1.3"),
             Some(("TLSv1_0" | "TLSv1_1", field)) => {
-                field.remark(
-                    format!("{} is not converted; a probe requires TLS 1.2", field.name),
-                    help,
-                );
+                let message = format!("{} is not converted; a probe requires TLS 1.2", field.name);
+                field.remark(message, help);
             }
             _ => {}
         }
@@ -107,12 +108,7 @@ impl Tls {
                 None => self.keys.remove("tls_hybrid_first"),
             }
         }
-        for name in [
-            "cipher_suites",
-            "ecdh_curves",
-            "signature_algorithms",
-            "compliance_policies",
-        ] {
+        for name in ALGORITHM_FIELDS.split(' ') {
             if let Some(field) = parameters.get(name) {
                 field.remark(
                     format!("{name} is not converted; a probe offers its default algorithms"),
@@ -128,11 +124,7 @@ impl Tls {
         let (mut has_ca, mut accepts_any, mut ca, mut matchers) =
             (has_unknown_ca, false, None, vec![]);
         for context in contexts {
-            context.ignore(&[
-                "watched_directory",
-                "only_verify_leaf_cert_crl",
-                "suppress_client_ca_list",
-            ]);
+            context.ignore("watched_directory only_verify_leaf_cert_crl suppress_client_ca_list");
             ca = context.get("trusted_ca").or(ca);
             has_ca |= ca.is_some() | context.get("system_root_certs").is_some();
             let modes = ["VERIFY_TRUST_CHAIN", "ACCEPT_UNTRUSTED"];
@@ -146,12 +138,7 @@ impl Tls {
                     "to accept an expired certificate, set verify = false",
                 );
             }
-            for name in [
-                "verify_certificate_spki",
-                "verify_certificate_hash",
-                "crl",
-                "max_verify_depth",
-            ] {
+            for name in STRICT_FIELDS.split(' ') {
                 if let Some(field) = context.get(name) {
                     field.remark(
                         format!("{name} is not converted, so a probe accepts more certificates than Envoy"),
@@ -165,9 +152,8 @@ impl Tls {
             return;
         }
         self.keys.set("verify", true);
-        if let Some(path) = ca.and_then(|ca| read_path(ca, "ca_file")) {
-            self.keys.set("ca_file", path);
-        }
+        let path = ca.and_then(|ca| read_path(ca, "ca_file"));
+        self.keys.set_optional("ca_file", path);
         // Envoy ignores the matchers if it verifies the SNI name.
         if !self.verifies_sni && !self.read_names(&matchers) {
             self.keys.set("verify_name", false);
@@ -183,7 +169,7 @@ impl Tls {
         let names: Vec<Option<&str>> = matchers.iter().map(|it| read_exact_name(*it)).collect();
         let only =
             names[0].filter(|_| !self.uses_host_name && names.iter().all(|it| *it == names[0]));
-        match (only, self.keys.get("server_name").and_then(Toml::as_str)) {
+        match (only, self.keys.text("server_name")) {
             (Some(name), Some(sni)) if name.eq_ignore_ascii_case(sni) => return true,
             (Some(name), None) => {
                 if name.parse::<IpAddr>().is_err() {
@@ -197,11 +183,9 @@ impl Tls {
             }
             _ => {}
         }
+        let field = first.name;
         first.remark(
-            format!(
-                "{} is not converted, so a probe accepts any name from a trusted CA",
-                first.name
-            ),
+            format!("{field} is not converted, so a probe accepts any name from a trusted CA"),
             "to verify the name, set server_name and remove verify_name = false",
         );
         false
@@ -211,9 +195,7 @@ impl Tls {
     /// `ip`.
     pub(super) fn write(&self, hostname: Option<&str>, ip: Option<IpAddr>, keys: &mut KeyValues) {
         keys.extend(&self.keys);
-        if let Some(hostname) = hostname.filter(|_| self.uses_host_name) {
-            keys.set("server_name", hostname);
-        }
+        keys.set_optional("server_name", hostname.filter(|_| self.uses_host_name));
         if keys.get("server_name").is_none() {
             // Envoy sends no SNI, and neither does a probe whose server name is an IP address.
             let ip = ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
@@ -240,16 +222,9 @@ fn read_exact_name(matcher: Field<'_>) -> Option<&str> {
         "OTHER_NAME",
     ];
     let kind = matcher.choice("san_type", &types);
-    matcher.ignore(&["oid"]);
+    matcher.ignore("oid");
     let string = matcher.get("matcher").unwrap_or(matcher);
-    string.ignore(&[
-        "prefix",
-        "suffix",
-        "contains",
-        "safe_regex",
-        "custom",
-        "ignore_case",
-    ]);
+    string.ignore("prefix suffix contains safe_regex custom ignore_case");
     let name = string.text("exact")?;
     let is_host = name.parse::<IpAddr>().is_ok() || !name.contains(['/', '@', '*', ':']);
     (is_host && matches!(kind, None | Some("DNS" | "IP_ADDRESS"))).then_some(name)
@@ -263,16 +238,12 @@ fn read_secret<'a>(
     resources: &Resources<'a>,
 ) -> Option<Field<'a>> {
     let is_static = config.get("sds_config").is_none();
-    let secret = config
-        .text("name")
-        .and_then(|name| resources.secrets.get(name));
+    let secret = config.text("name").and_then(|it| resources.secrets.get(it));
     let content = secret.filter(|_| is_static).and_then(|it| it.get(kind));
     if content.is_none() {
+        let name = config.name;
         config.disable(
-            format!(
-                "{} is not converted, because its secret is not in this file",
-                config.name
-            ),
+            format!("{name} is not converted, because its secret is not in this file"),
             "save the secret as files, and set ca_file, or client_certificate and client_key",
         );
     }
@@ -281,19 +252,12 @@ fn read_secret<'a>(
 
 /// Returns the file name in a `DataSource`, which becomes the origin key `key`.
 fn read_path<'a>(source: Field<'a>, key: &str) -> Option<&'a str> {
-    source.ignore(&[
-        "inline_bytes",
-        "inline_string",
-        "environment_variable",
-        "watched_directory",
-    ]);
+    source.ignore("inline_bytes inline_string environment_variable watched_directory");
     let path = source.text("filename");
     if path.is_none() {
+        let name = source.name;
         source.disable(
-            format!(
-                "{} is not converted, because it does not name a file",
-                source.name
-            ),
+            format!("{name} is not converted, because it does not name a file"),
             &format!("save its content as a file, and set {key} = \"FILE\""),
         );
     }

@@ -48,7 +48,7 @@ impl Transports {
         let mut matches = Vec::new();
         for entry in cluster.list("transport_socket_matches") {
             let entry = entry.within(&scope);
-            entry.ignore(&["name"]);
+            entry.ignore("name");
             let required = entry.get("match").map(Field::pairs).unwrap_or_default();
             let mut transport = Transport::read(entry.get("transport_socket"), &scope, resources);
             transport.disabled_reason = scope.finish(Unknown::Disables, out);
@@ -96,8 +96,7 @@ impl Transport {
                     transport.tls = Some(Tls::read(config, scope, resources));
                 }
                 "ProxyProtocolUpstreamTransport" | "upstream_proxy_protocol" => {
-                    config
-                        .inspect(|it| it.ignore(&["allow_unspecified_address", "tlv_as_pool_key"]));
+                    config.inspect(|it| it.ignore("allow_unspecified_address tlv_as_pool_key"));
                     let version = config
                         .and_then(|it| it.get("config"))
                         .map(read_proxy_version);
@@ -108,9 +107,7 @@ impl Transport {
                 "Tap" | "Config"
                     if config.is_some_and(|it| it.get("transport_socket").is_some()) =>
                 {
-                    config.inspect(|it| {
-                        it.ignore(&["common_config", "socket_tap_config", "update_period"])
-                    });
+                    config.inspect(|it| it.ignore("common_config socket_tap_config update_period"));
                     next = config.and_then(|it| it.get("transport_socket"));
                 }
                 "RawBuffer" | "raw_buffer" => {}
@@ -152,12 +149,8 @@ impl Transport {
         }
         if let Some(tls) = &self.tls {
             tls.write(hostname, ip, &mut keys);
-            write_alpn(
-                check,
-                check.alpn.as_ref().or(tls.alpn.as_ref()),
-                endpoint,
-                &mut keys,
-            );
+            let alpn = check.alpn.as_ref().or(tls.alpn.as_ref());
+            write_alpn(check, alpn, endpoint, &mut keys);
         }
         keys
     }
@@ -202,25 +195,22 @@ impl Binding {
     pub(super) fn read(config: Field<'_>) -> Self {
         const SOL_SOCKET: u64 = 1;
         const SO_MARK: u64 = 36;
-        config.ignore(&["freebind", "validate_network_namespaces"]);
+        config.ignore("freebind validate_network_namespaces");
         let mut binding = Self::default();
         let extra = config.list("extra_source_addresses").into_iter();
         let sources = (config.get("source_address").into_iter())
             .chain(extra.filter_map(|it| it.get("address")))
             .chain(config.list("additional_source_addresses"));
         for source in sources {
-            source.ignore(&["protocol", "port_value", "ipv4_compat"]);
-            match source.text("address").map(str::parse::<IpAddr>) {
-                Some(Ok(ip))
-                    if binding
-                        .sources
-                        .iter()
-                        .any(|it| it.is_ipv4() == ip.is_ipv4()) => {}
-                Some(Ok(ip)) => binding.sources.push(ip),
-                _ => source.disable(
-                    "the source address is not an IP address",
-                    "correct the value",
-                ),
+            source.ignore("protocol port_value ipv4_compat");
+            let Some(Ok(ip)) = source.text("address").map(str::parse::<IpAddr>) else {
+                let message = "the source address is not an IP address";
+                source.disable(message, "correct the value");
+                continue;
+            };
+            let mut known = binding.sources.iter();
+            if !known.any(|it| it.is_ipv4() == ip.is_ipv4()) {
+                binding.sources.push(ip);
             }
         }
         for option in config.list("socket_options") {
@@ -243,11 +233,8 @@ impl Binding {
     pub(super) fn write(&self, target: Option<IpAddr>, keys: &mut KeyValues) {
         let fits = |source: &&IpAddr| target.is_none_or(|it| it.is_ipv4() == source.is_ipv4());
         let source = self.sources.iter().find(fits).or(self.sources.first());
-        if let Some(source) = source.filter(|source| !source.is_unspecified()) {
-            keys.set("source_address", source.to_string());
-        }
-        if let Some(mark) = self.mark {
-            keys.set("mark", mark);
-        }
+        let source = source.filter(|source| !source.is_unspecified());
+        keys.set_optional("source_address", source.map(IpAddr::to_string));
+        keys.set_optional("mark", self.mark);
     }
 }

@@ -44,20 +44,18 @@ pub(super) struct Entry {
 impl Entry {
     /// Returns whether the key is the protobuf field `name`, in snake case or camel case.
     pub(super) fn is(&self, name: &str) -> bool {
-        let camel = || {
-            let mut upper = false;
-            name.bytes().filter_map(move |byte| {
-                let capitalize = std::mem::replace(&mut upper, byte == b'_');
-                (!upper).then(|| {
-                    if capitalize {
-                        byte.to_ascii_uppercase()
-                    } else {
-                        byte
-                    }
-                })
-            })
-        };
-        *self.key == *name || self.key.bytes().eq(camel())
+        let mut is_underscore = false;
+        let camel = name.bytes().filter_map(|byte| {
+            let capitalize = std::mem::replace(&mut is_underscore, byte == b'_');
+            let upper = byte.to_ascii_uppercase();
+            (!is_underscore).then_some(if capitalize { upper } else { byte })
+        });
+        *self.key == *name || self.key.bytes().eq(camel)
+    }
+
+    /// Returns whether the key is one of the space-separated protobuf fields in `names`.
+    pub(super) fn is_any(&self, names: &str) -> bool {
+        names.split(' ').any(|name| self.is(name))
     }
 }
 
@@ -86,7 +84,13 @@ pub(super) fn parse(text: &str, budget: &Budget) -> Result<Document, ConvertErro
     }
     let mut first_error = None;
     loop {
-        let error = match Builder::new(budget).build(&text)? {
+        let builder = Builder {
+            budget,
+            open: Vec::new(),
+            anchors: HashMap::new(),
+            root: None,
+        };
+        let error = match builder.build(&text)? {
             Ok(document) => return Ok(document),
             Err(error) => error,
         };
@@ -153,16 +157,7 @@ struct Open {
     children: Vec<(usize, Rc<Node>)>,
 }
 
-impl<'a> Builder<'a> {
-    fn new(budget: &'a Budget) -> Self {
-        Self {
-            budget,
-            open: Vec::new(),
-            anchors: HashMap::new(),
-            root: None,
-        }
-    }
-
+impl Builder<'_> {
     /// Builds the tree of the first YAML document in `text`. A syntax error is returned in the
     /// inner `Result`, and any other error in the outer one.
     fn build(mut self, text: &str) -> Result<Result<Document, ScanError>, ConvertError> {

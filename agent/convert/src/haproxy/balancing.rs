@@ -9,6 +9,7 @@ use super::keywords::affects_balancing;
 use super::line::Line;
 use super::server::Server;
 use crate::avoidance::SLOW_START;
+use crate::is_listed;
 use crate::proxy_server::{AFFINITY, HASHING, Obstacle};
 
 /// The methods that only spread the load.
@@ -149,10 +150,8 @@ impl ReadBackends {
     }
 
     pub(super) fn find_obstacle(&self, backend: &str) -> Option<Obstacle> {
-        let fetch = self
-            .obstacles
-            .get(&None)
-            .or_else(|| self.obstacles.get(&Some(backend.to_owned())))?;
+        let own = self.obstacles.get(&Some(backend.to_owned()));
+        let fetch = self.obstacles.get(&None).or(own)?;
         Some(Obstacle::new(READS_SERVERS, fetch))
     }
 }
@@ -160,7 +159,7 @@ impl ReadBackends {
 /// Returns whether the result of the fetch or converter `name` can change if a server is avoided.
 pub(super) fn reads_servers(name: &str) -> bool {
     let has_prefix = name.starts_with("srv_") || name.starts_with("be_");
-    READERS.contains(&name) || has_prefix && !HARMLESS.split(' ').any(|harmless| harmless == name)
+    READERS.contains(&name) || has_prefix && !is_listed(HARMLESS, name)
 }
 
 /// Returns whether the words of `line` from `index` on only test whether a number of servers is 0.
@@ -193,11 +192,7 @@ fn find_readers(line: &Line) -> impl Iterator<Item = Reader<'_>> {
         line.word(0),
         "server" | "server-template" | "timeout" | "default_backend" | "description"
     );
-    let first = if matches!(line.word(0), "acl" | "use-server") {
-        2
-    } else {
-        1
-    };
+    let first = 1 + usize::from(matches!(line.word(0), "acl" | "use-server"));
     let words = (first..line.words.len())
         .map(|index| line.word(index))
         .take_while(move |_| has_expressions);
@@ -219,26 +214,20 @@ fn find_readers(line: &Line) -> impl Iterator<Item = Reader<'_>> {
             {
                 return None;
             }
-            let reader = |backend| Reader {
+            let argument = rest.strip_prefix('(').and_then(|it| it.split(')').next());
+            let argument = argument.unwrap_or_default();
+            Some(Reader {
                 fetch: name,
-                backend,
+                backend: match argument.split_once('/') {
+                    _ if word[..at].ends_with(',') => None,
+                    Some((backend, _server)) => Some(backend),
+                    None if name.starts_with("srv_") => Some(""),
+                    None => Some(argument),
+                },
                 tests_emptiness: name == "nbsrv"
                     && !rest.contains(',')
                     && compares_with_empty(line, first + index + 1),
-            };
-            if word[..at].ends_with(',') {
-                return Some(reader(None));
-            }
-            let argument = rest
-                .strip_prefix('(')
-                .and_then(|rest| rest.split(')').next())
-                .unwrap_or_default();
-            let backend = match argument.split_once('/') {
-                Some((backend, _server)) => backend,
-                None if name.starts_with("srv_") => "",
-                None => argument,
-            };
-            Some(reader(Some(backend)))
+            })
         })
     })
 }

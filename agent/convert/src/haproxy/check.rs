@@ -1,9 +1,9 @@
 //! Combines a server's settings with one connection of its plan into the keys of a check.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use toml::Value as Toml;
 use watchfire_probe_core::limits::TIMEOUT_MAX;
 
 use super::address;
@@ -63,12 +63,8 @@ impl CheckedServer<'_> {
             ));
         }
         if let Some(source) = settings.source.as_ref().or(self.proxy.source.as_ref()) {
-            if let Some(address) = &source.address {
-                keys.set("source_address", &**address);
-            }
-            if let Some(interface) = &source.interface {
-                keys.set("interface", &**interface);
-            }
+            keys.set_optional("source_address", source.address.as_deref());
+            keys.set_optional("interface", source.interface.as_deref());
         }
         let mut timing = self.timing(exchange);
         let written = self.proxy.timeout_check.max(self.proxy.timeout_connect);
@@ -164,7 +160,7 @@ impl CheckedServer<'_> {
     }
 
     fn omit_host(&mut self, keys: &mut KeyValues, line: usize, expects_400: bool) {
-        if keys.get("version").and_then(Toml::as_str) == Some("1.0") {
+        if keys.text("version") == Some("1.0") {
             return keys.set("host", "");
         }
         let remark = Remark::new(
@@ -223,20 +219,16 @@ impl CheckedServer<'_> {
         let check_sni = tls.check_sni.as_deref();
         let check_sni = check_sni.filter(|_| connect.uses_server_settings());
         let is_automatic = tls.check_sni_auto.unwrap_or(self.has_automatic_sni);
-        let host = keys.get("host").and_then(Toml::as_str);
+        let host = keys.text("host");
         let sni = connect.sni.as_deref().or(check_sni);
         let host = host.filter(|it| sni.is_none() && connect.line.is_none() && !it.is_empty());
         self.sni_depends_on_version |=
             host.is_some() && tls.check_sni_auto.is_none() && !is_automatic;
         let host = host.filter(|_| is_automatic).map(|it| address::split(it).0);
-        let name = sni
-            .or(host)
-            .or(tls.verify_host.as_deref())
-            .map(str::to_owned);
+        let name = sni.or(host).or(tls.verify_host.as_deref());
+        let name = name.map(str::to_owned);
         let verify = tls.verify.or(global.tls.verify).unwrap_or(true);
-        if let Some(name) = &name {
-            keys.set("server_name", name.as_str());
-        }
+        keys.set_optional("server_name", name.as_deref());
         keys.set("verify", verify);
         // Without SNI or `verifyhost`, HAProxy verifies only the issuer.
         if verify && name.is_none() {
@@ -247,13 +239,9 @@ impl CheckedServer<'_> {
             let path: std::path::PathBuf = parts.into_iter().flatten().collect();
             path.to_string_lossy().into_owned()
         };
-        if let Some(file) = tls
-            .ca_file
-            .as_deref()
-            .filter(|it| verify && *it != "@system-ca")
-        {
-            keys.set("ca_file", path(&global.ca_base, file));
-        }
+        let ca_file = tls.ca_file.as_deref();
+        let ca_file = ca_file.filter(|it| verify && *it != "@system-ca");
+        keys.set_optional("ca_file", ca_file.map(|file| path(&global.ca_base, file)));
         if let Some(file) = &tls.certificate {
             keys.set("client_certificate", path(&global.crt_base, file));
             keys.set("client_key", path(&global.crt_base, file));
@@ -261,22 +249,21 @@ impl CheckedServer<'_> {
         if tls.requires_tls13.or(global.tls.requires_tls13) == Some(true) {
             keys.set("tls_min_version", "1.3");
         }
-        if let Some(is_first) = tls.is_hybrid_first.or(global.tls.is_hybrid_first) {
-            keys.set("tls_hybrid_first", is_first);
-        }
+        let is_hybrid_first = tls.is_hybrid_first.or(global.tls.is_hybrid_first);
+        keys.set_optional("tls_hybrid_first", is_hybrid_first);
         if tls.resumption.or(global.tls.resumption) == Some(false) {
             keys.set("tls_resumption", false);
         }
-        if let (Some(alpn), false) = (
-            self.alpn(connect),
-            matches!(exchange, Exchange::Http { .. }),
-        ) {
+        if let Some(alpn) = self.alpn(connect)
+            && !matches!(exchange, Exchange::Http { .. })
+        {
             keys.set("alpn", alpn.split(',').map(str::trim).collect::<Vec<_>>());
         }
-        keys.without_sni();
-        if keys.get("server_name").is_none() {
+        if name.is_none() {
             // A probe sends no SNI if the name is an IP address.
-            keys.set("server_name", "0.0.0.0");
+            let address: Option<SocketAddr> = keys.text("address").and_then(|it| it.parse().ok());
+            let ip = address.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
+            keys.set("server_name", ip.to_string());
         }
     }
 

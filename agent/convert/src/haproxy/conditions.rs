@@ -3,7 +3,7 @@
 //! Some conditions depend on HAProxy's build or environment. Their result is assumed, and it
 //! carries a [`Uncertainty`] that becomes a remark if a line in the block affects a check.
 
-use super::line::{Cause, Guesses, Line, Uncertainty};
+use super::line::{Cause, Guesses, Line, Uncertainty, guesses_in};
 use super::variables::{VERSION_VARIABLE, Variables};
 use crate::remark::ConvertError;
 
@@ -100,10 +100,7 @@ impl Blocks {
             ".if" | ".elif" => evaluate(line, variables),
             _ => ConditionResult::certain(true),
         };
-        block.guesses |= line
-            .words
-            .iter()
-            .fold(variables.take_guesses(), |all, word| all | word.guesses);
+        block.guesses |= variables.take_guesses() | guesses_in(&line.words);
         block.current = block.remaining.and(condition);
         block.remaining = block.remaining.and(condition.not());
         if directive == ".endif" {
@@ -136,16 +133,11 @@ pub(super) fn evaluate(line: &Line, variables: &Variables<'_>) -> ConditionResul
     let Some(truth) = parsed.filter(|_| is_valid) else {
         return parser.assume(true, Cause::NotEvaluated);
     };
-    let has_unset = line
-        .words
-        .iter()
-        .any(|word| word.unset.is_some() || word.guesses != 0);
+    let has_unset = guesses_in(&line.words) != 0 || line.words.iter().any(|it| it.unset.is_some());
     let unset = parser.assume(true, Cause::UnsetVariable).uncertainty;
+    let assumed = line.uncertainty.max(unset.filter(|_| has_unset));
     ConditionResult {
-        uncertainty: truth
-            .uncertainty
-            .max(line.uncertainty)
-            .max(unset.filter(|_| has_unset)),
+        uncertainty: truth.uncertainty.max(assumed),
         ..truth
     }
 }

@@ -4,6 +4,7 @@ use watchfire_probe_core::pattern::Pattern;
 
 use super::findings::{Findings, Words};
 use super::format::Formats;
+use crate::keys::starts_repetition;
 use crate::remark::Remark;
 
 pub(super) const NEGATED_HELP: &str =
@@ -184,11 +185,6 @@ pub(super) fn from_pcre(pattern: &str) -> String {
         rest = &rest[length..];
     }
     regex
-}
-
-fn starts_repetition(text: &str) -> bool {
-    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
-    text.starts_with(|c: char| c.is_ascii_digit()) && rest.starts_with('}')
 }
 
 /// Returns the length of `:name:]` at the start of `text`.

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::line::{Cause, Guesses, Line, Uncertainty, Word};
+use super::line::{Cause, Guesses, Line, Uncertainty, Word, guesses_in};
 use super::variables::VERSION_VARIABLE;
 use crate::converted::Converted;
 use crate::remark::Remark;
@@ -92,16 +92,13 @@ impl Findings {
         if let Some(error) = &line.error {
             self.block(error.clone());
         }
+        let at = skip.min(line.words.len());
         let mut words = Words {
             line,
-            at: skip.min(line.words.len()),
+            at,
             rejected: Vec::new(),
             unexpanded: None,
-            guesses: line
-                .words
-                .iter()
-                .take(skip)
-                .fold(0, |all, word| all | word.guesses),
+            guesses: guesses_in(&line.words[..at]),
         };
         let result = reader(&mut words, self);
         // An empty default ends the line, but a value would not.
@@ -117,12 +114,9 @@ impl Findings {
         }
         if !unknown.is_empty() {
             let unknown: Vec<_> = unknown.iter().map(|word| word.text()).collect();
+            let (text, directive) = (unknown.join(" "), line.word(0));
             self.block(words.remark(
-                format!(
-                    "\"{}\" in this {} line is not understood",
-                    unknown.join(" "),
-                    line.word(0)
-                ),
+                format!("\"{text}\" in this {directive} line is not understood"),
                 "correct the line; if the text does not affect the check, uncomment the origins",
             ));
         }

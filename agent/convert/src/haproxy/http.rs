@@ -161,11 +161,8 @@ impl Request {
         }
         let mut headers = Table::new();
         // HAProxy omits a header whose value is empty.
-        for (name, value) in appended
-            .iter()
-            .chain(&self.headers)
-            .filter(|it| !it.1.is_empty())
-        {
+        let all = appended.iter().chain(&self.headers);
+        for (name, value) in all.filter(|it| !it.1.is_empty()) {
             let dropped =
                 |help| remark(format!("the header {name}: {value} is not converted"), help);
             match name.to_ascii_lowercase().as_str() {
@@ -183,43 +180,32 @@ impl Request {
                 _ => add_header(&mut headers, name.clone(), value.clone()),
             }
         }
-        if !headers.is_empty() {
-            keys.set("headers", headers);
-        }
-        if let Some(body) = self.body.filter(|body| !body.is_empty()) {
-            keys.set("body", body);
-        }
+        keys.set_table("headers", headers);
+        keys.set_optional("body", self.body.filter(|body| !body.is_empty()));
         keys
     }
 
     fn set_target(&self, keys: &mut KeyValues, findings: &mut Findings) {
         let target = self.path.as_deref().filter(|it| !it.is_empty());
         let target = target.unwrap_or("/");
-        let absolute = target
-            .split_once("://")
-            .filter(|_| !target.starts_with('/'));
-        if let Some((_, rest)) = absolute {
-            let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-            keys.set(
-                "path",
-                format!("/{}", path.strip_prefix('/').unwrap_or(path)),
-            );
-            keys.set("host", host);
-            let message =
-                format!("the absolute URI {target} was converted to a path and a Host header");
-            // HTTP/2 sends both forms alike.
-            if matches!(self.version.as_deref(), Some("HTTP/2" | "HTTP/2.0")) {
-                let remark = Remark::new(self.line, message, "no action is needed");
-                findings.warn(remark.with_severity(Severity::Note));
-            } else {
-                findings.block(Remark::new(
-                    self.line,
-                    message,
-                    "uncomment the origins unless they are forward proxies",
-                ));
-            }
+        let absolute = target.split_once("://");
+        let Some((_, rest)) = absolute.filter(|_| !target.starts_with('/')) else {
+            return keys.set("path", target);
+        };
+        let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let path = path.strip_prefix('/').unwrap_or(path);
+        keys.set("path", format!("/{path}"));
+        keys.set("host", host);
+        let message =
+            format!("the absolute URI {target} was converted to a path and a Host header");
+        let remark = |help: &str| Remark::new(self.line, message, help);
+        // HTTP/2 sends both forms alike.
+        if matches!(self.version.as_deref(), Some("HTTP/2" | "HTTP/2.0")) {
+            findings.warn(remark("no action is needed").with_severity(Severity::Note));
         } else {
-            keys.set("path", target);
+            findings.block(remark(
+                "uncomment the origins unless they are forward proxies",
+            ));
         }
     }
 }
@@ -255,17 +241,11 @@ pub(super) fn set_expectations(
         is_passing[usize::from(status)] = true;
     }
     let passes = |status: u16| is_passing[usize::from(status)];
-    keys.set(
-        "expect",
-        statuses(|it| passes(it) || passes_404 && it == 404),
-    );
-    if passes_404 {
-        keys.set("degraded_status", "404");
-    }
+    let expected = statuses(|it| passes(it) || passes_404 && it == 404);
+    keys.set("expect", expected);
+    keys.set_optional("degraded_status", passes_404.then_some("404"));
     keys.extend(&body);
-    if !headers.is_empty() {
-        keys.set("expect_headers", headers);
-    }
+    keys.set_table("expect_headers", headers);
     passes(400) && !passes(200)
 }
 

@@ -7,7 +7,7 @@ use super::conditions::Blocks;
 use super::keywords::is_section;
 use super::line::{Line, Word};
 use super::variables::{Env, Environment, Variables};
-use crate::remark::{ConvertError, Remark, TokenCount};
+use crate::remark::{ConvertError, Remark, SPLIT_HINT, TokenCount};
 
 /// The maximum number of words in a line. HAProxy accepts only 64, unless it was built for more.
 const LINE_WORDS: usize = 4_096;
@@ -65,8 +65,7 @@ fn check_size(text: &str) -> Result<(), ConvertError> {
         sections += usize::from(is_section(first));
         if sections > ORIGINS {
             let message = format!("the configuration has more than {ORIGINS} sections");
-            let hint = "split the configuration, and convert each part";
-            return Err(ConvertError::new(number, message, hint));
+            return Err(ConvertError::new(number, message, SPLIT_HINT));
         }
     }
     Ok(())

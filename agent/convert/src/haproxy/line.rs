@@ -51,6 +51,11 @@ impl Word {
     }
 }
 
+/// Returns the guesses on which any of `words` depends.
+pub(super) fn guesses_in(words: &[Word]) -> Guesses {
+    words.iter().fold(0, |all, word| all | word.guesses)
+}
+
 /// A line of an HAProxy configuration, split into one or more words.
 #[derive(Debug, Default)]
 pub(super) struct Line {

@@ -44,7 +44,7 @@ use crate::converted::{Converted, ConvertedOrigin};
 use crate::keys::KeyValues;
 use crate::proxy_server::Obstacle;
 use crate::remark::{ConvertError, Remark, Severity};
-use crate::{OwnCheckCause, ProxyServer};
+use crate::{OwnCheck, OwnCheckCause, ProxyServer};
 
 /// Converts the configuration `text`, with the environment variables from `env`.
 pub(super) fn read(text: &str, env: Env<'_>) -> Result<Converted, ConvertError> {
@@ -119,12 +119,8 @@ impl Converter<'_> {
     /// that a running HAProxy must have.
     fn report_guesses(&mut self) {
         let mut lines = BTreeMap::new();
-        for origin in self
-            .out
-            .origins
-            .iter()
-            .filter(|origin| origin.disabled_reason.is_none())
-        {
+        let origins = self.out.origins.iter();
+        for origin in origins.filter(|origin| origin.disabled_reason.is_none()) {
             for name in &origin.server.guessed_variables {
                 lines.entry(name).or_insert(origin.line);
             }
@@ -132,18 +128,17 @@ impl Converter<'_> {
         let mut values = self.config.environment.values.clone();
         values.retain(|name, _| lines.contains_key(name) || (self.env)(name).is_some());
         self.out.expected_variables = values;
-        self.out
-            .findings
-            .extend(lines.into_iter().map(|(name, line)| {
-                Remark::new(
-            line,
-            format!("this server's check assumes that the environment variable {name} is not set"),
-            format!(
+        for (name, line) in lines {
+            let message = format!(
+                "this server's check assumes that the environment variable {name} is not set"
+            );
+            let help = format!(
                 "if HAProxy runs with the variable, repeat the command with {name}=VALUE in its \
                  environment, or add the variable to `env` in [[origins.follow]]"
-            ),
-        ).with_severity(Severity::Assumption)
-            }));
+            );
+            let remark = Remark::new(line, message, help).with_severity(Severity::Assumption);
+            self.out.findings.push(remark);
+        }
     }
 
     fn skip_unchecked(&mut self, proxy: &Proxy, server: &Server) {
@@ -181,22 +176,19 @@ impl Converter<'_> {
         let mut checks: Vec<KeyValues> = match checks.collect() {
             Ok(checks) => checks,
             Err(remark) => {
-                self.out
-                    .findings
-                    .extend(settings.findings.blocker().cloned());
+                let blocker = settings.findings.blocker().cloned();
+                self.out.findings.extend(blocker);
                 self.out.findings.push(remark);
-                self.skip(
-                    proxy,
-                    server,
-                    "the agents cannot probe the server's address",
-                );
+                let cause = "the agents cannot probe the server's address";
+                self.skip(proxy, server, cause);
                 return Ok(());
             }
         };
         let mut described = describe_server(config, proxy, server);
         let has_server_addresses = check_each_address(&described, &mut checks);
         self.sni_depends_on_version |= checked.sni_depends_on_version;
-        let mut scopes = vec![&plan.findings, &section.findings, &checked.findings];
+        let mut scopes = vec![&settings.findings, &proxy.findings, &config.findings];
+        scopes.extend([&plan.findings, &section.findings, &checked.findings]);
         if checks.iter().any(|keys| keys.get("method").is_some()) {
             scopes.push(&section.http_findings);
         }
@@ -208,7 +200,6 @@ impl Converter<'_> {
             scopes.extend(resolvers.and_then(|name| config.resolvers.get(name)));
         }
         let off = self.report(proxy, server, &scopes);
-        scopes.extend([&settings.findings, &proxy.findings, &config.findings]);
         let guesses = scopes.iter().fold(0, |all, scope| all | scope.guesses);
         described.guessed_variables = config.environment.names_in(guesses).cloned().collect();
         let mut add = |name: String, server_name: &str| {
@@ -216,14 +207,21 @@ impl Converter<'_> {
                 true => format::fill_names(keys, &proxy.name, server_name),
                 false => keys.clone(),
             };
-            let checks = checks.iter().map(fill).collect();
-            let described = ProxyServer {
-                name: server_name.to_owned(),
-                ..described.clone()
+            let checks = Vec::from_iter(checks.iter().map(fill));
+            let mut keys = KeyValues::common(&checks);
+            keys.extend(&checks[0].filtered(|key| key == "address"));
+            let mut origin = ConvertedOrigin {
+                name,
+                line: server.line,
+                keys,
+                checks: if checks.len() > 1 { checks } else { Vec::new() },
+                disabled_reason: off.clone(),
+                server: described.clone(),
             };
-            let origin = origin(name, server.line, checks, off.clone(), described);
+            origin.server.name = server_name.to_owned();
             if let Some(cause) = own_check_cause(server, &origin).filter(|_| off.is_none()) {
-                self.out.keep_own_check(&origin.name, cause);
+                let origin = origin.name.clone();
+                self.out.own_checks.push(OwnCheck { origin, cause });
             }
             self.out.add(origin)
         };
@@ -239,16 +237,11 @@ impl Converter<'_> {
         slot_names(server).try_for_each(|name| add(format!("{}/{name}", proxy.name), &name))
     }
 
-    /// Adds the remarks that affect `server` to the output, including the remarks in `scopes`.
+    /// Adds the remarks in `scopes`, which affect `server`, to the output.
     /// Returns the reason to comment out the server's origins, if there is one.
     fn report(&mut self, proxy: &Proxy, server: &Server, scopes: &[&Findings]) -> Option<String> {
         let mut off = None;
-        let inherited = [
-            &server.settings.findings,
-            &proxy.findings,
-            &self.config.findings,
-        ];
-        for findings in inherited.iter().chain(scopes) {
+        for findings in scopes {
             off = off.or(findings.report(&mut self.out));
         }
         if proxy.disabled || server.settings.disabled {
@@ -276,10 +269,11 @@ impl Converter<'_> {
             let indexes = waiting.remove(target.name.as_str()).unwrap_or_default();
             for (proxy, server, _) in indexes.into_iter().map(|index| &trackers[index]) {
                 let obstacle = Obstacle::new("another server follows its state", "track");
-                self.out.origins[next]
-                    .server
-                    .set_avoidance_obstacle(Some(&obstacle));
-                let off = self.report(proxy, server, &[]);
+                let tracked = &mut self.out.origins[next].server;
+                tracked.set_avoidance_obstacle(Some(&obstacle));
+                let config = self.config;
+                let scopes = [&server.settings.findings, &proxy.findings, &config.findings];
+                let off = self.report(proxy, server, &scopes);
                 for name in slot_names(server) {
                     let target = &self.out.origins[next];
                     self.out.add(ConvertedOrigin {
@@ -347,7 +341,7 @@ fn describe_server(config: &Config, proxy: &Proxy, server: &Server) -> ProxyServ
 /// such a verdict replaces HAProxy's check. Returns whether the resulting entries are named after
 /// the addresses and the port that receive the server's traffic.
 fn check_each_address(server: &ProxyServer, checks: &mut [KeyValues]) -> bool {
-    let targets = checks.iter().filter_map(|it| it.get("address")?.as_str());
+    let targets = checks.iter().filter_map(|it| it.text("address"));
     let targets = Vec::from_iter(targets.map(address::split));
     let probes_name = |host: &str| address::is_name(host) && targets.iter().all(|it| it.0 == host);
     let has_server_addresses = probes_name(&server.host) && targets[0].1 == server.port;
@@ -365,13 +359,9 @@ fn check_each_address(server: &ProxyServer, checks: &mut [KeyValues]) -> bool {
 fn own_check_cause(server: &Server, origin: &ConvertedOrigin) -> Option<OwnCheckCause> {
     let settings = &server.settings;
     let (host, port) = address::split(&server.address);
-    let hosts = [
-        Some(host),
-        settings.addr.as_deref().map(|it| address::split(it).0),
-    ];
-    let probed = origin
-        .key_sets()
-        .filter_map(|it| it.get("address")?.as_str());
+    let check_host = settings.addr.as_deref().map(|it| address::split(it).0);
+    let hosts = [Some(host), check_host];
+    let probed = origin.key_sets().filter_map(|it| it.text("address"));
     let probed: Vec<_> = probed.map(address::split).collect();
     let is_server = |host: &str| {
         let mut known = hosts.iter().flatten();
@@ -421,30 +411,4 @@ fn slot_names(server: &Server) -> impl Iterator<Item = String> {
         Some(_) => format!("{}{number}", server.name),
         None => server.name.to_string(),
     })
-}
-
-/// Returns an origin that is Up if all `checks` pass. `checks` must not be empty.
-fn origin(
-    name: String,
-    line: usize,
-    mut checks: Vec<KeyValues>,
-    disabled_reason: Option<String>,
-    server: ProxyServer,
-) -> ConvertedOrigin {
-    let mut keys = checks[0].clone();
-    for check in &checks[1..] {
-        keys.retain_common(check);
-    }
-    keys.extend(&checks[0].filtered(|key| key == "address"));
-    if checks.len() == 1 {
-        checks = Vec::new();
-    }
-    ConvertedOrigin {
-        name,
-        line,
-        keys,
-        checks,
-        disabled_reason,
-        server,
-    }
 }

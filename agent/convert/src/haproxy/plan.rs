@@ -261,15 +261,12 @@ impl Draft {
             Some(request) => {
                 let line = request.line.max(1);
                 let mut keys = request.into_keys(findings);
+                let expects_400 =
+                    http::set_expectations(&mut keys, &self.expects, passes_404, findings);
                 Exchange::Http {
-                    expects_400: http::set_expectations(
-                        &mut keys,
-                        &self.expects,
-                        passes_404,
-                        findings,
-                    ),
                     keys,
                     line,
+                    expects_400,
                 }
             }
             // HAProxy passes a connection without a request or an expect rule once it is open.

@@ -8,23 +8,13 @@ use super::keywords::mentions_checks;
 use super::line::Line;
 use super::plan::RuleSet;
 use super::server::{Server, Settings, SourceAddress};
+use crate::is_listed;
 use crate::proxy_server::Obstacle;
 use crate::remark::Remark;
 
 /// The options that select a kind of check.
-const CHECK_OPTIONS: [&str; 11] = [
-    "external-check",
-    "httpchk",
-    "lb-agent-chk",
-    "ldap-check",
-    "mysql-check",
-    "pgsql-check",
-    "redis-check",
-    "smtpchk",
-    "spop-check",
-    "ssl-hello-chk",
-    "tcp-check",
-];
+const CHECK_OPTIONS: &str = "external-check httpchk lb-agent-chk ldap-check mysql-check \
+    pgsql-check redis-check smtpchk spop-check ssl-hello-chk tcp-check";
 
 /// The health check settings of an HAProxy section, such as a `backend`. A section starts with a
 /// copy of the settings of its `defaults` section.
@@ -46,6 +36,7 @@ pub(super) struct Proxy {
 }
 
 /// Accumulates the settings and servers of an HAProxy section while its lines are parsed.
+#[derive(Default)]
 pub(super) struct ProxyBuilder {
     pub(super) proxy: Proxy,
     servers: Vec<Server>,
@@ -62,16 +53,11 @@ pub(super) struct ProxyBuilder {
 }
 
 impl ProxyBuilder {
-    pub(super) const fn new(proxy: Proxy, option_keyword: &'static str) -> Self {
+    pub(super) fn new(proxy: Proxy, option_keyword: &'static str) -> Self {
         Self {
             proxy,
-            servers: Vec::new(),
             option_keyword,
-            option: None,
-            http_rules: Vec::new(),
-            tcp_rules: Vec::new(),
-            has_indentation: false,
-            unknown_section: None,
+            ..Self::default()
         }
     }
 
@@ -91,12 +77,10 @@ impl ProxyBuilder {
         }
         let is_server = matches!(line.word(0), "server" | "server-template");
         if let Some(uncertainty) = line.uncertainty.filter(|_| line.is_skipped) {
-            let findings = if is_server {
-                general
-            } else {
-                &mut self.proxy.findings
+            return match is_server {
+                true => general.record_uncertainty(uncertainty),
+                false => self.proxy.findings.record_uncertainty(uncertainty),
             };
-            return findings.record_uncertainty(uncertainty);
         }
         let line = Rc::new(line);
         if is_server {
@@ -128,7 +112,7 @@ impl ProxyBuilder {
             ("contimeout", _) => proxy.timeout_connect = timeout(findings, 1),
             ("source", _) => proxy.source = findings.read(line, 1, SourceAddress::read),
             ("default-server", _) => proxy.default_server.read_defaults(line),
-            (first, name) if first == self.option_keyword && CHECK_OPTIONS.contains(&name) => {
+            (first, name) if first == self.option_keyword && is_listed(CHECK_OPTIONS, name) => {
                 self.option = Some(Rc::clone(line));
             }
             ("http-check", "disable-on-404") => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::findings::{Findings, Words, parse_duration};
 use super::keywords::{is_section, is_unrelated, mentions_checks, unrelated_server_values};
-use super::lexer::{self};
+use super::lexer;
 use super::line::Line;
 use super::proxy::{Proxy, ProxyBuilder};
 use super::server::{Server, Tls, read_verify};
@@ -46,8 +46,10 @@ pub(super) struct Global {
     pub(super) admin_sockets: Vec<AdminSocket>,
 }
 
+#[derive(Default)]
 enum Section {
     /// The lines before the first section.
+    #[default]
     None,
     Global,
     Defaults(ProxyBuilder),
@@ -58,6 +60,7 @@ enum Section {
     Other,
 }
 
+#[derive(Default)]
 struct Reader {
     config: Config,
     section: Section,
@@ -69,13 +72,7 @@ struct Reader {
 }
 
 pub(super) fn read(text: &str, env: Env<'_>) -> Result<Config, ConvertError> {
-    let mut reader = Reader {
-        config: Config::default(),
-        section: Section::None,
-        last_defaults: Proxy::default(),
-        named_defaults: HashMap::new(),
-        skipped_section: None,
-    };
+    let mut reader = Reader::default();
     reader.config.environment = lexer::read(text, env, |line| reader.read(line))?;
     reader.finish_section();
     Ok(reader.config)

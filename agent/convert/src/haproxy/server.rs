@@ -106,61 +106,6 @@ pub(super) struct Settings {
     pub(super) findings: Findings,
 }
 
-enum Effect {
-    Note,
-    Warn,
-    /// The verdicts could be wrong, so the affected origins are commented out.
-    Block,
-}
-
-/// The `server` keywords that have no equivalent in Watchfire. Each tuple holds the keyword, its
-/// number of values, the effect of ignoring it, and the help text.
-const UNSUPPORTED: &[(&str, usize, Effect, &str)] = &[
-    ("agent-addr", 1, Effect::Warn, AGENT_HELP),
-    ("agent-check", 0, Effect::Warn, AGENT_HELP),
-    ("agent-inter", 1, Effect::Warn, AGENT_HELP),
-    ("agent-port", 1, Effect::Warn, AGENT_HELP),
-    ("agent-send", 1, Effect::Warn, AGENT_HELP),
-    ("error-limit", 1, Effect::Warn, PASSIVE_HELP),
-    ("observe", 1, Effect::Warn, PASSIVE_HELP),
-    ("on-error", 1, Effect::Warn, PASSIVE_HELP),
-    (
-        "check-reuse-pool",
-        0,
-        Effect::Block,
-        "to share a similar check, uncomment the origins and set connection = \"reuse\"",
-    ),
-    (
-        "init-state",
-        1,
-        Effect::Block,
-        "to share the check, remove init-state, which HAProxy applies again whenever its check resumes",
-    ),
-    (
-        "resolve-net",
-        1,
-        Effect::Note,
-        "no action is needed, because each address of a host name has its own verdict",
-    ),
-    (
-        "namespace",
-        1,
-        Effect::Block,
-        "run the agent in that network namespace, or set interface = \"...\"",
-    ),
-    (
-        "tcp-md5sig",
-        1,
-        Effect::Block,
-        "check a port that does not require TCP MD5 signatures",
-    ),
-];
-
-const AGENT_HELP: &str = "no action is needed if the agent check reports load; if it reports \
-    health, add a separate check";
-const PASSIVE_HELP: &str =
-    "keep this setting in HAProxy, because Watchfire does not observe traffic";
-
 impl Settings {
     /// Reads a `default-server` line.
     pub(super) fn read_defaults(&mut self, line: &Line) {
@@ -196,12 +141,8 @@ impl Settings {
     ) -> Result<(), Remark> {
         self.observes |= keyword == "observe";
         self.has_init_state |= keyword == "init-state";
-        if is_balancing_setting(keyword)
-            && self
-                .balancing_keywords
-                .iter()
-                .all(|known| **known != *keyword)
-        {
+        let is_new = self.balancing_keywords.iter().all(|it| **it != *keyword);
+        if is_new && is_balancing_setting(keyword) {
             self.balancing_keywords.push(keyword.into());
         }
         if let "agent-check" | "no-agent-check" = keyword {
@@ -244,20 +185,44 @@ impl Settings {
     }
 }
 
+/// Skips a `server` keyword that is not converted, and reports it if it can affect the check.
 fn skip_keyword(keyword: &str, words: &mut Words<'_>, findings: &mut Findings) {
     if let Some(values) = unrelated_server_values(keyword) {
         return words.skip(values);
     }
-    let Some((_, values, effect, help)) = UNSUPPORTED.iter().find(|it| it.0 == keyword) else {
-        return words.reject();
-    };
-    words.skip(*values);
-    let remark = words.remark(format!("{keyword} is not converted"), *help);
-    match effect {
-        Effect::Note => findings.warn(remark.with_severity(Severity::Note)),
-        Effect::Warn => findings.warn(remark),
-        Effect::Block => findings.block(remark),
+    let remark = |help: &str| words.remark(format!("{keyword} is not converted"), help);
+    match keyword {
+        "agent-addr" | "agent-check" | "agent-inter" | "agent-port" | "agent-send" => {
+            findings.warn(remark(
+                "no action is needed if the agent check reports load; if it reports health, add a \
+                 separate check",
+            ));
+        }
+        "error-limit" | "observe" | "on-error" => findings.warn(remark(
+            "keep this setting in HAProxy, because Watchfire does not observe traffic",
+        )),
+        "resolve-net" => {
+            let help =
+                "no action is needed, because each address of a host name has its own verdict";
+            findings.warn(remark(help).with_severity(Severity::Note));
+        }
+        "check-reuse-pool" => findings.block(remark(
+            "to share a similar check, uncomment the origins and set connection = \"reuse\"",
+        )),
+        "init-state" => findings.block(remark(
+            "to share the check, remove init-state, which HAProxy applies again whenever its \
+             check resumes",
+        )),
+        "namespace" => findings.block(remark(
+            "run the agent in that network namespace, or set interface = \"...\"",
+        )),
+        "tcp-md5sig" => findings.block(remark(
+            "check a port that does not require TCP MD5 signatures",
+        )),
+        _ => return words.reject(),
     }
+    let has_value = !matches!(keyword, "agent-check" | "check-reuse-pool");
+    words.skip(usize::from(has_value));
 }
 
 /// The TLS settings of a server.
@@ -337,9 +302,7 @@ impl Tls {
         match (version, is_minimum) {
             ("TLSv1.3", _) | ("TLSv1.2", true) => {}
             ("TLSv1.2", false) => self.block_restriction(&setting, words),
-            ("SSLv3" | "TLSv1.0" | "TLSv1.1", true) => {
-                self.warn(&setting, words);
-            }
+            ("SSLv3" | "TLSv1.0" | "TLSv1.1", true) => self.warn(&setting, words),
             ("SSLv3" | "TLSv1.0" | "TLSv1.1", false) => self.block(&setting, words),
             _ => words.reject(),
         }
@@ -366,10 +329,8 @@ impl Tls {
             let first = list.split(':').next().unwrap_or_default();
             self.is_hybrid_first = Some(first.to_ascii_uppercase().contains("MLKEM"));
         }
-        if list
-            .split([':', ',', ' '])
-            .any(|name| common.split_whitespace().any(|known| known == name))
-        {
+        let mut names = list.split([':', ',', ' ']);
+        if names.any(|name| common.split_whitespace().any(|known| known == name)) {
             self.warn(keyword, words);
         } else {
             self.block_restriction(keyword, words);

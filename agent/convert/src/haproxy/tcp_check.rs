@@ -5,7 +5,7 @@ use toml::Value as Toml;
 use super::expect::{Expect, NEGATED_HELP, from_pcre};
 use super::findings::{Findings, Words};
 use super::format::Formats;
-use crate::keys::{KeyValues, escape_regex, hex, step};
+use crate::keys::{KeyValues, escape_regex, hex, step, table};
 use crate::remark::Remark;
 
 /// The `send-expect` steps of one connection.
@@ -56,7 +56,7 @@ impl Steps {
         if !bytes.is_empty() {
             // Names are filled into text only, so `send-lf` is never written as hexadecimal.
             self.steps.push(match action {
-                "send-lf" => table("send", &String::from_utf8_lossy(&bytes)),
+                "send-lf" => table("send", &*String::from_utf8_lossy(&bytes)),
                 _ => step("send", &bytes),
             });
             (self.last_send, self.reply) = (words.line(), Reply::Unmatched);
@@ -80,7 +80,7 @@ impl Steps {
                 let both = format!("(?:{a})(?s:.*)(?:{b})|(?:{b})(?s:.*)(?:{a})");
                 expect.compile(&both)?;
                 self.steps.pop();
-                self.steps.push(table("expect_regex", &both));
+                self.steps.push(table("expect_regex", both));
                 findings.warn(Remark::new(
                     expect.line,
                     "this rule was combined with the previous rule into one expression",
@@ -123,10 +123,8 @@ impl Steps {
                 }
                 expect.compile(&regex)?;
                 let is_anchored = text.replace("[^", "").contains(['^', '$']);
-                Ok((
-                    table("expect_regex", &regex),
-                    (!is_anchored).then_some(regex),
-                ))
+                let step = table("expect_regex", regex.as_str());
+                Ok((step, (!is_anchored).then_some(regex)))
             }
             _ => Err(expect.unsupported(
                 "rewrite the rule as { expect_regex = \"...\" }, where \\x00 matches a byte",
@@ -152,10 +150,6 @@ impl Steps {
         keys.set("steps", self.steps);
         Some(keys)
     }
-}
-
-fn table(key: &str, text: &str) -> Toml {
-    Toml::Table([(key.to_owned(), text.into())].into_iter().collect())
 }
 
 /// Reads the words after `option NAME` for a built-in protocol check, and returns its keys.
@@ -207,13 +201,13 @@ fn read_smtp(words: &mut Words<'_>) -> Result<Vec<Toml>, Remark> {
         Some((verb, _)) => format!("{verb} {}\r\n", words.text(verb)?),
         None => "HELO localhost\r\n".to_owned(),
     };
-    let regex = |text| table("expect_regex", text);
+    let reply = "^(2[0-9][0-9]-[^\\r]*\\r\\n)*2[0-9][0-9]( [^\\r\\n]*)?\\r\\n";
     Ok(vec![
-        regex("^(2[0-9][0-9]-[^\\r]*\\r\\n)*2[0-9][0-9]( [^\\r\\n]*)?\\r\\n"),
+        table("expect_regex", reply),
         step("send", hello.as_bytes()),
-        regex("^(2[0-9][0-9]-[^\\r]*\\r\\n)*2[0-9][0-9]( [^\\r\\n]*)?\\r\\n"),
+        table("expect_regex", reply),
         step("send", b"QUIT\r\n"),
-        regex("^2[0-9][0-9]"),
+        table("expect_regex", "^2[0-9][0-9]"),
     ])
 }
 

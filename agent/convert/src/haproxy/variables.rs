@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::line::{Guesses, Line, Uncertainty};
+use super::line::{Guesses, Line, Uncertainty, guesses_in};
 use crate::remark::ConvertError;
 
 /// Maximum total size of all expansions of variables in one configuration, in bytes. A
@@ -25,11 +25,8 @@ pub(super) struct Environment {
 
 impl Environment {
     pub(super) fn names_in(&self, guesses: Guesses) -> impl Iterator<Item = &String> {
-        let names = self
-            .unset
-            .iter()
-            .enumerate()
-            .take_while(move |_| guesses != 0);
+        let names = self.unset.iter().enumerate();
+        let names = names.take_while(move |_| guesses != 0);
         names.filter_map(move |(index, name)| (guesses & guess_at(index) != 0).then_some(name))
     }
 }
@@ -89,34 +86,24 @@ impl<'a> Variables<'a> {
             None => self.look_up(name),
         };
         let guesses = self.guesses.borrow().get(name).copied();
-        self.used.set(self.used.get() | guesses.unwrap_or(0));
-        let value = value?;
-        self.expanded_bytes
-            .set(self.expanded_bytes.get() + value.len());
-        Some(value)
+        self.used.update(|used| used | guesses.unwrap_or(0));
+        value.inspect(|value| self.expanded_bytes.update(|bytes| bytes + value.len()))
     }
 
     fn look_up(&self, name: &str) -> Option<String> {
         let value = (self.env)(name);
-        let mut environment = self.environment.borrow_mut();
+        let Environment { unset, values } = &mut *self.environment.borrow_mut();
         // HAProxy defines these variables itself.
-        if name == VERSION_VARIABLE || name.starts_with('.') {
-            return value;
-        }
-        if environment
-            .values
-            .insert(name.to_owned(), value.clone())
-            .is_some()
-        {
+        let is_built_in = name == VERSION_VARIABLE || name.starts_with('.');
+        if is_built_in || values.insert(name.to_owned(), value.clone()).is_some() {
             return value;
         }
         self.new_names.borrow_mut().push(name.to_owned());
         if value.is_none() {
-            self.guesses
-                .borrow_mut()
-                .insert(name.to_owned(), guess_at(environment.unset.len()));
-            if environment.unset.len() < UNSET_VARIABLES {
-                environment.unset.push(name.to_owned());
+            let guess = guess_at(unset.len());
+            self.guesses.borrow_mut().insert(name.to_owned(), guess);
+            if unset.len() < UNSET_VARIABLES {
+                unset.push(name.to_owned());
             }
         }
         value
@@ -128,14 +115,12 @@ impl<'a> Variables<'a> {
 
     pub(super) fn finish(self) -> Environment {
         let mut environment = self.environment.into_inner();
-        environment
-            .values
-            .retain(|name, _| !self.erased.contains(name));
-        for (name, value) in &mut environment.values {
+        environment.values.retain(|name, value| {
             if let Some(changed) = self.changed.get(name) {
                 *value = changed.clone().ok();
             }
-        }
+            !self.erased.contains(name)
+        });
         environment
     }
 
@@ -167,18 +152,12 @@ impl<'a> Variables<'a> {
     fn record_erasure(&mut self, directive: &str, names: &[String]) {
         let new_names = self.new_names.get_mut();
         let known = self.environment.get_mut().values.keys();
-        match directive {
-            "resetenv" => self
-                .erased
-                .extend(known.filter(|name| !names.contains(name)).cloned()),
-            "unsetenv" => self.erased.extend(names.iter().cloned()),
-            _ => self.erased.extend(
-                names
-                    .iter()
-                    .filter(|name| !new_names.contains(name))
-                    .cloned(),
-            ),
-        }
+        let erased: Vec<&String> = match directive {
+            "resetenv" => known.filter(|name| !names.contains(name)).collect(),
+            "unsetenv" => names.iter().collect(),
+            _ => names.iter().filter(|it| !new_names.contains(it)).collect(),
+        };
+        self.erased.extend(erased.into_iter().cloned());
     }
 
     /// Applies `line` if it is `setenv`, `presetenv`, `unsetenv` or `resetenv`.
@@ -196,8 +175,7 @@ impl<'a> Variables<'a> {
             self.uncertainties
                 .extend(names.clone().map(|name| (name, uncertainty)));
         }
-        let of_words = line.words.iter().fold(0, |all, word| all | word.guesses);
-        let guesses = self.take_guesses() | of_words | line.guesses;
+        let guesses = self.take_guesses() | guesses_in(&line.words) | line.guesses;
         for name in names.clone() {
             *self.guesses.get_mut().entry(name).or_default() |= guesses;
         }
@@ -227,14 +205,10 @@ impl<'a> Variables<'a> {
         if self.expanded_bytes.get() <= EXPANSION_BYTES {
             return Ok(());
         }
-        Err(ConvertError::new(
-            line,
-            format!(
-                "the variables expand to more than {} MiB",
-                EXPANSION_BYTES >> 20
-            ),
-            "use shorter values, or split the configuration",
-        ))
+        let mib = EXPANSION_BYTES >> 20;
+        let message = format!("the variables expand to more than {mib} MiB");
+        let hint = "use shorter values, or split the configuration";
+        Err(ConvertError::new(line, message, hint))
     }
 }
 

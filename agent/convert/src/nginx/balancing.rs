@@ -2,6 +2,7 @@
 
 use super::syntax::Directive;
 use crate::avoidance::SLOW_START;
+use crate::is_listed;
 use crate::proxy_server::{AFFINITY, HASHING, Obstacle};
 
 /// The directives of an upstream that only spread the load, or that do not affect balancing.
@@ -22,45 +23,34 @@ const URL_VARIABLES: &str =
 
 /// Returns the reason why the servers of the upstream with `directives` must not be avoided, if there is one.
 pub(super) fn find_obstacle(directives: &[Directive]) -> Option<Obstacle> {
-    Obstacle::strongest(
-        directives
-            .iter()
-            .map(|directive| match directive.name.as_str() {
-                "server" => directive.args.iter().skip(1).find_map(|word| {
-                    match word.text.split('=').next().unwrap_or_default() {
-                        name if is_listed(SAFE_PARAMETERS, name) => None,
-                        "slow_start" => Some(Obstacle::new(SLOW_START, "slow_start")),
-                        name => Some(Obstacle::unknown(name)),
-                    }
-                }),
-                "hash" if !is_url(directive.arg(0)) => Some(Obstacle::new(
-                    AFFINITY,
-                    &format!("hash {}", directive.arg(0)),
-                )),
-                "hash" if directive.arg(1) != "consistent" => Some(Obstacle::new(HASHING, "hash")),
-                name @ ("ip_hash" | "sticky" | "session_sticky") => {
-                    Some(Obstacle::new(AFFINITY, name))
-                }
-                name if name == "hash" || is_listed(SAFE_DIRECTIVES, name) => None,
+    Obstacle::strongest(directives.iter().map(find_in_directive))
+}
+
+fn find_in_directive(directive: &Directive) -> Option<Obstacle> {
+    let key = directive.arg(0);
+    match directive.name.as_str() {
+        "server" => directive.args.iter().skip(1).find_map(|word| {
+            match word.text.split('=').next().unwrap_or_default() {
+                name if is_listed(SAFE_PARAMETERS, name) => None,
+                "slow_start" => Some(Obstacle::new(SLOW_START, "slow_start")),
                 name => Some(Obstacle::unknown(name)),
-            }),
-    )
+            }
+        }),
+        "hash" if !is_url(key) => Some(Obstacle::new(AFFINITY, &format!("hash {key}"))),
+        "hash" => (directive.arg(1) != "consistent").then(|| Obstacle::new(HASHING, "hash")),
+        name @ ("ip_hash" | "sticky" | "session_sticky") => Some(Obstacle::new(AFFINITY, name)),
+        name => (!is_listed(SAFE_DIRECTIVES, name)).then(|| Obstacle::unknown(name)),
+    }
 }
 
 /// Returns whether the variables in `key` are the path, and at most other parts of the URL.
 fn is_url(key: &str) -> bool {
     let names = Vec::from_iter(key.split('$').skip(1).map(|rest| {
-        let mut parts = rest
-            .trim_start_matches('{')
-            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        let mut parts = rest.trim_start_matches('{').split(is_end);
         parts.next().unwrap_or_default()
     }));
-    names.iter().any(|name| is_listed(PATH_VARIABLES, name))
-        && names
-            .iter()
-            .all(|name| is_listed(PATH_VARIABLES, name) || is_listed(URL_VARIABLES, name))
-}
-
-fn is_listed(list: &str, name: &str) -> bool {
-    list.split(' ').any(|entry| entry == name)
+    let is_path = |name: &&str| is_listed(PATH_VARIABLES, name);
+    let is_part = |name: &&str| is_path(name) || is_listed(URL_VARIABLES, name);
+    names.iter().any(is_path) && names.iter().all(is_part)
 }

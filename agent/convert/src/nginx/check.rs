@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use toml::{Table, Value as Toml};
-
 use super::report::Report;
 use crate::keys::{KeyValues, Timing};
 
@@ -32,17 +30,11 @@ impl Check {
             interval,
             timeout,
             connect: self.connect_timeout,
-            fast: None,
-            down: None,
+            ..Timing::default()
         };
         let mut remarks = Vec::new();
         self.keys.set_pace(&timing, line, &mut remarks);
         self.keys.set_counts(rise, fall, line, &mut remarks);
         report.extend(remarks);
     }
-}
-
-/// Creates the `send-expect` step `{ verb = text }`, for the origin key `steps`.
-pub(super) fn text_step(verb: &str, text: impl Into<Toml>) -> Toml {
-    Toml::Table(Table::from_iter([(verb.to_owned(), text.into())]))
 }

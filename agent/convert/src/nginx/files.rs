@@ -14,6 +14,7 @@ use watchfire_config::followed::Mounts;
 
 use super::report::Report;
 use super::syntax::{Directive, Lexer, Statement, syntax_error};
+use crate::is_listed;
 use crate::options::Dependency;
 use crate::remark::{ConvertError, TokenCount};
 
@@ -28,16 +29,8 @@ const DUMP_HEADER: &str = "# configuration file ";
 const WILDCARDS: [char; 3] = ['*', '?', '['];
 
 /// Files that come with nginx and contain nothing that affects a check.
-const STOCK_FILES: [&str; 8] = [
-    "mime.types",
-    "fastcgi.conf",
-    "fastcgi_params",
-    "scgi_params",
-    "uwsgi_params",
-    "koi-utf",
-    "koi-win",
-    "win-utf",
-];
+const STOCK_FILES: &str =
+    "mime.types fastcgi.conf fastcgi_params scgi_params uwsgi_params koi-utf koi-win win-utf";
 
 /// Words that occur in the names of Lua libraries and functions for active health checks.
 const LUA_CHECK_MARKERS: [&str; 4] = ["healthcheck", "health_check", "spawn_checker", "checkups"];
@@ -63,6 +56,7 @@ struct File {
 }
 
 /// The input and the files that it includes, in the order of their line numbers.
+#[derive(Default)]
 pub(super) struct Files {
     files: Vec<File>,
     /// The index in `files` of each file in an `nginx -T` dump, by path. The map is empty if the
@@ -126,14 +120,8 @@ impl Files {
             mounts: mounts.clone(),
             files,
             dumped,
-            from_disk: HashMap::new(),
-            dependencies: Vec::new(),
-            includes: Vec::new(),
             next_line: text.lines().count() + 2,
-            include_paths: 0,
-            loaded_bytes: 0,
-            included_bytes: 0,
-            tokens: TokenCount::default(),
+            ..Self::default()
         })
     }
 
@@ -284,12 +272,8 @@ impl Files {
         if nesting.is_data && self.dumped.is_empty() {
             return Ok(true);
         }
-        if matches!(
-            nesting.context,
-            Context::Main | Context::Http | Context::Stream
-        ) {
-            self.includes
-                .push((nesting.context, self.prefix.join(name)));
+        if let context @ (Context::Main | Context::Http | Context::Stream) = nesting.context {
+            self.includes.push((context, self.prefix.join(name)));
         }
         let found = match self.dumped.is_empty() {
             true => self.find_on_disk(name, line),
@@ -486,7 +470,7 @@ fn parse_glob(text: &str) -> Result<Pattern, glob::PatternError> {
 /// Returns whether the included file `name` is known to have no effect on any check.
 fn is_irrelevant(name: &str) -> bool {
     let mut parts = name.rsplit('/');
-    STOCK_FILES.contains(&parts.next().unwrap_or(name))
+    is_listed(STOCK_FILES, parts.next().unwrap_or(name))
         || matches!(parts.next(), Some("modules" | "modules-enabled"))
 }
 

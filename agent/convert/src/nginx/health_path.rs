@@ -4,6 +4,7 @@ use toml::Table;
 
 use super::check::Check;
 use super::pass::Pass;
+use super::syntax::Directive;
 use super::tracking::Scope;
 
 /// The headers that tell an origin how the client has reached nginx. Any other header could be a credential.
@@ -11,8 +12,9 @@ const FORWARDING_HEADERS: &str = "front-end-https x-forwarded-host x-forwarded-p
     x-forwarded-protocol x-forwarded-scheme x-forwarded-ssl x-scheme x-url-scheme";
 
 /// The protocol of the blocks that pass requests to one upstream.
-#[derive(Clone)]
+#[derive(Default)]
 pub(super) enum Protocol {
+    #[default]
     Unused,
     /// Every block uses HTTP/1 with the same scheme. The request is that of the first one with the best rank.
     Http(Request),
@@ -20,7 +22,6 @@ pub(super) enum Protocol {
     Other(&'static str),
 }
 
-#[derive(Clone)]
 pub(super) struct Request {
     uses_tls: bool,
     host: String,
@@ -61,15 +62,18 @@ fn is_literal(text: &str) -> bool {
     !text.is_empty() && !text.contains(['$', '*', '~']) && text != "_"
 }
 
+/// Returns the `proxy_set_header` directive that sets the header `name` in the block `scope`.
+fn find_header<'a>(scope: &Scope<'a>, name: &str) -> Option<&'a Directive> {
+    let mut headers = scope.peek("proxy_set_header").iter().copied();
+    headers.rfind(|header| header.arg(0).eq_ignore_ascii_case(name))
+}
+
 /// Returns the forwarding headers that have the same value in every request of the block `scope`.
 fn read_forwarding_headers(scope: &Scope<'_>) -> Table {
     let mut parameters = scope.peek("listen").iter().flat_map(|listen| &listen.args);
     let has_tls = parameters.any(|word| matches!(&*word.text, "ssl" | "quic"));
     let fixed = FORWARDING_HEADERS.split(' ').filter_map(|name| {
-        let header = scope
-            .peek("proxy_set_header")
-            .iter()
-            .rfind(|header| header.arg(0).eq_ignore_ascii_case(name))?;
+        let header = find_header(scope, name)?;
         let value = match header.arg(1) {
             "$scheme" | "${scheme}" if has_tls => "https",
             "$https" if has_tls => "on",
@@ -84,47 +88,36 @@ fn read_forwarding_headers(scope: &Scope<'_>) -> Table {
 impl Request {
     /// Ranks a request higher if the origin is less likely to reject or redirect it.
     fn rank(&self) -> (bool, bool) {
-        let is_secure = self
-            .headers
-            .values()
-            .any(|value| matches!(value.as_str(), Some("https" | "on")));
+        let mut values = self.headers.values();
+        let is_secure = values.any(|value| matches!(value.as_str(), Some("https" | "on")));
         (!self.is_host_guessed, is_secure)
     }
 
     fn read(scope: &Scope<'_>, pass: &Pass<'_>) -> Result<Self, &'static str> {
-        let argument = |name| scope.peek(name).last().map(|directive| directive.arg(0));
+        let setting = |suffix| pass.find_setting(scope, suffix);
         if pass.scheme.contains('$') {
             return Err("a variable selects the scheme");
         }
         if pass.module != "proxy"
             || !pass.scheme.starts_with("http")
-            || argument("proxy_http_version") == Some("2")
+            || setting("http_version") == Some("2")
         {
             return Err("nginx does not reach it over HTTP/1");
         }
-        if pass.has_tls_scheme() && argument("proxy_ssl_certificate").is_some() {
+        if pass.has_tls_scheme() && setting("ssl_certificate").is_some() {
             return Err("the agent cannot read the key of `proxy_ssl_certificate`");
         }
-        let mut headers = scope.peek("proxy_set_header").iter();
-        let known_host = match headers.rfind(|header| header.arg(0).eq_ignore_ascii_case("host")) {
+        let known_host = match find_header(scope, "host") {
             Some(header) if is_literal(header.arg(1)) => Some(header.arg(1)),
             // Such a header usually has the client's host, which is one of the server's names.
-            Some(header) if header.arg(1) != "$proxy_host" => {
-                let names = scope
-                    .peek("server_name")
-                    .iter()
-                    .flat_map(|directive| &directive.args);
-                names
-                    .map(|name| name.text.trim_start_matches('.'))
-                    .find(|name| is_literal(name))
-            }
+            Some(header) if header.arg(1) != "$proxy_host" => (scope.peek("server_name").iter())
+                .flat_map(|directive| &directive.args)
+                .map(|name| name.text.trim_start_matches('.'))
+                .find(|name| is_literal(name)),
             _ => Some(pass.upstream),
         };
         let host = known_host.unwrap_or(pass.upstream);
-        let server_name = match (
-            argument("proxy_ssl_server_name"),
-            argument("proxy_ssl_name"),
-        ) {
+        let server_name = match (setting("ssl_server_name"), setting("ssl_name")) {
             (Some("on"), None) => Some(pass.upstream),
             (Some("on"), Some(name)) => Some(if is_literal(name) { name } else { host }),
             _ => None,
@@ -142,23 +135,18 @@ impl Request {
 
     /// Makes `check` request `path`.
     pub(super) fn apply(&self, path: &str, check: &mut Check) {
-        check
-            .keys
-            .set("kind", if self.uses_tls { "https" } else { "http" });
-        check.keys.set("path", path);
-        check.keys.set("host", &*self.host);
-        if !self.headers.is_empty() {
-            check.keys.set("headers", self.headers.clone());
-        }
+        let keys = &mut check.keys;
+        keys.set("kind", if self.uses_tls { "https" } else { "http" });
+        keys.set("path", path);
+        keys.set("host", &*self.host);
+        keys.set_table("headers", self.headers.clone());
         // An upstream that lacks the path still shows that it responds, so it must not become Down.
-        check.keys.set("expect", "200-399");
-        check.keys.set("degraded_status", "400-499");
+        keys.set("expect", "200-399");
+        keys.set("degraded_status", "400-499");
         if self.uses_tls {
-            check.keys.set("verify", false);
-            match &self.server_name {
-                Some(name) => check.keys.set("server_name", &**name),
-                None => check.omits_sni = true,
-            }
+            keys.set("verify", false);
+            keys.set_optional("server_name", self.server_name.as_deref());
+            check.omits_sni |= self.server_name.is_none();
         }
     }
 }

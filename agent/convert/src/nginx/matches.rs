@@ -3,11 +3,10 @@
 use toml::{Table, Value as Toml};
 use watchfire_probe_core::pattern::Pattern;
 
-use super::check::text_step;
 use super::report::Report;
 use super::syntax::{Directive, parse_number};
 use super::tracking::Scope;
-use crate::keys::{KeyValues, escape_regex, hex, statuses, step};
+use crate::keys::{KeyValues, escape_regex, hex, starts_repetition, statuses, step, table};
 
 /// The converted response conditions of one NGINX Plus `match` block.
 #[derive(Default)]
@@ -47,11 +46,8 @@ fn only<'a>(scope: &Scope<'a>, name: &str, report: &mut Report) -> Option<&'a Di
     let (first, others) = scope.own(name).split_first()?;
     for directive in others {
         let message = format!("only the first {name} directive of a match block is converted");
-        report.reject(
-            directive.line,
-            message,
-            "combine the tests in the origin keys",
-        );
+        let help = "combine the tests in the origin keys";
+        report.reject(directive.line, message, help);
     }
     Some(first)
 }
@@ -122,14 +118,8 @@ fn read_headers(scope: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
             }
         }
     }
-    for (key, table) in [
-        ("expect_headers", required),
-        ("down_at_once_headers", forbidden),
-    ] {
-        if !table.is_empty() {
-            keys.set(key, table);
-        }
-    }
+    keys.set_table("expect_headers", required);
+    keys.set_table("down_at_once_headers", forbidden);
 }
 
 fn read_body(scope: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
@@ -138,9 +128,8 @@ fn read_body(scope: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
     };
     match report.arguments(directive) {
         Some([modifier @ ("~" | "~*"), text]) => {
-            if let Some(regex) = convert_regex(directive, modifier, text, report) {
-                keys.set("expect_body_regex", regex);
-            }
+            let regex = convert_regex(directive, modifier, text, report);
+            keys.set_optional("expect_body_regex", regex);
         }
         Some(["!~" | "!~*", _]) => report.reject(
             directive.line,
@@ -158,7 +147,7 @@ fn read_expect(directive: &Directive, report: &mut Report) -> Option<Toml> {
     }
     let [modifier, text] = report.arguments(directive)?;
     let regex = convert_regex(directive, modifier, text, report)?;
-    Some(text_step("expect_regex", regex))
+    Some(table("expect_regex", regex))
 }
 
 /// Replaces each `\xHH` in `text` with its byte.
@@ -197,7 +186,7 @@ fn convert_regex(
             (_, Some(bracket @ ('<' | '>'))) => regex.push(bracket),
             // In PCRE, `$` also matches before a final newline.
             ('$', _) if !in_class => regex.push_str(r"\n?$"),
-            ('{', _) if !in_class && !starts_with_repetition(rest) => regex.push_str(r"\{"),
+            ('{', _) if !in_class && !starts_repetition(&rest[1..]) => regex.push_str(r"\{"),
             ('[', _) if !in_class => {
                 in_class = true;
                 // A `]` at the start of a class is a member of the class.
@@ -228,10 +217,4 @@ fn convert_regex(
         "add it in the syntax of Rust's regex crate, which has no look-around or backreferences",
     );
     None
-}
-
-/// Returns whether `text` starts with `{N}`, `{N,}` or `{N,M}`.
-fn starts_with_repetition(text: &str) -> bool {
-    let after = text[1..].trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
-    text[1..].starts_with(|c: char| c.is_ascii_digit()) && after.starts_with('}')
 }

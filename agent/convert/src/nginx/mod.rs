@@ -65,7 +65,7 @@ pub(super) fn read(
         let (line, message) = locate(error.line, error.message);
         ConvertError::new(line, message, error.hint)
     })?;
-    for (line, message, help, severity) in report.into_remarks() {
+    for (line, message, help, severity) in report.remarks {
         let (line, message) = locate(line, message);
         let remark = Remark::new(line, message, help).with_severity(severity);
         converted.findings.push(remark);
@@ -126,7 +126,7 @@ fn convert(
                 }
                 uses_fallback |= is_unchecked
                     && check.defect.is_none()
-                    && check.keys.get("kind") == Some(&"tcp".into());
+                    && check.keys.text("kind") == Some("tcp");
             }
             upstream.apply_hello_size();
             for server in &upstream.servers {
@@ -158,15 +158,10 @@ fn convert(
             }
         }
     }
-    let comments = [
-        (uses_fallback, FALLBACK_COMMENT),
-        (has_loopback, LOOPBACK_COMMENT),
-    ];
-    for (_, comment) in comments.iter().filter(|(applies, _)| *applies) {
-        converted
-            .comments
-            .extend(comment.lines().map(str::to_owned));
-    }
+    let fallback = uses_fallback.then_some(FALLBACK_COMMENT);
+    let comments = [fallback, has_loopback.then_some(LOOPBACK_COMMENT)];
+    let lines = comments.into_iter().flatten().flat_map(str::lines);
+    converted.comments.extend(lines.map(str::to_owned));
     skip_direct_passes(directives, &upstreams, &mut converted, report);
     Ok(converted)
 }
@@ -206,12 +201,8 @@ fn find_direct_passes<'a>(
     found: &mut Vec<&'a Directive>,
 ) {
     for directive in directives {
-        let host = || {
-            Pass::parse("", directive.arg(0))
-                .upstream
-                .to_ascii_lowercase()
-        };
-        if directive.name.ends_with("_pass") && !upstreams.contains(&host()) {
+        let host = || Pass::parse("", directive.arg(0)).upstream;
+        if directive.name.ends_with("_pass") && !upstreams.contains(&host().to_ascii_lowercase()) {
             found.push(directive);
         }
         find_direct_passes(directive.children(), upstreams, found);

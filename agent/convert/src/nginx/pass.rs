@@ -1,6 +1,6 @@
 //! Parses the target of a directive such as `proxy_pass`.
 
-use super::syntax::parse_flag;
+use super::syntax::{Word, parse_flag};
 use super::tracking::Scope;
 
 /// The text at which the host of a target ends. These variables begin with a slash or a question mark.
@@ -31,10 +31,8 @@ impl<'a> Pass<'a> {
     pub(super) fn find(scope: &Scope<'a>) -> Option<Self> {
         let modules = ["proxy", "grpc", "fastcgi", "uwsgi", "scgi", "memcached"];
         modules.into_iter().find_map(|module| {
-            Some(Self::parse(
-                module,
-                scope.own(&format!("{module}_pass")).last()?.arg(0),
-            ))
+            let target = scope.own(&format!("{module}_pass")).last()?.arg(0);
+            Some(Self::parse(module, target))
         })
     }
 
@@ -51,6 +49,13 @@ impl<'a> Pass<'a> {
     pub(super) fn find_setting<'s>(&self, scope: &Scope<'s>, suffix: &str) -> Option<&'s str> {
         let directives = scope.peek(&format!("{}_{suffix}", self.module));
         directives.last().map(|directive| directive.arg(0))
+    }
+
+    /// Returns whether the block `scope` has a list of TLS versions that lacks `version`.
+    pub(super) fn excludes_tls_version(&self, scope: &Scope<'_>, version: &str) -> bool {
+        let list = scope.peek(&format!("{}_ssl_protocols", self.module)).last();
+        let is_version = |word: &Word| word.text.eq_ignore_ascii_case(version);
+        list.is_some_and(|list| !list.args.iter().any(is_version))
     }
 
     pub(super) fn is_on(&self, scope: &Scope<'_>, suffix: &str) -> bool {

@@ -7,14 +7,15 @@ use std::time::Duration;
 use toml::{Table, Value as Toml};
 use watchfire_probe_core::limits::TIMEOUT_MAX;
 
-use super::check::{Check, text_step};
+use super::check::Check;
 use super::matches::Match;
 use super::pass::Pass;
 use super::report::{ARGUMENTS_MAX, Report, SET_KEYS};
 use super::syntax::{Directive, WORD_BYTES_MAX, parse_flag, parse_number, parse_port, parse_time};
 use super::tracking::{Parameters, Scope};
 use super::verification::{Verification, resolve_path};
-use crate::keys::add_header;
+use crate::is_listed;
+use crate::keys::{add_header, table};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
 const DEFAULT_STREAM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,18 +24,12 @@ const DEFAULT_UDP_PAYLOAD: &str = "nginx health check";
 /// The maximum number of `proxy_set_header` directives that are converted for one check.
 const HEADER_DIRECTIVES_MAX: usize = 64;
 
-/// The name prefixes of the variables that describe a client, which a health check does not have.
-const CLIENT_VARIABLES: [&str; 9] = [
-    "http_",
-    "cookie_",
-    "arg_",
-    "remote_",
-    "realip_",
-    "ssl_",
-    "https",
-    "proxy_protocol_",
-    "proxy_add_x_forwarded_for",
-];
+/// The variables that describe a client, which a health check does not have.
+const CLIENT_VARIABLES: &str = "http_* cookie_* arg_* remote_* realip_* ssl_* https* \
+    proxy_protocol_* proxy_add_x_forwarded_for*";
+
+/// Parts of the names of headers that only describe the client's request, so that a probe can omit them.
+const INFORMATIONAL_HEADERS: &str = "forwarded request real original trace upgrade";
 
 /// Converts one `health_check` directive.
 pub(super) struct HealthCheckReader<'a, 'b> {
@@ -124,9 +119,7 @@ impl<'a> HealthCheckReader<'a, '_> {
         let keys = &mut self.check.keys;
         keys.set("kind", if uses_tls { secure } else { plain });
         if is_grpc {
-            if let Some(service) = parameters.value("grpc_service", Some) {
-                keys.set("service", service);
-            }
+            keys.set_optional("service", parameters.value("grpc_service", Some));
         } else {
             keys.set("path", parameters.value("uri", Some).unwrap_or("/"));
             if plain == "http" {
@@ -135,12 +128,10 @@ impl<'a> HealthCheckReader<'a, '_> {
                     keys.set("connection", "reuse");
                 }
             }
-            if let Some(method) = self.expanded("method") {
-                self.check.keys.set("method", method);
-            }
-            if let Some(body) = self.expanded("set_body").filter(|body| !body.is_empty()) {
-                self.check.keys.set("body", body);
-            }
+            let method = self.expanded("method");
+            self.check.keys.set_optional("method", method);
+            let body = self.expanded("set_body").filter(|body| !body.is_empty());
+            self.check.keys.set_optional("body", body);
         }
         self.read_headers(version == Some("1.0"));
         if !is_grpc {
@@ -177,10 +168,13 @@ impl<'a> HealthCheckReader<'a, '_> {
                 // The probe sets the headers that frame its request.
                 ("connection" | "content-length" | "transfer-encoding", _) => {}
                 ("host", Ok(host)) if host.is_empty() && !may_omit_host => self.report.warn(
-directive.line,
-format!("the Host header {template:?} is empty in a health check, so the converted check \
-                         sends the upstream's name"),
-"if the origin requires a specific host, set host", ),
+                    directive.line,
+                    format!(
+                        "the Host header {template:?} is empty in a health check, so the \
+                         converted check sends the upstream's name"
+                    ),
+                    "if the origin requires a specific host, set host",
+                ),
                 ("host", Ok(host)) => self.check.keys.set("host", host),
                 (_, Ok(value)) if value.is_empty() => {}
                 (_, Ok(value)) => add_header(&mut headers, name.to_owned(), value),
@@ -189,7 +183,8 @@ format!("the Host header {template:?} is empty in a health check, so the convert
                         "the header {name:?} is not converted, because the value of ${variable} \
                          is unknown"
                     );
-                    if is_informational(&lowercase) {
+                    let mut parts = INFORMATIONAL_HEADERS.split(' ');
+                    if parts.any(|part| lowercase.contains(part)) {
                         let help = "if the origin requires the header, add it to headers";
                         self.report.warn(directive.line, message, help);
                     } else {
@@ -199,9 +194,7 @@ format!("the Host header {template:?} is empty in a health check, so the convert
                 }
             }
         }
-        if !headers.is_empty() {
-            self.check.keys.set("headers", headers);
-        }
+        self.check.keys.set_table("headers", headers);
     }
 
     /// Sets the keys of a check in a `stream` server, and returns its timeout.
@@ -217,7 +210,7 @@ format!("the Host header {template:?} is empty in a health check, so the convert
             if expect.is_none() {
                 keys.set("silence", "pass");
             }
-            let send = send.unwrap_or_else(|| text_step("send", DEFAULT_UDP_PAYLOAD));
+            let send = send.unwrap_or_else(|| table("send", DEFAULT_UDP_PAYLOAD));
             keys.set("steps", Vec::from_iter([send].into_iter().chain(expect)));
         } else if expect.is_some() {
             let kind = ["send-expect", "send-expect-tls"][usize::from(uses_tls)];
@@ -316,19 +309,13 @@ format!("the Host header {template:?} is empty in a health check, so the convert
     fn expanded(&mut self, suffix: &str) -> Option<String> {
         let directive = self.directive(suffix)?;
         let [template] = self.report.arguments(directive)?;
-        let report_unknown = |variable| {
+        let expanded = self.expand(template).inspect_err(|variable| {
             let name = &directive.name;
             let message =
                 format!("{name} is not converted, because the value of ${variable} is unknown");
-            (directive.line, message)
-        };
-        match self.expand(template).map_err(report_unknown) {
-            Ok(text) => Some(text),
-            Err((line, message)) => {
-                self.report.reject(line, message, SET_KEYS);
-                None
-            }
-        }
+            self.report.reject(directive.line, message, SET_KEYS);
+        });
+        expanded.ok()
     }
 
     /// Replaces each variable in `template` with its value during a health check. Fails with the
@@ -355,7 +342,7 @@ format!("the Host header {template:?} is empty in a health check, so the convert
                     }
                     first.trim_start_matches('.')
                 }
-                name if CLIENT_VARIABLES.iter().any(|it| name.starts_with(it)) => "",
+                name if is_listed(CLIENT_VARIABLES, name) => "",
                 _ => return Err(name),
             };
             if text.len() > WORD_BYTES_MAX {
@@ -365,20 +352,6 @@ format!("the Host header {template:?} is empty in a health check, so the convert
         }
         Ok(text)
     }
-}
-
-/// Returns whether a header only describes the client's request, so that a probe can omit it.
-fn is_informational(lowercase_name: &str) -> bool {
-    [
-        "forwarded",
-        "request",
-        "real",
-        "original",
-        "trace",
-        "upgrade",
-    ]
-    .iter()
-    .any(|part| lowercase_name.contains(part))
 }
 
 /// Returns the fixed address of a directive such as `proxy_bind`.
@@ -391,12 +364,10 @@ pub(super) fn read_bind(directive: &Directive, report: &mut Report) -> Option<Ip
     let text = directive.arg(0);
     let address = text.trim_matches(['[', ']']).parse().ok();
     if address.is_none() && text != "off" {
+        let name = &directive.name;
         report.warn(
             directive.line,
-            format!(
-                "{} is not converted, because it has no fixed IP address",
-                directive.name
-            ),
+            format!("{name} is not converted, because it has no fixed IP address"),
             "if the origins accept only certain clients, set source_address",
         );
     }

@@ -15,7 +15,7 @@ pub(super) const SET_KEYS: &str = "set origin keys that have the same effect";
 pub(super) struct Report {
     /// The line, message, help text and severity of each remark. The set removes the duplicates that
     /// arise when many checks inherit one directive.
-    remarks: BTreeSet<(usize, String, String, Severity)>,
+    pub(super) remarks: BTreeSet<(usize, String, String, Severity)>,
     /// The first reason why the check that is being converted would give wrong verdicts.
     pub(super) defect: Option<String>,
     /// The total size of the directive arguments that were read, in bytes. An inherited argument
@@ -25,12 +25,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Records a remark about a difference from nginx that does not affect verdicts.
-    pub(super) fn warn(
-        &mut self,
-        line: usize,
-        message: impl Into<String>,
-        help: impl Into<String>,
-    ) {
+    pub(super) fn warn(&mut self, line: usize, message: impl Into<String>, help: &str) {
         self.remarks
             .insert((line, message.into(), help.into(), Severity::Warning));
     }
@@ -42,45 +37,31 @@ impl Report {
         self.warn(
             line,
             format!("{message}; the affected origins are commented out"),
-            format!("{help}, then uncomment the origins"),
+            &format!("{help}, then uncomment the origins"),
         );
         self.defect.get_or_insert(message);
     }
 
     /// Rejects a directive that the converter does not know.
     pub(super) fn reject_unknown(&mut self, directive: &Directive) {
-        let message = format!("the directive {:?} is not converted", directive.name);
-        self.reject(directive.line, message, SET_KEYS);
+        self.reject(directive.line, describe_unknown(directive), SET_KEYS);
     }
 
     /// Reports a directive that the converter does not know, and that is not part of a check.
     pub(super) fn warn_unknown(&mut self, directive: &Directive) {
-        self.warn(
-            directive.line,
-            format!("the directive {:?} is not converted", directive.name),
-            "no action is needed unless the directive affects health checks",
-        );
+        let help = "no action is needed unless the directive affects health checks";
+        self.warn(directive.line, describe_unknown(directive), help);
     }
 
     /// Reports an unknown argument of a directive that does not define a check.
     pub(super) fn warn_argument(&mut self, directive: &Directive, word: &Word) {
-        self.warn(
-            word.line,
-            format!(
-                "the parameter {:?} of {} is not converted",
-                word.text, directive.name
-            ),
-            "no action is needed unless the parameter affects health checks",
-        );
+        let help = "no action is needed unless the parameter affects health checks";
+        self.warn(word.line, describe_argument(directive, word), help);
     }
 
     /// Rejects an argument of `directive` that is unknown or has an invalid value.
     pub(super) fn reject_argument(&mut self, directive: &Directive, word: &Word) {
-        let message = format!(
-            "the parameter {:?} of {} is not converted",
-            word.text, directive.name
-        );
-        self.reject(word.line, message, SET_KEYS);
+        self.reject(word.line, describe_argument(directive, word), SET_KEYS);
     }
 
     /// Returns the arguments of `directive`. Rejects it unless it has exactly `N` of them.
@@ -123,8 +104,13 @@ impl Report {
                 .insert((remark.line, remark.message, remark.help, remark.severity));
         }
     }
+}
 
-    pub(super) fn into_remarks(self) -> impl Iterator<Item = (usize, String, String, Severity)> {
-        self.remarks.into_iter()
-    }
+fn describe_unknown(directive: &Directive) -> String {
+    format!("the directive {:?} is not converted", directive.name)
+}
+
+fn describe_argument(directive: &Directive, word: &Word) -> String {
+    let (text, name) = (&word.text, &directive.name);
+    format!("the parameter {text:?} of {name} is not converted")
 }

@@ -14,7 +14,8 @@ use super::syntax::Directive;
 use super::tracking::{Parameters, Scope};
 use super::upstream::{Upstream, read_family, report_resolver};
 use super::verification::Handshake;
-use crate::remark::ConvertError;
+use crate::is_listed;
+use crate::remark::{ConvertError, SPLIT_HINT};
 
 /// The directives that can share a block with `health_check` but affect only client requests. A
 /// trailing `*` matches any suffix.
@@ -82,11 +83,8 @@ impl<'a, 'b> Section<'a, 'b> {
         if section.upstreams.iter().any(|it| it.needs_outer_resolver) {
             for directive in directives.iter().filter(|it| it.name == "resolver") {
                 report_resolver(directive, section.report);
-                for upstream in section
-                    .upstreams
-                    .iter_mut()
-                    .filter(|upstream| upstream.needs_outer_resolver)
-                {
+                let upstreams = section.upstreams.iter_mut();
+                for upstream in upstreams.filter(|upstream| upstream.needs_outer_resolver) {
                     upstream.family = read_family(directive);
                 }
             }
@@ -131,11 +129,9 @@ impl<'a, 'b> Section<'a, 'b> {
             let check = self.read_check(directive, &scope, pass);
             self.report.argument_bytes += check.keys.bytes();
             if self.report.argument_bytes > EXPANDED_BYTES {
-                return Err(ConvertError::new(
-                    directive.line,
-                    format!("the checks contain more than {EXPANDED_BYTES} bytes of data"),
-                    "split the configuration, and convert each part",
-                ));
+                let message =
+                    format!("the checks contain more than {EXPANDED_BYTES} bytes of data");
+                return Err(ConvertError::new(directive.line, message, SPLIT_HINT));
             }
             let upstream = &mut self.upstreams[index];
             upstream.has_block_check = true;
@@ -180,26 +176,20 @@ impl<'a, 'b> Section<'a, 'b> {
         let listeners = scope.own("listen");
         let is_udp = |listen: &Directive| listen.args.iter().any(|word| word.text == "udp");
         let udp_listener = listeners.iter().find(|it| is_udp(it)).map(|it| it.line);
+        let handshake = || Handshake::read(scope, pass, self.prefix);
         let Some(upstream) = index.map(|index| &mut self.upstreams[index]) else {
             if pass.upstream.contains('$') {
                 self.dynamic_udp_listener = self.dynamic_udp_listener.or(udp_listener);
                 // A request without TLS could not use a TLS server, but a stream can carry the client's TLS.
                 if pass.module == "proxy" && pass.scheme.is_empty() || pass.may_use_tls(scope) {
-                    self.dynamic_handshake
-                        .add(&Handshake::read(scope, pass, self.prefix));
+                    self.dynamic_handshake.add(&handshake());
                 }
             }
             return;
         };
         upstream.protocol.add(scope, pass);
-        let protocols = scope.peek(&format!("{}_ssl_protocols", pass.module)).last();
-        upstream.lacks_tls13 |= protocols.is_some_and(|directive| {
-            let mut versions = directive.args.iter();
-            !versions.any(|word| word.text.eq_ignore_ascii_case("TLSv1.3"))
-        });
-        upstream
-            .handshake
-            .add(&Handshake::read(scope, pass, self.prefix));
+        upstream.lacks_tls13 |= pass.excludes_tls_version(scope, "TLSv1.3");
+        upstream.handshake.add(&handshake());
         upstream.udp_listener = upstream.udp_listener.or(udp_listener);
         upstream.has_tcp_listener |=
             udp_listener.is_none() || !listeners.iter().all(|it| is_udp(it));
@@ -240,21 +230,9 @@ impl<'a, 'b> Section<'a, 'b> {
     }
 }
 
-fn is_listed(list: &str, name: &str) -> bool {
-    list.split(' ').any(|entry| match entry.strip_suffix('*') {
-        Some(start) => name.starts_with(start),
-        None => name == entry,
-    })
-}
-
 /// Returns whether a directive outside an upstream defines a health check of another module.
 fn is_foreign_check(name: &str) -> bool {
     let is_status_or_default = name.ends_with("_status") || name == "health_check_timeout";
-    let parts = [
-        "health_check",
-        "healthcheck",
-        "upstream_probe",
-        "check_http_",
-    ];
-    name == "check" || parts.iter().any(|part| name.contains(part)) && !is_status_or_default
+    let mut parts = "health_check healthcheck upstream_probe check_http_".split(' ');
+    name == "check" || parts.any(|part| name.contains(part)) && !is_status_or_default
 }

@@ -150,15 +150,10 @@ impl<'a> Lexer<'a> {
         let text = unescape(&self.advance(end)[start..]);
         if quote.is_some() {
             self.advance(1);
-            if self
-                .rest
-                .first()
-                .is_some_and(|b| !b" \t\r\n;{)".contains(b))
-            {
-                return Err(syntax_error(
-                    self.line,
-                    "unexpected text after the closing quote",
-                ));
+            let next = self.rest.first();
+            if next.is_some_and(|byte| !b" \t\r\n;{)".contains(byte)) {
+                let message = "unexpected text after the closing quote";
+                return Err(syntax_error(self.line, message));
             }
         }
         Ok(Word { text, line })

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use toml::Table;
 
-use super::check::{Check, text_step};
+use super::check::Check;
 use super::report::Report;
 use super::syntax::{Directive, parse_number, parse_port};
 use super::tracking::{Parameters, Scope};
-use crate::keys::{KeyValues, add_header, statuses, step};
+use crate::keys::{KeyValues, add_header, statuses, step, table};
 
 const DEFAULT_REQUEST: &str = "GET / HTTP/1.0\r\n\r\n";
 const AJP_CPING: &[u8] = b"\x12\x34\x00\x01\x0a";
@@ -58,10 +58,8 @@ pub(super) fn read(upstream: &Scope<'_>, report: &mut Report) -> Option<Check> {
         }
         "ajp" => {
             keys.set("kind", "send-expect");
-            keys.set(
-                "steps",
-                vec![step("send", AJP_CPING), step("expect", AJP_CPONG)],
-            );
+            let steps = vec![step("send", AJP_CPING), step("expect", AJP_CPONG)];
+            keys.set("steps", steps);
         }
         _ => {
             keys.set("kind", "tcp");
@@ -100,20 +98,10 @@ fn read_http(upstream: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
     let mut classes = BTreeSet::new();
     for directive in upstream.own("check_http_expect_alive") {
         for word in &directive.args {
-            match word.text.to_ascii_lowercase().as_bytes() {
-                [
-                    b'h',
-                    b't',
-                    b't',
-                    b'p',
-                    b'_',
-                    class @ b'2'..=b'5',
-                    b'x',
-                    b'x',
-                ] => {
-                    classes.insert(u16::from(class - b'0'));
-                }
-                _ => report.reject_argument(directive, word),
+            let name = word.text.to_ascii_lowercase();
+            match (2..=5_u16).find(|class| name == format!("http_{class}xx")) {
+                Some(class) => _ = classes.insert(class),
+                None => report.reject_argument(directive, word),
             }
         }
     }
@@ -135,13 +123,8 @@ fn read_http(upstream: &Scope<'_>, keys: &mut KeyValues, report: &mut Report) {
     let classes: String = classes.iter().map(u16::to_string).collect();
     let status_line = format!(r"^HTTP/\d+\.\d+ +[{classes}]\d\d");
     keys.set("kind", "send-expect");
-    keys.set(
-        "steps",
-        vec![
-            step("send", request.as_bytes()),
-            text_step("expect_regex", status_line),
-        ],
-    );
+    let expect = table("expect_regex", status_line);
+    keys.set("steps", vec![step("send", request.as_bytes()), expect]);
 }
 
 /// Converts the raw HTTP `request` to the keys of an `http` check. Returns `None` if an `http`
@@ -182,9 +165,7 @@ fn parse_request(request: &str, may_reuse: bool) -> Option<KeyValues> {
     keys.set("path", path);
     keys.set("version", version.trim_start_matches("HTTP/"));
     keys.set("host", host.unwrap_or_default());
-    if !headers.is_empty() {
-        keys.set("headers", headers);
-    }
+    keys.set_table("headers", headers);
     if !body.is_empty() {
         keys.set("body", body);
     }

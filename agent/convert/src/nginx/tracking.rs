@@ -101,7 +101,7 @@ impl<'a> Scope<'a> {
 /// The `name` and `name=value` parameters of one directive.
 pub(super) struct Parameters<'a> {
     directive: &'a Directive,
-    unconsumed: Vec<&'a Word>,
+    pub(super) unconsumed: Vec<&'a Word>,
 }
 
 impl<'a> Parameters<'a> {
@@ -133,10 +133,6 @@ impl<'a> Parameters<'a> {
             value.map(|value| last = Some(value)).is_none()
         });
         last
-    }
-
-    pub(super) fn unconsumed(self) -> Vec<&'a Word> {
-        self.unconsumed
     }
 
     /// Rejects every parameter that was not consumed.

@@ -12,10 +12,10 @@ use super::syntax::{Directive, parse_port};
 use super::tengine;
 use super::tracking::{Parameters, Scope};
 use super::verification::Handshake;
-use crate::ProxyServer;
 use crate::converted::ConvertedOrigin;
 use crate::keys::{KeyValues, join};
 use crate::proxy_server::Obstacle;
+use crate::{ProxyServer, is_listed};
 
 /// Directives that only control how requests are distributed, or how connections are cached.
 const BALANCING_DIRECTIVES: &str = "consistent_hash dynamic_resolve fair hash ip_hash keepalive \
@@ -27,6 +27,7 @@ const BALANCING_DIRECTIVES: &str = "consistent_hash dynamic_resolve fair hash ip
 const BALANCING_PARAMETERS: &str =
     "fail_timeout id max_conns max_fails route sid slow_start weight";
 
+#[derive(Default)]
 pub(super) struct Upstream<'a> {
     pub(super) name: &'a str,
     pub(super) servers: Vec<Server<'a>>,
@@ -116,7 +117,7 @@ impl<'a> Upstream<'a> {
             let name = directive.name.as_str();
             let is_check = name.contains("check") || name.contains("probe");
             match name {
-                _ if BALANCING_DIRECTIVES.split(' ').any(|known| known == name) => {}
+                _ if is_listed(BALANCING_DIRECTIVES, name) => {}
                 "state" => report.warn(
                     directive.line,
                     "the servers in the state file change at run time, but the origins do not \
@@ -141,20 +142,11 @@ impl<'a> Upstream<'a> {
             enables_module: enables_module(block.children()),
             reports_500: reports_500(block.children()),
             avoidance_obstacle: super::balancing::find_obstacle(block.children()),
-            protocol: Protocol::Unused,
-            handshake: Handshake::Unused,
-            lacks_tls13: false,
-            has_block_check: false,
             checks,
             defect: report.defect.take(),
-            family: resolvers
-                .first()
-                .map(|resolver| read_family(resolver))
-                .unwrap_or_default(),
+            family: resolvers.first().map_or_default(|it| read_family(it)),
             needs_outer_resolver: resolves && resolvers.is_empty(),
-            has_tcp_listener: false,
-            udp_listener: None,
-            source_address: None,
+            ..Self::default()
         }
     }
 
@@ -165,12 +157,10 @@ impl<'a> Upstream<'a> {
         let mut check = Check::default();
         if let Some(line) = self.udp_listener.filter(|_| !self.has_tcp_listener) {
             check.keys.set("kind", "udp");
+            let name = self.name;
             report.reject(
                 line,
-                format!(
-                    "the upstream {:?} receives UDP and has no health check",
-                    self.name
-                ),
+                format!("the upstream {name:?} receives UDP and has no health check"),
                 "set steps to a request that the servers answer, or set kind = \"dns\" and query",
             );
             check.defect = report.defect.take();
@@ -191,7 +181,7 @@ impl<'a> Upstream<'a> {
     /// Makes the checks with TLS send a small ClientHello if nginx does.
     pub(super) fn apply_hello_size(&mut self) {
         for check in &mut self.checks {
-            let kind = check.keys.get("kind").and_then(toml::Value::as_str);
+            let kind = check.keys.text("kind");
             if self.lacks_tls13 && kind.is_some_and(|it| it == "https" || it.ends_with("tls")) {
                 check.keys.set("tls_hybrid_first", false);
             }
@@ -217,22 +207,17 @@ impl<'a> Upstream<'a> {
         let mut checks: Vec<KeyValues> = (ordered.into_iter())
             .map(|check| server.apply(check, report))
             .collect();
-        let mut keys = checks.first().cloned().unwrap_or_default();
+        let mut keys = KeyValues::common(&checks);
         if checks.len() == 1 {
             checks.clear();
-        }
-        for check in &checks {
-            keys.retain_common(check);
         }
         if keys.get("address").is_none() {
             keys.set("address", server.address(None));
         }
-        let disabled_reason = (report
-            .defect
-            .take()
-            .or_else(|| server.disabled_reason.clone()))
-        .or_else(|| self.defect.clone())
-        .or_else(|| self.checks.iter().find_map(|check| check.defect.clone()));
+        let disabled_reason = (report.defect.take())
+            .or_else(|| server.disabled_reason.clone())
+            .or_else(|| self.defect.clone())
+            .or_else(|| self.checks.iter().find_map(|check| check.defect.clone()));
         let mut described = match &server.target {
             Target::Host(host, port) => ProxyServer::new(self.name, server.name, host, Some(*port)),
             Target::Srv(service) => ProxyServer::new(self.name, server.name, service, Some(0)),
@@ -278,7 +263,7 @@ impl<'a> Server<'a> {
         let is_backup = parameters.flag("backup");
         let is_down = parameters.flag("down");
         let service = parameters.value("service", Some);
-        for word in parameters.unconsumed() {
+        for word in parameters.unconsumed {
             report.warn_argument(directive, word);
         }
         let default_port = (!is_stream || service.is_some()).then_some(80);
@@ -358,18 +343,12 @@ pub(super) fn enables_module(directives: &[Directive]) -> Option<bool> {
 
 /// Returns whether the `watchfire_report_statuses` among `directives` includes 500, if there is one.
 pub(super) fn reports_500(directives: &[Directive]) -> Option<bool> {
-    let list = directives
-        .iter()
-        .find(|directive| directive.name == "watchfire_report_statuses")?;
+    let mut all = directives.iter();
+    let list = all.find(|directive| directive.name == "watchfire_report_statuses")?;
     Some(list.args.iter().any(|word| {
-        let (low, high) = word
-            .text
-            .split_once('-')
-            .unwrap_or((&word.text, &word.text));
-        matches!(
-            (low.parse::<u16>(), high.parse::<u16>()),
-            (Ok(..=500), Ok(500..))
-        )
+        let text = word.text.as_str();
+        let (low, high) = text.split_once('-').unwrap_or((text, text));
+        matches!([low, high].map(str::parse::<u16>), [Ok(..=500), Ok(500..)])
     }))
 }
 
@@ -385,10 +364,7 @@ pub(super) fn report_resolver(directive: &Directive, report: &mut Report) {
 /// Splits the address of a `server` directive into a host and a port.
 fn parse_address(text: &str, default_port: Option<u16>) -> Result<(&str, u16), &'static str> {
     const INVALID: &str = "its address is invalid";
-    if text
-        .get(..5)
-        .is_some_and(|it| it.eq_ignore_ascii_case("unix:"))
-    {
+    if text.to_ascii_lowercase().starts_with("unix:") {
         return Err("other servers cannot reach a Unix socket");
     }
     let (host, port) = match text.strip_prefix('[') {

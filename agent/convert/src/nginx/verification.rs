@@ -32,23 +32,17 @@ pub(super) fn report_unreadable_cas(
 ) {
     let mut seen = HashSet::new();
     for origin in origins {
-        for file in origin
-            .key_sets()
-            .filter_map(|keys| keys.get("ca_file")?.as_str())
-        {
+        for file in origin.key_sets().filter_map(|keys| keys.text("ca_file")) {
             if !seen.insert(file) {
                 continue;
             }
             let path = mounts.to_agent(file.as_ref());
             // Opening a FIFO would block.
             if !path.is_file() || File::open(&path).is_err() {
-                let message = format!(
-                    "failed to read {}, so the probes do not verify certificates",
-                    path.display()
-                );
+                let path = path.display();
                 let remark = Remark::new(
                     origin.line,
-                    message,
+                    format!("failed to read {path}, so the probes do not verify certificates"),
                     "no action is needed, but they do once the agent's user can read the file",
                 );
                 report.extend(vec![remark.with_severity(Severity::Note)]);
@@ -65,6 +59,8 @@ pub(super) struct Verification {
     /// The name that the certificate must match, unless it varies.
     name: Option<String>,
     sends_sni: bool,
+    /// Whether a PROXY protocol header precedes the handshake. Only [`Handshake::read`] sets this.
+    has_proxy_header: bool,
 }
 
 impl Verification {
@@ -90,6 +86,7 @@ impl Verification {
                 .and_then(|name| name.split(':').next())
                 .map(str::to_owned),
             sends_sni,
+            has_proxy_header: false,
         })
     }
 
@@ -97,7 +94,8 @@ impl Verification {
     fn intersect(self, other: &Self) -> Option<Self> {
         let has_same_name = self.name == other.name;
         let has_same_sni = self.sends_sni == other.sends_sni && (has_same_name || !self.sends_sni);
-        if !has_same_sni || self.ca_file != other.ca_file {
+        let has_same_header = self.has_proxy_header == other.has_proxy_header;
+        if !has_same_sni || !has_same_header || self.ca_file != other.ca_file {
             return None;
         }
         Some(Self {
@@ -110,12 +108,11 @@ impl Verification {
     /// Sets the keys of `check`, which uses TLS.
     pub(super) fn apply(&self, check: &mut Check) {
         let keys = &mut check.keys;
+        keys.set_optional("proxy_protocol", self.has_proxy_header.then_some("v1"));
         keys.set("verify", true);
         keys.set("verify_as", "nginx");
         keys.set("verify_depth", self.depth.min(100).cast_signed());
-        if let Some(file) = &self.ca_file {
-            keys.set("ca_file", &**file);
-        }
+        keys.set_optional("ca_file", self.ca_file.as_deref());
         if !self.sends_sni {
             keys.set("sni", false);
         }
@@ -128,28 +125,22 @@ impl Verification {
 }
 
 /// The TLS handshake that all blocks with one upstream have in common.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) enum Handshake {
+    #[default]
     Unused,
     /// A block does not verify certificates, or one probe cannot stand for all blocks.
     Unverified,
-    Verified {
-        verification: Verification,
-        has_proxy_header: bool,
-    },
+    Verified(Verification),
 }
 
 impl Handshake {
     /// Returns the handshake of the block `scope`. Relative paths start from `prefix`.
     pub(super) fn read(scope: &Scope<'_>, pass: &Pass<'_>, prefix: &Path) -> Self {
         let setting = |suffix| pass.find_setting(scope, suffix);
-        let protocols = scope.peek(&format!("{}_ssl_protocols", pass.module)).last();
-        let has_only_old_protocols = protocols.is_some_and(|directive| {
-            let mut versions = directive.args.iter();
-            !versions.any(|word| matches!(&*word.text.to_ascii_lowercase(), "tlsv1.2" | "tlsv1.3"))
-        });
+        let excludes = |version| pass.excludes_tls_version(scope, version);
         // With these settings, a handshake can succeed for nginx and fail for the probe.
-        let is_special = has_only_old_protocols
+        let is_special = excludes("TLSv1.2") && excludes("TLSv1.3")
             || setting("ssl_certificate").is_some_and(|file| !file.is_empty())
             || setting("ssl_conf_command").is_some()
             || setting("ssl_ciphers").is_some_and(|list| list.contains("SECLEVEL"));
@@ -168,11 +159,11 @@ impl Handshake {
         });
         match Verification::read(scope, pass, name, prefix) {
             // A scheme from a variable can also be one without TLS.
-            Some(verification) if !pass.scheme.contains('$') => Self::Verified {
-                verification,
+            Some(verification) if !pass.scheme.contains('$') => Self::Verified(Verification {
                 has_proxy_header: setting("protocol")
                     .is_some_and(|value| parse_flag(value) != Some(false)),
-            },
+                ..verification
+            }),
             _ => Self::Unverified,
         }
     }
@@ -182,45 +173,22 @@ impl Handshake {
         *self = match (std::mem::replace(self, Self::Unverified), other) {
             (own, Self::Unused) => own,
             (Self::Unused, _) => other.clone(),
-            (
-                Self::Verified {
-                    verification,
-                    has_proxy_header,
-                },
-                Self::Verified {
-                    verification: second,
-                    has_proxy_header: second_has_header,
-                },
-            ) if has_proxy_header == *second_has_header => match verification.intersect(second) {
-                Some(verification) => Self::Verified {
-                    verification,
-                    has_proxy_header,
-                },
-                None => Self::Unverified,
-            },
+            (Self::Verified(own), Self::Verified(other)) => own
+                .intersect(other)
+                .map_or(Self::Unverified, Self::Verified),
             _ => Self::Unverified,
         };
     }
 
     /// Makes `check` verify the certificate, if it connects to the server's own port. A TCP check becomes a TLS check.
     pub(super) fn apply(&self, check: &mut Check) {
-        let Self::Verified {
-            verification,
-            has_proxy_header,
-        } = self
-        else {
+        let (Self::Verified(verification), None) = (self, check.port) else {
             return;
         };
-        if check.port.is_some() {
-            return;
-        }
-        match check.keys.get("kind").and_then(toml::Value::as_str) {
+        match check.keys.text("kind") {
             Some("https") => {}
             Some("tcp" | "tls") => check.keys.set("kind", "tls"),
             _ => return,
-        }
-        if *has_proxy_header {
-            check.keys.set("proxy_protocol", "v1");
         }
         verification.apply(check);
     }

@@ -12,45 +12,15 @@ use crate::keys::{KeyValues, join};
 use crate::remark::ConvertError;
 
 /// The VCL backend attributes that affect only regular traffic, and not probes.
-const UNRELATED: &[&str] = &[
-    "always_use_host_header",
-    "between_bytes_timeout",
-    "bypass_local_route_table",
-    "connect_timeout",
-    "dynamic",
-    "fetch_timeout",
-    "first_byte_timeout",
-    "keepalive_time",
-    "last_byte_timeout",
-    "max_connections",
-    "max_lifetime",
-    "max_use",
-    "prefer_ipv6",
-    "share_key",
-    "tcp_keepalive_enable",
-    "tcp_keepalive_interval",
-    "tcp_keepalive_probes",
-    "tcp_keepalive_time",
-    "wait_limit",
-    "wait_timeout",
-];
+const UNRELATED: &str = "always_use_host_header between_bytes_timeout bypass_local_route_table \
+    connect_timeout dynamic fetch_timeout first_byte_timeout keepalive_time last_byte_timeout \
+    max_connections max_lifetime max_use prefer_ipv6 share_key tcp_keepalive_enable \
+    tcp_keepalive_interval tcp_keepalive_probes tcp_keepalive_time wait_limit wait_timeout";
 
 /// The attributes that apply only if TLS is enabled.
-const TLS: &[&str] = &[
-    "max_tls_version",
-    "min_tls_version",
-    "ssl_ca_cert",
-    "ssl_cert_hostname",
-    "ssl_check_cert",
-    "ssl_ciphers",
-    "ssl_client_cert",
-    "ssl_client_key",
-    "ssl_hostname",
-    "ssl_sni",
-    "ssl_sni_hostname",
-    "ssl_verify_host",
-    "ssl_verify_peer",
-];
+const TLS: &str = "max_tls_version min_tls_version ssl_ca_cert ssl_cert_hostname ssl_check_cert \
+    ssl_ciphers ssl_client_cert ssl_client_key ssl_hostname ssl_sni ssl_sni_hostname \
+    ssl_verify_host ssl_verify_peer";
 
 pub(super) fn convert(
     name: &str,
@@ -103,13 +73,8 @@ pub(super) fn convert(
     keys.extend(&probe.keys);
     let host_header = backend.text("host_header")?;
     if !probe.is_tcp_only && keys.get("host").is_none() {
-        read_host_header(
-            host_header,
-            written,
-            backend.line_of("host"),
-            &mut keys,
-            &mut findings,
-        );
+        let line = backend.line_of("host");
+        read_host_header(host_header, written, line, &mut keys, &mut findings);
     }
     read_route(backend, &mut keys, &mut findings)?;
     if !has_tls {
@@ -117,12 +82,8 @@ pub(super) fn convert(
     } else if is_fastly {
         read_fastly_tls(backend, host, &mut keys, &mut findings)?;
     } else {
-        read_enterprise_tls(
-            backend,
-            host_header.map_or(host, |it| split_host(it).0),
-            &mut keys,
-            &mut findings,
-        )?;
+        let name = host_header.map_or(host, |it| split_host(it).0);
+        read_enterprise_tls(backend, name, &mut keys, &mut findings)?;
     }
     backend.report_unread(&mut findings);
     let disabled_reason = findings
@@ -175,23 +136,14 @@ fn read_route(
     keys: &mut KeyValues,
     findings: &mut Findings,
 ) -> Result<(), ConvertError> {
+    let line = backend.line_of("proxy_header");
     match backend.number("proxy_header")? {
-        Some(version @ (1 | 2)) => keys.set_proxy(
-            version == 2,
-            backend.line_of("proxy_header"),
-            &mut findings.remarks,
-        ),
-        Some(_) => findings.disable(
-            backend.line_of("proxy_header"),
-            ".proxy_header is not 1 or 2",
-            "correct the value",
-        ),
+        Some(version @ (1 | 2)) => keys.set_proxy(version == 2, line, &mut findings.remarks),
+        Some(_) => findings.disable(line, ".proxy_header is not 1 or 2", "correct the value"),
         None => {}
     }
-    for attribute in ["via", "authority", "preamble"]
-        .into_iter()
-        .filter_map(|it| backend.get(it))
-    {
+    let names = ["via", "authority", "preamble"].into_iter();
+    for attribute in names.filter_map(|name| backend.get(name)) {
         findings.disable(
             attribute.line,
             format!(".{} is not converted", attribute.name),
@@ -236,12 +188,9 @@ fn read_enterprise_tls(
     let verify = backend.boolean("ssl_verify_peer")?.unwrap_or(true);
     let verify_name = backend.boolean("ssl_verify_host")?.unwrap_or(false) && verify;
     let sends_name = backend.boolean("ssl_sni")?.unwrap_or(true);
-    if let Some(attribute) = backend
-        .get("ssl_sni")
-        .filter(|_| verify_name && !sends_name)
-    {
+    if verify_name && !sends_name {
         findings.remark(
-            attribute.line,
+            backend.line_of("ssl_sni"),
             format!(
                 ".ssl_sni is not converted; to verify the name {name}, the probe sends it as SNI"
             ),
@@ -270,18 +219,13 @@ fn read_fastly_tls(
     let name =
         |attribute| Ok::<_, ConvertError>(backend.text(attribute)?.filter(|it| !it.is_empty()));
     let both = name("ssl_hostname")?;
-    let (sni, expected) = (
-        name("ssl_sni_hostname")?.or(both),
-        name("ssl_cert_hostname")?.or(both),
-    );
+    let sni = name("ssl_sni_hostname")?.or(both);
+    let expected = name("ssl_cert_hostname")?.or(both);
     let verify = backend.boolean("ssl_check_cert")?.unwrap_or(true);
     keys.set("server_name", sni.or(expected).unwrap_or(host));
     keys.set("verify", verify);
-    if verify
-        && sni
-            .zip(expected)
-            .is_some_and(|(sni, expected)| !sni.eq_ignore_ascii_case(expected))
-    {
+    let differ = |(sni, expected): (&str, &str)| !sni.eq_ignore_ascii_case(expected);
+    if verify && sni.zip(expected).is_some_and(differ) {
         keys.set("verify_name", false);
         findings.remark(
             backend.line_of("ssl_cert_hostname"),

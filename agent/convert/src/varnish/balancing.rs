@@ -56,30 +56,24 @@ pub(super) fn find_avoidance_obstacles(tokens: &[Token], out: &mut Converted) {
     for directors in directors_of.values() {
         *group_sizes.entry(directors).or_default() += 1;
     }
-    let pooled = uses
-        .pools
-        .values()
-        .flat_map(|pool| pool.iter().map(|name| (*name, pool.len())));
+    let pools = uses.pools.values();
+    let pooled = pools.flat_map(|pool| pool.iter().map(|name| (*name, pool.len())));
     let pool_sizes = HashMap::<_, _>::from_iter(pooled);
     for origin in &mut out.origins {
-        let name = origin.name.as_str();
+        let (name, server) = (origin.name.as_str(), &mut origin.server);
         let directors = directors_of.get(name);
         for director in directors.into_iter().flatten() {
-            origin
-                .server
-                .set_avoidance_obstacle(obstacles.get(&(name, *director)));
+            server.set_avoidance_obstacle(obstacles.get(&(name, *director)));
         }
         let reason = match pool_sizes.get(name) {
             Some(1) => ALONE_IN_POOL,
             Some(_) => continue,
-            None if origin.server.is_unchecked => "the backend has no probe",
+            None if server.is_unchecked => "the backend has no probe",
             None if uses.names_directly(name) => "the VCL uses the backend without a director",
             None if directors.is_some_and(|directors| group_sizes[directors] > 1) => continue,
             None => ALONE_IN_DIRECTORS,
         };
-        origin
-            .server
-            .set_avoidance_obstacle(Some(&Obstacle::new(reason, "")));
+        server.set_avoidance_obstacle(Some(&Obstacle::new(reason, "")));
     }
 }
 

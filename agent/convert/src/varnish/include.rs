@@ -109,22 +109,14 @@ fn find_matches(
         };
         for directory in std::mem::take(&mut paths) {
             let listed = Dependency::resolve(&directory, None, mounts, dependencies);
-            let entries = listed
-                .path
-                .join(".")
-                .read_dir()
-                .into_iter()
-                .flatten()
-                .flatten();
+            let entries = listed.path.join(".").read_dir();
+            let entries = entries.into_iter().flatten().flatten();
             // A file can be mounted by itself.
             let mounted = mounts.list_entries(&directory).map(ToOwned::to_owned);
             let entries = entries.map(|entry| entry.file_name()).chain(mounted);
             let entries = entries.filter(|entry| names.matches(&entry.to_string_lossy()));
-            paths.extend(
-                entries
-                    .map(|entry| directory.join(entry))
-                    .take(FILES_MAX - paths.len()),
-            );
+            let matches = entries.map(|entry| directory.join(entry));
+            paths.extend(matches.take(FILES_MAX - paths.len()));
             dependencies.push(listed);
         }
     }

@@ -22,19 +22,8 @@ use probe::Probe;
 use syntax::Block;
 
 /// The backend attributes that only Fastly's dialect has.
-const FASTLY: &[&str] = &[
-    "always_use_host_header",
-    "dynamic",
-    "max_tls_version",
-    "min_tls_version",
-    "share_key",
-    "ssl_ca_cert",
-    "ssl_cert_hostname",
-    "ssl_check_cert",
-    "ssl_ciphers",
-    "ssl_hostname",
-    "ssl_sni_hostname",
-];
+const FASTLY: &str = "always_use_host_header dynamic max_tls_version min_tls_version share_key \
+    ssl_ca_cert ssl_cert_hostname ssl_check_cert ssl_ciphers ssl_hostname ssl_sni_hostname";
 
 pub(super) fn read(
     text: &str,
@@ -48,20 +37,15 @@ pub(super) fn read(
     include::expand(own, &main, positions, options, 0, count, &mut tokens)?;
     let mut out = Converted::default();
     let declarations = syntax::parse(&tokens, &mut out)?;
-    let is_fastly = declarations
-        .backends
-        .iter()
-        .any(|(_, it)| it.has_any(FASTLY));
+    let mut backends = declarations.backends.iter();
+    let is_fastly = backends.any(|(_, backend)| backend.has_any(FASTLY));
     // A named probe is converted once, when the first backend uses it.
     let mut probes: HashMap<&str, (&Block<'_>, Option<Probe>)> = HashMap::new();
     for (name, block) in &declarations.probes {
         if probes.insert(name, (block, None)).is_some() {
             let message = format!("probe {name} is declared twice");
-            return Err(ConvertError::new(
-                block.line,
-                message,
-                "rename or remove one of them",
-            ));
+            let hint = "rename or remove one of them";
+            return Err(ConvertError::new(block.line, message, hint));
         }
     }
     for (name, backend) in &declarations.backends {
@@ -95,7 +79,7 @@ pub(super) fn read(
                 format!("probe {probe_name} is not declared, so no origin was created for {name}"),
                 "declare the probe, or convert the main file that includes it",
             ),
-            (None, None) if backend.has_any(&["include"]) => out.remark(
+            (None, None) if backend.has_any("include") => out.remark(
                 backend.line,
                 format!("backend {name} has no probe in this file, so no origin was created"),
                 "make the included file readable",

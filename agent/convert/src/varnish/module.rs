@@ -63,9 +63,6 @@ fn find_argument<'a>(arguments: &'a [Token], name: &str, position: usize) -> Opt
             [key, _, value] if matches!(&key.text, Text::Word(key) if key == name) => value,
             _ => return None,
         };
-        match &value.text {
-            Text::Word(text) | Text::Quoted(text) => Some(text.as_str()),
-            Text::Sign(_) => None,
-        }
+        value.content()
     })
 }

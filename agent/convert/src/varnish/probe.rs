@@ -45,7 +45,7 @@ impl Probe {
             );
         }
         if is_tcp_only {
-            block.ignore(&["url", "request", "expected_response"]);
+            block.ignore("url request expected_response");
         } else {
             let source = block.get("request").or_else(|| block.get("url"));
             let line = source.map_or(block.line, |it| it.line);
@@ -72,9 +72,7 @@ impl Probe {
         let timing = Timing {
             interval: duration("interval", 5)?,
             timeout: duration("timeout", 2)?,
-            connect: None,
-            fast: None,
-            down: None,
+            ..Timing::default()
         };
         let mut changes = Vec::new();
         keys.set_pace(&timing, block.line, &mut changes);
@@ -104,11 +102,7 @@ fn read_request(
     let request = strings.join("\r\n") + "\r\n\r\n";
     // A long string can contain line breaks of its own.
     let mut lines = request.split_inclusive('\n');
-    let words: Vec<&str> = lines
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect();
+    let words = Vec::from_iter(lines.next().unwrap_or_default().split_whitespace());
     let [method, path, version @ ("HTTP/1.0" | "HTTP/1.1")] = words[..] else {
         let message = ".request does not start with an HTTP/1.0 or HTTP/1.1 request line";
         return findings.disable(line, message, REQUEST_HELP);
@@ -120,22 +114,17 @@ fn read_request(
         keys.set("version", "1.0");
         keys.set("host", "");
     }
-    let (mut headers, mut length) = (Table::new(), None);
+    let (mut headers, mut length) = (Table::new(), 0);
     for header in lines.by_ref().take_while(|it| !it.trim().is_empty()) {
-        let Some((name, value)) = header
-            .split_once(':')
-            .filter(|_| headers.len() < HEADERS_READ)
-        else {
-            return findings.disable(
-                line,
-                format!("the header {:?} is not converted", header.trim()),
-                REQUEST_HELP,
-            );
+        let parts = header.split_once(':');
+        let Some((name, value)) = parts.filter(|_| headers.len() < HEADERS_READ) else {
+            let message = format!("the header {:?} is not converted", header.trim());
+            return findings.disable(line, message, REQUEST_HELP);
         };
         let value = value.trim();
         match name.to_ascii_lowercase().as_str() {
             "host" => keys.set("host", value),
-            "content-length" => length = Some(value.parse().unwrap_or(usize::MAX)),
+            "content-length" => length = value.parse().unwrap_or(usize::MAX),
             "connection" => closes = value.eq_ignore_ascii_case("close"),
             "transfer-encoding" => {
                 findings.disable(line, "Transfer-Encoding is not converted", REQUEST_HELP)
@@ -143,10 +132,17 @@ fn read_request(
             _ => add_header(&mut headers, name.to_owned(), value.to_owned()),
         }
     }
-    if !headers.is_empty() {
-        keys.set("headers", headers);
+    keys.set_table("headers", headers);
+    let rest: String = lines.collect();
+    match rest.split_at_checked(length) {
+        Some((body, excess)) if excess.trim().is_empty() => {
+            keys.set_optional("body", (!body.is_empty()).then_some(body));
+        }
+        _ => {
+            let message = "the body of .request does not match its Content-Length";
+            findings.disable(line, message, REQUEST_HELP);
+        }
     }
-    read_body(&lines.collect::<String>(), length, line, keys, findings);
     if keys.get("host").is_none() {
         findings.remark(
             line,
@@ -161,28 +157,6 @@ fn read_request(
              connection open; the converted check does not",
             "no action is needed if the backend is healthy in Varnish",
         );
-    }
-}
-
-/// Sets the `body` key to the first `length` bytes of `rest`, the request text after the headers.
-fn read_body(
-    rest: &str,
-    length: Option<usize>,
-    line: usize,
-    keys: &mut KeyValues,
-    findings: &mut Findings,
-) {
-    let (body, excess) = rest
-        .split_at_checked(length.unwrap_or(0))
-        .unwrap_or(("", "?"));
-    if !excess.trim().is_empty() {
-        findings.disable(
-            line,
-            "the body of .request does not match its Content-Length",
-            REQUEST_HELP,
-        );
-    } else if !body.is_empty() {
-        keys.set("body", body);
     }
 }
 

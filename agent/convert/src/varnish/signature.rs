@@ -21,20 +21,16 @@ impl Signature {
     ) -> Result<Self, ConvertError> {
         let [interval, timeout] =
             [timing.interval, timing.timeout].map(|time| time.as_secs_f64() * 1e3);
-        let status = probe
-            .number("expected_response")?
-            .filter(|status| *status > 0)
-            .unwrap_or(200);
+        let status = probe.number("expected_response")?;
+        let status = status.filter(|status| *status > 0).unwrap_or(200);
         let lines = probe.texts("request")?;
         let request = match &lines {
             Some(lines) => lines.join("\r\n") + "\r\n\r\n",
             None => format!("GET {} HTTP/1.1\r\n", probe.text("url")?.unwrap_or("/")),
         };
         let mut hasher = Xxh3Default::new();
-        hasher.update(
-            format!("{interval:.0} {timeout:.0} {status} {window} {threshold}\n{request}")
-                .as_bytes(),
-        );
+        let text = format!("{interval:.0} {timeout:.0} {status} {window} {threshold}\n{request}");
+        hasher.update(text.as_bytes());
         Ok(Self {
             hasher,
             has_own_headers: lines.is_some(),

@@ -8,20 +8,11 @@ use std::time::Duration;
 use super::tokens::{Text, Token};
 use crate::converted::Converted;
 use crate::findings::Findings;
+use crate::is_listed;
 use crate::remark::ConvertError;
 
 /// The top-level statements of Varnish and Fastly that declare no backend and no probe.
-const UNRELATED: &[&str] = &[
-    "acl",
-    "director",
-    "import",
-    "penaltybox",
-    "pragma",
-    "ratecounter",
-    "sub",
-    "table",
-    "vcl",
-];
+const UNRELATED: &str = "acl director import penaltybox pragma ratecounter sub table vcl";
 
 #[derive(Default)]
 pub(super) struct Declarations<'a> {
@@ -59,16 +50,16 @@ impl<'a> Block<'a> {
         attribute.map_or(self.line, |it| it.line)
     }
 
-    /// Marks the attributes in `names` as read, because they have no effect on a probe.
-    pub(super) fn ignore(&self, names: &[&str]) {
-        for name in names {
+    /// Marks the attributes in the space-separated `names` as read, because they do not affect a probe.
+    pub(super) fn ignore(&self, names: &str) {
+        for name in names.split(' ') {
             self.get(name);
         }
     }
 
     /// Returns whether an attribute is in `names`, without marking it as read.
-    pub(super) fn has_any(&self, names: &[&str]) -> bool {
-        self.attributes.iter().any(|it| names.contains(&it.name))
+    pub(super) fn has_any(&self, names: &str) -> bool {
+        self.attributes.iter().any(|it| is_listed(names, it.name))
     }
 
     /// Reports every attribute that was not read, because any of them can change a verdict.
@@ -96,11 +87,7 @@ impl<'a> Block<'a> {
         let Some(attribute) = self.get(name) else {
             return Ok(None);
         };
-        let words = attribute.tokens.iter().map(|token| match &token.text {
-            Text::Word(text) | Text::Quoted(text) => Some(text.as_str()),
-            Text::Sign(_) => None,
-        });
-        let words: Option<Vec<&str>> = words.collect();
+        let words: Option<Vec<&str>> = attribute.tokens.iter().map(Token::content).collect();
         let value = words.and_then(|words| parse(&words)).ok_or_else(|| {
             let message = format!("the value of .{name} is not {expected}");
             ConvertError::new(attribute.line, message, "correct the value")
@@ -181,9 +168,8 @@ pub(super) fn parse<'a>(
                         "no action is needed, because this backend serves no requests",
                     );
                 } else {
-                    declarations
-                        .backends
-                        .push((name, parser.block(line, true)?));
+                    let block = parser.block(line, true)?;
+                    declarations.backends.push((name, block));
                 }
             }
             "probe" => {
@@ -193,7 +179,7 @@ pub(super) fn parse<'a>(
             _ => {
                 if keyword == "include" {
                     out.remark(line, "the included file was not read", INCLUDE_HELP);
-                } else if !UNRELATED.contains(&keyword) {
+                } else if !is_listed(UNRELATED, keyword) {
                     let help = "check that the file is VCL, and expand any template in it";
                     out.remark(line, "this statement is not VCL, so it was skipped", help);
                 }
@@ -220,11 +206,8 @@ impl<'a> Parser<'a> {
     }
 
     fn expected(&self, message: &str) -> ConvertError {
-        ConvertError::new(
-            self.line(),
-            format!("expected {message}"),
-            "correct the VCL syntax",
-        )
+        let message = format!("expected {message}");
+        ConvertError::new(self.line(), message, "correct the VCL syntax")
     }
 
     fn word(&mut self, message: &str) -> Result<&'a str, ConvertError> {

@@ -9,6 +9,16 @@ pub(super) struct Token {
     pub(super) text: Text,
 }
 
+impl Token {
+    /// Returns the text of a word or a string.
+    pub(super) fn content(&self) -> Option<&str> {
+        match &self.text {
+            Text::Word(text) | Text::Quoted(text) => Some(text.as_str()),
+            Text::Sign(_) => None,
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Text {
     /// An identifier, or a number with its unit. The dot before an attribute name is a separate
@@ -110,12 +120,8 @@ impl<'a> Reader<'a> {
     fn until(&mut self, opening: usize, end: &str, message: &str) -> Result<&'a str, ConvertError> {
         let inner = &self.rest[opening..];
         let length = inner.find(end).ok_or_else(|| {
-            let hint = format!("add the closing {end}");
-            ConvertError::new(
-                self.line,
-                format!("{message} that starts here is not closed"),
-                hint,
-            )
+            let message = format!("{message} that starts here is not closed");
+            ConvertError::new(self.line, message, format!("add the closing {end}"))
         })?;
         self.skip(opening + length + end.len());
         Ok(&inner[..length])

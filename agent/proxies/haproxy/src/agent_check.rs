@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use watchfire_table::{Lookup, Reader, monotonic_ns};
+use watchfire_table::{Reader, monotonic_ns};
 
 pub use self::protocol::SentStates;
 use self::protocol::{INVALID_REQUEST_REPLY, LINE_BYTES, Request, parse_request};
@@ -51,14 +51,6 @@ struct Responder {
     store: Box<dyn SentStore>,
 }
 
-impl Responder {
-    fn reply(&mut self, name: &[u8], found: &Lookup) -> String {
-        let reply = self.sent.build_reply(name, found);
-        self.store.store(&self.sent, name);
-        reply
-    }
-}
-
 async fn accept(listener: TcpListener, reader: Arc<Reader>, responder: Responder) {
     let mut connections = ConnectionLimiter::new(AGENT_CHECK_CONNECTIONS, AGENT_CHECK_PER_ADDRESS);
     let responder = Arc::new(Mutex::new(responder));
@@ -94,7 +86,10 @@ async fn serve_connection(
             Request::Name(name) => {
                 let found = reader.get(name, monotonic_ns());
                 let mut responder = responder.lock().unwrap_or_else(PoisonError::into_inner);
-                break responder.reply(name, &found);
+                let Responder { sent, store } = &mut *responder;
+                let reply = sent.build_reply(name, &found);
+                store.store(sent, name);
+                break reply;
             }
             Request::Invalid => break INVALID_REQUEST_REPLY.to_owned(),
             Request::Incomplete => {}

@@ -263,7 +263,7 @@ impl<'a> Driver<'a> {
         if !self.is_current && !polls_process {
             return Ok(());
         }
-        let interval = (self.options).reconcile_interval_for(self.planner.server_count());
+        let interval = (self.options).reconcile_interval_for(self.planner.servers().len());
         let reconciles = self.timers.reconcile.restart_if_due(interval) || !self.is_current;
         if reconciles {
             let backends_before = self.planner.backends().count();
@@ -549,7 +549,7 @@ impl<'a> Driver<'a> {
         let Some(path) = &self.options.state_file else {
             return;
         };
-        if self.planner.take_claims_changed() || self.state_file_problem.is_active() {
+        if self.planner.take_claims_changed() || self.state_file_problem.message().is_some() {
             match state_file::write(path, &self.planner.claimed_server_ids()) {
                 Ok(()) => _ = self.state_file_problem.clear(),
                 Err(error) => self.state_file_problem.report(error),
@@ -655,13 +655,9 @@ impl<'a> Driver<'a> {
         let due = self.planner.due_backends();
         for chunk in due.chunks(PIPELINED_COMMANDS) {
             let mut session = self.open_session()?;
-            let commands = chunk
-                .iter()
-                .map(|(_, name)| format!("{} {name}", servers::COMMAND));
-            for ((backend, _), response) in chunk
-                .iter()
-                .zip(session.execute(&Vec::from_iter(commands))?)
-            {
+            let commands = chunk.iter().map(|(_, name)| servers::command_for(name));
+            let responses = session.execute(&Vec::from_iter(commands))?;
+            for ((backend, _), response) in chunk.iter().zip(responses) {
                 self.is_current &= self.process == Some(session.process)
                     && servers::parse(&response).is_ok_and(|servers| {
                         load::announce_backend(&mut self.link, &servers);
@@ -682,19 +678,12 @@ impl<'a> Driver<'a> {
             let found = self
                 .options
                 .find_origin(self.table.opened()?, server, monotonic_ns())?;
-            let entry = found.lookup.entry()?;
             let own = match server.last_probe.result() {
                 Some((true, name)) => format!("passes ({name})"),
                 Some((false, name)) => format!("fails ({name})"),
                 None => "has no result since the reload".to_owned(),
             };
-            let origin = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
-            Some([
-                server.id.clone(),
-                origin,
-                own,
-                format!("{} ({})", entry.verdict, entry.reason.words()),
-            ])
+            load::describe_dispute(server, &found, own)
         });
         self.link.report_disputes(disputes.take(REPORTED_DISPUTES));
         if let Some(table) = self.table.opened() {
@@ -716,11 +705,8 @@ impl<'a> Driver<'a> {
                 .map(|command| self.planner.server_id(*command))
                 .collect();
             if !ids.is_empty() {
-                info!(
-                    "{description} ({}): {}",
-                    ids.len(),
-                    log::format_name_list(&ids)
-                );
+                let names = log::format_name_list(&ids);
+                info!("{description} ({}): {names}", ids.len());
             }
         }
     }

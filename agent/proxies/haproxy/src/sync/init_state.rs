@@ -23,11 +23,7 @@ pub(super) fn execute_and_repair(
         return session.execute(commands);
     }
     let backends = BTreeSet::from_iter(enabled.iter().map(|server| server.backend()));
-    let reads = Vec::from_iter(
-        backends
-            .iter()
-            .map(|name| format!("{} {name}", servers::COMMAND)),
-    );
+    let reads = Vec::from_iter(backends.into_iter().map(servers::command_for));
     let parse = |responses: Vec<String>| -> HashMap<String, Server> {
         let servers = responses
             .iter()

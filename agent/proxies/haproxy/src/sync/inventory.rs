@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use socket2::SockAddr;
 
 use super::error::SocketError;
-use super::servers::COMMAND;
+use super::servers::{COMMAND, parse_rows};
 use super::socket::request;
 
 /// The columns to read from `show servers state`. HAProxy has the first five since 1.8, and all of
@@ -63,23 +63,12 @@ pub fn list_servers(address: &SockAddr) -> Result<Vec<ListedServer>, SocketError
 }
 
 fn parse(response: &str) -> Result<Vec<ListedServer>, SocketError> {
-    let invalid = || SocketError::unexpected(COMMAND, response);
-    let mut lines = response.strip_prefix("1\n# ").ok_or_else(invalid)?.lines();
-    let header: Vec<_> = lines.next().unwrap_or_default().split(' ').collect();
-    let indices = COLUMNS.map(|column| header.iter().position(|name| *name == column));
-    if indices[..REQUIRED_COLUMNS].contains(&None) {
-        return Err(invalid());
-    }
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let servers = lines.map(|line| {
-        let fields: Vec<_> = line.split_ascii_whitespace().collect();
-        let values = indices.map(|index| index.and_then(|it| fields.get(it)).map_or("", |it| *it));
-        parse_server(values, fields.len() == header.len())
-    });
-    Ok(servers.collect())
+    let rows = parse_rows(response, COLUMNS, REQUIRED_COLUMNS);
+    let rows = rows.map_err(|_| SocketError::unexpected(COMMAND, response))?;
+    Ok(rows.map(parse_server).collect())
 }
 
-fn parse_server(values: [&str; COLUMNS.len()], is_complete: bool) -> ListedServer {
+fn parse_server((values, is_complete): ([&str; COLUMNS.len()], bool)) -> ListedServer {
     let [backend, name, ip, admin, port, tls, check_port, check_ip] = values;
     let named = ListedServer {
         backend: backend.to_owned(),

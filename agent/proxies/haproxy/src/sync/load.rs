@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::UNIX_EPOCH;
 
 use watchfire_table::link::Link;
-use watchfire_table::{Reader, monotonic_ns};
+use watchfire_table::{Reader, ServerMatch, monotonic_ns};
 
 use super::error::SocketError;
 use super::options::Options;
@@ -21,12 +21,8 @@ pub(super) fn integration_name(options: &Options) -> String {
 
 pub(super) fn create_link(options: &Options) -> Link {
     let socket = options.socket.to_string_lossy();
-    let mut link = Link::new(
-        &options.table,
-        "haproxy",
-        &integration_name(options),
-        &socket,
-    );
+    let name = integration_name(options);
+    let mut link = Link::new(&options.table, "haproxy", &name, &socket);
     if options.reports.is_none() {
         let notice = "it sends no failure reports, so an origin that answers with errors is not avoided early; add --reports";
         link.describe(&socket, false, notice);
@@ -102,6 +98,18 @@ pub(super) fn report_probes(
         all += rate;
     }
     link.report_probes(running, all);
+}
+
+/// Returns the fields that report a disputed verdict to the agent. `own` is the result of HAProxy's check.
+pub(super) fn describe_dispute(
+    server: &Server,
+    found: &ServerMatch,
+    own: String,
+) -> Option<[String; 4]> {
+    let entry = found.lookup.entry()?;
+    let origin = String::from_utf8_lossy(found.origin.as_bytes()).into_owned();
+    let verdict = format!("{} ({})", entry.verdict, entry.reason.words());
+    Some([server.id.clone(), origin, own, verdict])
 }
 
 /// Announces the addresses of the `servers` that have a host name.

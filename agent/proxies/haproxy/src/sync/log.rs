@@ -34,10 +34,6 @@ impl Problem {
         self.0.as_ref()
     }
 
-    pub(super) fn is_active(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// Marks the problem as resolved. Returns `true` if a problem was active.
     pub(super) fn clear(&mut self) -> bool {
         self.0.take().is_some()

@@ -62,10 +62,7 @@ pub enum Change {
 
 /// The sync process with its default options.
 #[derive(Debug, Default)]
-pub struct ModelledSync(State);
-
-#[derive(Debug, Default)]
-struct State {
+pub struct ModelledSync {
     planner: Planner,
     /// The indexes of the servers in the state `NOLB`.
     stopping: BTreeSet<usize>,
@@ -73,12 +70,12 @@ struct State {
 
 impl ModelledSync {
     pub const fn set_time(&mut self, now_ms: u64) {
-        self.0.planner.authority.now_ms = now_ms;
+        self.planner.authority.now_ms = now_ms;
     }
 
     /// Returns whether the server at `index` is up, but receives no new clients.
     pub fn is_stopping(&self, index: usize) -> bool {
-        self.0.stopping.contains(&index)
+        self.stopping.contains(&index)
     }
 
     /// Returns the changes for the backends in `scope`, each with the server's index. `read` returns
@@ -90,7 +87,7 @@ impl ModelledSync {
         read: impl Fn(usize) -> Reading,
         find: impl Fn(&watchfire_table::Server<'_>) -> Option<Found>,
     ) -> Vec<(usize, Change)> {
-        let State { planner, stopping } = &mut self.0;
+        let Self { planner, stopping } = self;
         let mut list = |index: usize| {
             let mut server = list_server(&servers[index], read(index));
             // The server's own check ends the state `NOLB`.

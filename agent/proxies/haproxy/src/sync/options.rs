@@ -12,7 +12,7 @@ use super::servers::Server;
 
 /// The settings of [`run`](super::run), [`compare`](super::compare) and
 /// [`shadow`](super::shadow()).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The path of HAProxy's runtime socket.
     pub socket: PathBuf,
@@ -50,12 +50,7 @@ impl Options {
         Self {
             socket,
             table,
-            rule: PoolRule::default(),
-            panic: BTreeMap::new(),
-            origins: BTreeMap::new(),
-            state_file: None,
-            reconcile_interval: None,
-            reports: None,
+            ..Self::default()
         }
     }
 

@@ -106,10 +106,6 @@ impl Planner {
         &self.servers
     }
 
-    pub(super) fn server_count(&self) -> usize {
-        self.servers.len()
-    }
-
     /// Replaces the known HAProxy state with `servers`. The record of Watchfire's changes is kept
     /// across an HAProxy reload, because `load-server-state-from-file` carries those changes over
     /// to the new process.
@@ -467,18 +463,16 @@ impl Planner {
 
     /// Returns the index and the name of each backend whose servers must be read and planned now.
     pub(super) fn due_backends(&self) -> Vec<(usize, String)> {
-        let Authority {
-            pending, now_ms, ..
-        } = &self.authority;
+        let (pending, now_ms) = (&self.authority.pending, self.authority.now_ms);
         let mut waiting = [0; 2];
-        for backend in pending.values().filter(|backend| backend.due_ms <= *now_ms) {
+        for backend in pending.values().filter(|backend| backend.due_ms <= now_ms) {
             waiting[usize::from(backend.is_urgent)] += backend.servers.len() as u64;
         }
         let due = pending.iter().filter_map(|(index, backend)| {
             let pause_ms =
                 RESULT_POLL_MS.max(waiting[usize::from(backend.is_urgent)] / RESULTS_PER_MS);
             let server = &self.servers[backend.servers.start];
-            (backend.due_ms + pause_ms <= *now_ms && server.has_valid_name())
+            (backend.due_ms + pause_ms <= now_ms && server.has_valid_name())
                 .then(|| (*index, server.backend().to_owned()))
         });
         due.collect()
@@ -488,13 +482,8 @@ impl Planner {
     /// changed, which needs a full [`load`](Self::load).
     pub(super) fn update_backend(&mut self, backend: usize, servers: Vec<Server>) -> bool {
         let range = self.authority.pending[&backend].servers.clone();
-        let is_same = |(old, new): (&Server, &Server)| old.id == new.id;
-        if range.len() != servers.len()
-            || !self.servers[range.clone()]
-                .iter()
-                .zip(&servers)
-                .all(is_same)
-        {
+        let known = self.servers[range.clone()].iter().map(|it| &it.id);
+        if !known.eq(servers.iter().map(|it| &it.id)) {
             return false;
         }
         for (index, server) in range.zip(servers) {

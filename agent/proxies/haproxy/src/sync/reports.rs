@@ -182,19 +182,12 @@ impl Counters {
             let is_repeated = std::mem::replace(&mut backend.failure, failure) == failure;
             if row.counts != before {
                 // Only a new failed connection precedes a higher share of failures.
-                let kind = failure.map(|kind| {
-                    if is_repeated {
-                        kind.max(Kind::Error)
-                    } else {
-                        kind
-                    }
+                let kind = failure.map(|kind| match kind {
+                    Kind::Connect if is_repeated => Kind::Error,
+                    kind => kind,
                 });
-                changed.push((
-                    failure.is_none(),
-                    kind,
-                    Reverse(new.failures_per_mille()),
-                    row.backend,
-                ));
+                let share = Reverse(new.failures_per_mille());
+                changed.push((failure.is_none(), kind, share, row.backend));
             } else if !backend.is_queued {
                 backend.quiet_at_ns = now_ns;
             }
@@ -330,11 +323,7 @@ impl Counts {
 
     /// Returns the most urgent kind of failure in this increase.
     fn find_failure(self) -> Option<Kind> {
-        let Self {
-            retries,
-            redispatches,
-            ..
-        } = self;
+        let (retries, redispatches) = (self.retries, self.redispatches);
         // `retry-on` also retries error responses. Either the last try then counts as an error, or
         // one try counts both as a retry and as a redispatch, which a failed connection never does.
         let other_tries = self.ended_tries.saturating_sub(self.successes);
@@ -371,43 +360,32 @@ fn parse(response: &str) -> Result<Vec<Row>, SocketError> {
         "wretr", "wredis", "hrsp_4xx", "eresp", "hrsp_5xx", "hrsp_1xx", "hrsp_2xx", "hrsp_3xx",
     ];
     let rows = statistics::parse("show stat", response, columns)?;
-    let rows = rows.filter_map(
-        |[
-            backend,
-            name,
-            id,
-            kind,
-            status,
-            mode,
-            running,
-            waiting,
-            counts @ ..,
-        ]| {
-            let counts = counts.map(|it| it.parse::<u64>().unwrap_or(0));
-            let sum = |counts: &[u64]| counts.iter().copied().fold(0, u64::wrapping_add);
-            let [tries, connect, retries, redispatches, rejections, ..] = counts;
-            // HAProxy counts a try when it begins.
-            let ended_tries = tries.saturating_sub(running.parse().unwrap_or(0));
-            Some(Row {
-                backend: id.parse().ok()?,
-                id: format!("{backend}/{name}"),
-                is_backend: kind == "1",
-                open: running.parse::<u32>().map_or(0.0, f64::from),
-                waiting: waiting.parse::<u32>().map_or(0.0, f64::from),
-                is_down: status.starts_with("DOWN"),
-                counts: Counts {
-                    tries,
-                    connect,
-                    retries,
-                    redispatches,
-                    errors: sum(&counts[5..7]),
-                    rejections,
-                    successes: sum(&counts[7..]),
-                    ended_tries,
-                    ended_tcp_tries: if mode == "tcp" { ended_tries } else { 0 },
-                },
-            })
-        },
-    );
+    let rows = rows.filter_map(|[backend, name, id, kind, status, rest @ ..]| {
+        let [mode, running, waiting, counts @ ..] = rest;
+        let counts = counts.map(|it| it.parse::<u64>().unwrap_or(0));
+        let sum = |counts: &[u64]| counts.iter().copied().fold(0, u64::wrapping_add);
+        let [tries, connect, retries, redispatches, rejections, ..] = counts;
+        // HAProxy counts a try when it begins.
+        let ended_tries = tries.saturating_sub(running.parse().unwrap_or(0));
+        Some(Row {
+            backend: id.parse().ok()?,
+            id: format!("{backend}/{name}"),
+            is_backend: kind == "1",
+            open: running.parse::<u32>().map_or(0.0, f64::from),
+            waiting: waiting.parse::<u32>().map_or(0.0, f64::from),
+            is_down: status.starts_with("DOWN"),
+            counts: Counts {
+                tries,
+                connect,
+                retries,
+                redispatches,
+                errors: sum(&counts[5..7]),
+                rejections,
+                successes: sum(&counts[7..]),
+                ended_tries,
+                ended_tcp_tries: if mode == "tcp" { ended_tries } else { 0 },
+            },
+        })
+    });
     Ok(rows.collect())
 }

@@ -38,8 +38,9 @@ const CHECK_ENABLED: u16 = 0x04;
 const CHECK_PAUSED: u16 = 0x08;
 
 /// A server's operational state, as `set server ... health` sets it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Health {
+    #[default]
     Up,
     /// The server receives only requests that persistence directs to it (`NOLB`).
     Stopping,
@@ -57,8 +58,9 @@ impl Health {
 }
 
 /// The state of HAProxy's own health check of a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Check {
+    #[default]
     Absent,
     Enabled,
     Disabled,
@@ -88,7 +90,7 @@ impl LastProbe {
 }
 
 /// A server as HAProxy reports it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Server {
     /// The server's identifier, in the form `backend/server`.
     pub(super) id: String,
@@ -122,20 +124,8 @@ impl Server {
         Self {
             id: [backend, "/", name].concat(),
             backend_bytes: backend.len(),
-            address: String::new(),
-            host: String::new(),
-            check_address: String::new(),
-            unchanged_s: 0,
-            is_malformed: false,
-            health: Health::Up,
-            in_maintenance: false,
-            is_drained: false,
             weight: 1,
-            check: Check::Absent,
-            is_check_paused: false,
-            last_probe: LastProbe::default(),
-            is_probing: false,
-            has_agent_check: false,
+            ..Self::default()
         }
     }
 
@@ -154,6 +144,11 @@ impl Server {
             .with_check_address(self.check_address.as_bytes())
     }
 
+    /// Returns whether the server's own check is running and has a result.
+    pub(super) fn has_own_result(&self) -> bool {
+        self.check == Check::Enabled && !self.in_maintenance && self.last_probe.result().is_some()
+    }
+
     /// Returns `true` for a slot of a `server-template` that has no address yet.
     pub(super) fn is_empty_slot(&self) -> bool {
         self.in_maintenance && self.address.is_empty()
@@ -168,31 +163,15 @@ impl Server {
     }
 }
 
+/// Returns the command that lists the servers of `backend`.
+pub(super) fn command_for(backend: &str) -> String {
+    format!("{COMMAND} {backend}")
+}
+
 /// Parses the `response` to `show servers state`. The servers of each backend are adjacent in the
 /// result.
 pub(super) fn parse(response: &str) -> Result<Vec<Server>, SocketError> {
-    let invalid = |text| SocketError::unexpected(COMMAND, text);
-    let body = response.strip_prefix("1\n# ");
-    let mut lines = body.ok_or_else(|| invalid(response))?.lines();
-    let header = lines.next().unwrap_or_default();
-    let wanted: Vec<_> = (header.split(' '))
-        .map(|name| COLUMNS.iter().position(|column| *column == name))
-        .collect();
-    if !(0..REQUIRED_COLUMNS).all(|column| wanted.contains(&Some(column))) {
-        return Err(invalid(header));
-    }
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let servers = lines.map(|line| {
-        let mut values = [""; COLUMNS.len()];
-        let mut fields = line.split_ascii_whitespace();
-        let mut count = 0;
-        for (column, field) in wanted.iter().zip(&mut fields) {
-            count += 1;
-            if let Some(index) = column {
-                values[*index] = field;
-            }
-        }
-        let is_complete = count == wanted.len() && fields.next().is_none();
+    let servers = parse_rows(response, COLUMNS, REQUIRED_COLUMNS)?.map(|(values, is_complete)| {
         let server = is_complete.then(|| parse_server(values)).flatten();
         server.unwrap_or_else(|| Server {
             is_malformed: true,
@@ -202,19 +181,42 @@ pub(super) fn parse(response: &str) -> Result<Vec<Server>, SocketError> {
     Ok(servers.collect())
 }
 
+/// Returns the values of `columns` in each line of `response`, and whether the line has as many
+/// fields as the header. Fails if the header lacks one of the first `required` columns.
+pub(super) fn parse_rows<'a, const N: usize>(
+    response: &'a str,
+    columns: [&str; N],
+    required: usize,
+) -> Result<impl Iterator<Item = ([&'a str; N], bool)> + use<'a, N>, SocketError> {
+    let invalid = |text| SocketError::unexpected(COMMAND, text);
+    let body = response.strip_prefix("1\n# ");
+    let mut lines = body.ok_or_else(|| invalid(response))?.lines();
+    let header = lines.next().unwrap_or_default();
+    let wanted: Vec<_> = (header.split(' '))
+        .map(|name| columns.iter().position(|column| *column == name))
+        .collect();
+    if !(0..required).all(|column| wanted.contains(&Some(column))) {
+        return Err(invalid(header));
+    }
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    Ok(lines.map(move |line| {
+        let mut values = [""; N];
+        let mut fields = line.split_ascii_whitespace();
+        let mut count = 0;
+        for (column, field) in wanted.iter().zip(&mut fields) {
+            count += 1;
+            if let Some(index) = column {
+                values[*index] = field;
+            }
+        }
+        (values, count == wanted.len() && fields.next().is_none())
+    }))
+}
+
 /// Parses one server from the `values` of [`COLUMNS`].
 fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
-    let [
-        backend,
-        name,
-        ip,
-        numbers @ ..,
-        check_ip,
-        unchanged_s,
-        credit,
-        host,
-        service,
-    ] = values;
+    let [backend, name, ip, rest @ ..] = values;
+    let [numbers @ .., check_ip, unchanged_s, credit, host, service] = rest;
     let [state, admin, weight, status, check, agent, port, check_port] =
         numbers.map(|text| text.parse::<u16>().ok());
     let (admin, check) = (admin?, check?);
@@ -227,11 +229,9 @@ fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
     });
     let format = |ip: Option<IpAddr>, port| {
         let address = ip.zip(port).map(SocketAddr::from);
-        address.map(|it| it.to_string()).unwrap_or_default()
+        address.map_or_default(|it| it.to_string())
     };
     Some(Server {
-        id: [backend, "/", name].concat(),
-        backend_bytes: backend.len(),
         address: format(ip, port),
         host: [service, host]
             .into_iter()
@@ -243,7 +243,6 @@ fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
             _ => format(check_ip.or(ip), check_port.or(port)),
         },
         unchanged_s: unchanged_s.parse().unwrap_or(0),
-        is_malformed: false,
         health: match state? {
             0 => Health::Down,
             1 | 2 => Health::Up,
@@ -265,6 +264,7 @@ fn parse_server(values: [&str; COLUMNS.len()]) -> Option<Server> {
         },
         is_probing: check & CHECK_RUNNING != 0,
         has_agent_check: agent? & CHECK_ENABLED != 0,
+        ..Server::new(backend, name)
     })
 }
 
@@ -275,20 +275,15 @@ pub(super) fn unaddressable_ids(servers: &[Server]) -> HashSet<&str> {
     found.map(|it| it.id.as_str()).collect()
 }
 
-/// Parses `rows`, whose fields are the required ones of [`COLUMNS`].
 #[cfg(test)]
-pub(super) fn from_rows(rows: &[&str]) -> Vec<Server> {
-    parse(&format!(
-        "1\n# {}\n{}\n",
-        COLUMNS[..REQUIRED_COLUMNS].join(" "),
-        rows.join("\n")
-    ))
-    .unwrap()
-}
-
-#[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    /// Parses `rows`, whose fields are the required ones of [`COLUMNS`].
+    pub(in crate::sync) fn from_rows(rows: &[&str]) -> Vec<Server> {
+        let header = COLUMNS[..REQUIRED_COLUMNS].join(" ");
+        parse(&format!("1\n# {header}\n{}\n", rows.join("\n"))).unwrap()
+    }
 
     const HEADER: &str = "1\n# be_id be_name srv_id srv_name srv_addr srv_op_state srv_admin_state \
         srv_uweight srv_iweight srv_time_since_last_change srv_check_status srv_check_result \

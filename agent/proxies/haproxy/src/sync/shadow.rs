@@ -14,7 +14,7 @@ use super::error::{Error, SocketError};
 use super::limits::RELOAD_POLL_INTERVAL;
 use super::log::Problem;
 use super::options::Options;
-use super::servers::{self, Check, Health, Server};
+use super::servers::{self, Health, Server};
 use super::socket::{Process, Session};
 use super::statistics::{self, Keywords};
 use super::target::Exception;
@@ -187,22 +187,14 @@ fn build_report(
     let (mut report, unaddressable) = (Report::default(), servers::unaddressable_ids(servers));
     for server in servers.iter().filter(|server| !server.is_empty_slot()) {
         report.servers += 1;
-        let Some((
-            origin,
-            Found {
-                lookup: found,
-                address,
-                ..
-            },
-        )) = find(server)
-        else {
+        let Some((origin, found)) = find(server) else {
             report.unmatched.push(server.id.clone());
             continue;
         };
         let keywords = keywords.get(&server.id).copied().unwrap_or_default();
         let exception = match unaddressable.contains(server.id.as_str()) {
             true => Some(Exception::Uncontrollable),
-            false => Exception::of(server, keywords, address),
+            false => Exception::of(server, keywords, found.address),
         };
         if let Some(exception) = exception {
             let (cause, description) = exception.key_and_description();
@@ -213,14 +205,9 @@ fn build_report(
                 description,
             });
         }
-        let is_checked = address != AddressMatch::Other
-            && server.check == Check::Enabled
-            && server.last_probe.result().is_some()
-            && !server.in_maintenance;
-        let entry = found
-            .entry()
-            .filter(|it| it.verdict != TableVerdict::Unknown);
-        let Some(entry) = entry.filter(|_| is_checked) else {
+        let is_checked = found.address != AddressMatch::Other && server.has_own_result();
+        let entry = found.lookup.entry().filter(|_| is_checked);
+        let Some(entry) = entry.filter(|it| it.verdict != TableVerdict::Unknown) else {
             continue;
         };
         report.compared += 1;
@@ -271,7 +258,7 @@ mod tests {
 
     #[test]
     fn only_servers_with_two_results_are_compared() {
-        let servers = servers::from_rows(&[
+        let servers = servers::tests::from_rows(&[
             "differs down 192.0.2.1 2 0 1 15 6 0 80",
             "differs up 192.0.2.1 0 0 1 8 6 0 80",
             "agrees up 192.0.2.1 2 0 1 15 6 0 80",

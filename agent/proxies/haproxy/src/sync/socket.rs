@@ -30,11 +30,8 @@ pub(super) struct Process {
 impl Process {
     /// Returns the process that currently accepts connections on `path`.
     pub(super) fn query_at(path: &Path, feed_watchdog: &dyn Fn()) -> Result<Self, SocketError> {
-        Self::parse(&request(
-            &SockAddr::unix(path)?,
-            "show info",
-            feed_watchdog,
-        )?)
+        let address = SockAddr::unix(path)?;
+        Self::parse(&request(&address, "show info", feed_watchdog)?)
     }
 
     fn parse(info: &str) -> Result<Self, SocketError> {
@@ -112,9 +109,7 @@ pub(super) fn request(
     // An empty line ends the response. Without it, HAProxy has stopped in the middle.
     while !response.ends_with(b"\n\n") {
         feed_watchdog();
-        if !read_more(&mut stream, &mut response, deadline)? {
-            return Err(SocketError::Closed);
-        }
+        read_more(&mut stream, &mut response, deadline)?;
     }
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
@@ -143,9 +138,7 @@ fn execute_pipelined(
     let mut pending = Vec::new();
     while responses.len() < commands.len() {
         feed_watchdog();
-        if !read_more(stream, &mut pending, deadline)? {
-            return Err(SocketError::Closed);
-        }
+        read_more(stream, &mut pending, deadline)?;
         if pending.ends_with(PROMPT.as_bytes()) {
             let text = String::from_utf8_lossy(&pending);
             responses.extend(text.split_terminator(PROMPT).map(str::to_owned));
@@ -158,12 +151,12 @@ fn execute_pipelined(
     Ok(responses)
 }
 
-/// Appends received bytes to `buffer`. Returns `false` at the end of the stream.
+/// Appends received bytes to `buffer`. Fails at the end of the stream.
 fn read_more(
     stream: &mut Socket,
     buffer: &mut Vec<u8>,
     deadline: Instant,
-) -> Result<bool, SocketError> {
+) -> Result<(), SocketError> {
     let mut chunk = [0; 16 << 10];
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -172,12 +165,13 @@ fn read_more(
         }
         stream.set_read_timeout(Some(left))?;
         match stream.read(&mut chunk) {
+            Ok(0) => return Err(SocketError::Closed),
             Ok(count) if buffer.len() + count > RESPONSE_BYTES => {
                 return Err(SocketError::TooLarge);
             }
             Ok(count) => {
                 buffer.extend_from_slice(&chunk[..count]);
-                return Ok(count > 0);
+                return Ok(());
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return Err(error.into()),

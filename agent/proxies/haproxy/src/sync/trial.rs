@@ -10,7 +10,7 @@ use watchfire_table::{AddressMatch, LazyReader, Reader, ServerMatch, monotonic_n
 use super::limits::{HEARTBEAT_INTERVAL, REPORTED_DISPUTES};
 use super::load;
 use super::options::Options;
-use super::servers::{Check, Health, Server};
+use super::servers::{Health, Server};
 
 pub(super) struct TrialReporter {
     pub(super) link: Link,
@@ -25,12 +25,8 @@ pub(super) struct TrialReporter {
 impl TrialReporter {
     pub(super) fn new(options: &Options) -> Self {
         let name = format!("the dry run for {}", options.socket.display());
-        let mut link = Link::new(
-            &options.table,
-            "haproxy",
-            &name,
-            &options.socket.to_string_lossy(),
-        );
+        let socket = options.socket.to_string_lossy();
+        let mut link = Link::new(&options.table, "haproxy", &name, &socket);
         let trial = Trial::new(monotonic_ns());
         trial.report(&mut link);
         Self {
@@ -83,26 +79,14 @@ impl TrialReporter {
             let is_avoided = found.as_ref().is_some_and(|found| found.is_avoided);
             self.trial
                 .compare_avoidance(id, is_avoided, results, now_ms);
-            if disagrees
-                && let Some(found) = found
-                && let Some(entry) = found.lookup.entry()
-            {
-                let own = if server.health == Health::Down {
-                    "fails"
-                } else {
-                    "passes"
+            if disagrees && let Some(found) = &found {
+                let reason = reasons.get(&server.id).map(String::as_str);
+                let reason = reason.unwrap_or(server.health.as_str());
+                let own = match server.health {
+                    Health::Down => format!("fails ({reason})"),
+                    _ => format!("passes ({reason})"),
                 };
-                disagreements.push([
-                    server.id.clone(),
-                    String::from_utf8_lossy(found.origin.as_bytes()).into_owned(),
-                    format!(
-                        "{own} ({})",
-                        reasons
-                            .get(&server.id)
-                            .map_or(server.health.as_str(), String::as_str)
-                    ),
-                    format!("{} ({})", entry.verdict, entry.reason.words()),
-                ]);
+                disagreements.extend(load::describe_dispute(server, found, own));
             }
         }
         self.counts = Ok(counts);
@@ -119,8 +103,6 @@ impl TrialReporter {
 /// Returns whether `server` is up for Watchfire and for HAProxy, if probes have decided both.
 fn compare(server: &Server, found: &ServerMatch) -> Option<(bool, bool)> {
     let verdict = Candidate::classify(&[], Some(&Found::new(found, None)), true).verdict?;
-    let is_checked = server.check == Check::Enabled
-        && !server.in_maintenance
-        && server.last_probe.result().is_some();
+    let is_checked = server.has_own_result();
     is_checked.then_some((verdict, server.health != Health::Down))
 }

@@ -4,7 +4,7 @@ use watchfire_table::{
 use watchfire_wire::Unmeasured;
 
 use super::*;
-use crate::sync::servers::from_rows;
+use crate::sync::servers::tests::from_rows;
 
 /// The rule of `--at-least 1 --when-stale static`.
 const RULE: PoolRule = PoolRule {
