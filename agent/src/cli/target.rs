@@ -33,7 +33,7 @@ struct CommandLineKeys(Vec<(&'static str, KeyValue)>);
 impl Keys for CommandLineKeys {
     fn take(&mut self, key: &'static str) -> Option<KeyValue> {
         let at = self.0.iter().position(|(name, _)| *name == key)?;
-        Some(self.0.swap_remove(at).1)
+        Some(self.0.remove(at).1)
     }
 }
 
@@ -252,6 +252,15 @@ mod tests {
             Target::parse("https://a.example").unwrap().host_header(),
             "a.example"
         );
+    }
+
+    #[test]
+    fn the_first_value_of_a_key_wins_in_any_order() {
+        let keys = [("expect", "200"), ("path", "/given"), ("path", "/default")];
+        let keys = keys.map(|(key, value)| (key, KeyValue::Text(value.to_owned())));
+        let mut keys = CommandLineKeys(keys.into());
+        assert!(keys.take("expect").is_some());
+        assert_eq!(keys.take("path"), Some(KeyValue::Text("/given".to_owned())));
     }
 
     #[test]
