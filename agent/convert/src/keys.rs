@@ -360,9 +360,3 @@ pub(super) fn step(verb: &str, bytes: &[u8]) -> Toml {
 pub(super) fn table(key: &str, value: impl Into<Toml>) -> Toml {
     Toml::Table(Table::from_iter([(key.to_owned(), value.into())]))
 }
-
-/// Returns whether `text`, which follows a `{` in a regular expression, starts with `N}`, `N,}` or `N,M}`.
-pub(super) fn starts_repetition(text: &str) -> bool {
-    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == ',');
-    text.starts_with(|c: char| c.is_ascii_digit()) && rest.starts_with('}')
-}

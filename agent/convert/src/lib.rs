@@ -21,6 +21,7 @@ mod keys;
 mod layout;
 mod nginx;
 mod options;
+mod pcre;
 mod proxy_server;
 pub mod remark;
 mod value;

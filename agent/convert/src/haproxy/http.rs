@@ -3,10 +3,11 @@
 use toml::{Table, Value as Toml};
 use watchfire_probe_core::limits::HEADERS_SENT;
 
-use super::expect::{Comparison, Expect, NEGATED_HELP, from_pcre};
+use super::expect::{Comparison, Expect, NEGATED_HELP};
 use super::findings::{Findings, Words};
 use super::format::Formats;
 use crate::keys::{KeyValues, add_header, escape_regex, statuses};
+use crate::pcre::from_pcre;
 use crate::remark::{Remark, Severity};
 
 /// The parts of a request that `option httpchk` or `http-check send` specifies.

@@ -2,10 +2,11 @@
 
 use toml::Value as Toml;
 
-use super::expect::{Expect, NEGATED_HELP, from_pcre};
+use super::expect::{Expect, NEGATED_HELP};
 use super::findings::{Findings, Words};
 use super::format::Formats;
 use crate::keys::{KeyValues, escape_regex, hex, step, table};
+use crate::pcre::from_pcre;
 use crate::remark::Remark;
 
 /// The `send-expect` steps of one connection.

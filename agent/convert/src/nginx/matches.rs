@@ -6,7 +6,8 @@ use watchfire_probe_core::pattern::Pattern;
 use super::report::Report;
 use super::syntax::{Directive, parse_number};
 use super::tracking::Scope;
-use crate::keys::{KeyValues, escape_regex, hex, starts_repetition, statuses, step, table};
+use crate::keys::{KeyValues, escape_regex, hex, statuses, step, table};
+use crate::pcre::from_pcre;
 
 /// The converted response conditions of one NGINX Plus `match` block.
 #[derive(Default)]
@@ -175,39 +176,8 @@ fn convert_regex(
     pcre: &str,
     report: &mut Report,
 ) -> Option<String> {
-    let mut regex = String::from(if modifier == "~*" { "(?i)" } else { "" });
-    let mut in_class = false;
-    let mut rest = pcre;
-    while let Some(c) = rest.chars().next() {
-        let escaped = rest[c.len_utf8()..].chars().next().filter(|_| c == '\\');
-        let mut length = c.len_utf8() + escaped.map_or(0, char::len_utf8);
-        match (c, escaped) {
-            // The regex crate reads these escapes as word boundaries.
-            (_, Some(bracket @ ('<' | '>'))) => regex.push(bracket),
-            // In PCRE, `$` also matches before a final newline.
-            ('$', _) if !in_class => regex.push_str(r"\n?$"),
-            ('{', _) if !in_class && !starts_repetition(&rest[1..]) => regex.push_str(r"\{"),
-            ('[', _) if !in_class => {
-                in_class = true;
-                // A `]` at the start of a class is a member of the class.
-                let openings = ["[^]", "[]", "["];
-                length =
-                    (openings.iter().find(|it| rest.starts_with(**it))).map_or(1, |it| it.len());
-                regex.push_str(&rest[..length]);
-            }
-            ('[', _) if rest.starts_with("[:") => {
-                length = rest.find(":]").map_or(1, |end| end + 2);
-                regex.push_str(&rest[..length]);
-            }
-            // The regex crate has nested classes and set operators.
-            ('[' | '&' | '~', _) if in_class => regex.extend(['\\', c]),
-            _ => {
-                in_class &= c != ']';
-                regex.push_str(&rest[..length]);
-            }
-        }
-        rest = &rest[length..];
-    }
+    let flags = if modifier == "~*" { "(?i)" } else { "" };
+    let regex = format!("{flags}{}", from_pcre(pcre));
     if Pattern::new("expect_body_regex", &regex).is_ok() {
         return Some(regex);
     }
