@@ -434,7 +434,6 @@ fn keys_to_blame(error: &SpecError) -> [&'static str; 2] {
     match error {
         SpecError::PortZero | SpecError::NotUnicast(_) | SpecError::NoZone(_) => ["address"; 2],
         SpecError::TimeoutTooShort(_) | SpecError::TimeoutTooLong(_) => ["timeout"; 2],
-        SpecError::TimeoutAboveInterval { name, .. } => ["timeout", span(name)],
         SpecError::Interval { name, .. } | SpecError::TooFine { name, .. } => [span(name); 2],
         SpecError::RiseFall { .. } => ["rise", "fall"],
         SpecError::Window { .. } => ["window", "threshold"],

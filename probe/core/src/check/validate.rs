@@ -44,19 +44,6 @@ pub enum SpecError {
     /// The timeout exceeds the maximum, which bounds how long a probe holds a concurrency slot.
     #[error("a timeout of {0:?} is too long; the maximum is {TIMEOUT_MAX:?}")]
     TimeoutTooLong(Duration),
-    /// Never returned: a timeout may exceed any interval. The variant exists so that programs
-    /// that match on it keep compiling.
-    #[error(
-        "the timeout of {timeout:?} is longer than {name} of {interval:?}; shorten the timeout or lengthen the interval"
-    )]
-    TimeoutAboveInterval {
-        /// The configured timeout.
-        timeout: Duration,
-        /// The name of the interval.
-        name: &'static str,
-        /// The value of the interval.
-        interval: Duration,
-    },
     /// The target is a link-local IPv6 address without a zone or an egress interface.
     #[error(
         "{0} is a link-local address and needs an interface; add one, as in \"[fe80::1%eth0]:80\""
