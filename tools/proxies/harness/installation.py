@@ -217,7 +217,10 @@ class Installation:
         status = self.status()
         followed = status.get("local", {}).get("followed", []) if self.proxy.driver.processes else []
         steers = all(proxy["state"] == "steering" for proxy in followed)
-        return bool(steers and len(status["members"]) == self.site.servers and status["up"] + status["down"] >= status["origins"])
+        if not (steers and len(status["members"]) == self.site.servers and status["up"] + status["down"] >= status["origins"]):
+            return False
+        # An initial Down precedes the first probe, and is not a verdict yet.
+        return not status["down"] or all(entry["reason"] != "not_yet" for entry in json.loads(self.command("table dump --json"))["origins"])
 
 
 class ExampleInstallation(Installation):
