@@ -76,6 +76,10 @@ pub(crate) const LINK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of polls of the link state that may follow each other without a pause.
 pub(crate) const LINK_POLL_BURST: u32 = 16;
 
+/// Time after the return of a link for which its unanswered probes are still not measured. The
+/// kernel can take a second to enable the interface's queue, and another to repeat an ARP request.
+pub(crate) const LINK_RECOVERY: Duration = Duration::from_secs(2);
+
 /// Maximum number of stacked interfaces that are searched for a lost link. The kernel has the same
 /// limit.
 pub(crate) const LINK_DEPTH_MAX: usize = 8;

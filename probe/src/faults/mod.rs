@@ -26,7 +26,8 @@ use self::neighbours::{OverflowWatch, find_bridge_port, lacks_entry};
 use self::next_hop::{NextHop, find_next_hops};
 use crate::host::warn_once;
 use crate::limits::{
-    FAULT_LOG_EVERY, FAULTS_MAX, LINK_POLL_BURST, LINK_POLL_INTERVAL, NEIGHBOUR_FAULT_HOLD,
+    FAULT_LOG_EVERY, FAULTS_MAX, LINK_POLL_BURST, LINK_POLL_INTERVAL, LINK_RECOVERY,
+    NEIGHBOUR_FAULT_HOLD,
 };
 use crate::options::Options;
 
@@ -45,6 +46,8 @@ struct State {
     links_polled_at: Option<Time>,
     /// The indexes of the interfaces that have lost a probe, and still have no link.
     lost_links: Vec<u32>,
+    /// The latest of those interfaces to regain their link, and the time from which they are usable.
+    restored_links: Option<(Vec<u32>, Time)>,
     /// The neighbour tables of IPv4 and IPv6.
     tables: [OverflowWatch; 2],
     /// Whether each of `tables` has lost a probe, and has overflowed recently.
@@ -59,6 +62,7 @@ impl FaultMonitor {
             links: Links::default(),
             links_polled_at: None,
             lost_links: Vec::new(),
+            restored_links: None,
             tables: [false, true].map(|v6| OverflowWatch::new(v6, now)),
             is_full: [false; 2],
         }))
@@ -79,13 +83,12 @@ impl FaultMonitor {
         if !state.lost_links.is_empty() {
             state.poll_links(now);
         }
-        state.lost_links.retain(|&index| {
-            let fault = state.links.loss(index).map(|loss| HostFault::LinkLost {
+        faults.extend(state.lost_links.iter().filter_map(|&index| {
+            Some(HostFault::LinkLost {
                 interface: state.links.name(index).to_owned(),
-                causes: loss.causes.clone(),
-            });
-            fault.map(|fault| faults.push(fault)).is_some()
-        });
+                causes: state.links.loss(index)?.causes.clone(),
+            })
+        }));
         for fault in &faults {
             log_fault(fault, now);
         }
@@ -124,7 +127,7 @@ impl FaultDetector for FaultMonitor {
         if state.links_polled_at < Some(midpoint) {
             state.poll_links(now);
         }
-        if may_be_link && state.detect_lost_link(spec) {
+        if may_be_link && (state.detect_lost_link(spec) || state.was_link_lost(spec, started)) {
             return Some(Unmeasured::NetDown);
         }
         if !may_be_table {
@@ -154,6 +157,24 @@ impl State {
             );
         };
         self.links = Links::read().inspect_err(log).unwrap_or_default();
+        let has_link = |index: &mut u32| self.links.loss(*index).is_none();
+        let restored = Vec::from_iter(self.lost_links.extract_if(.., has_link));
+        if !restored.is_empty() {
+            self.restored_links = Some((restored, now + LINK_RECOVERY));
+        }
+    }
+
+    /// Returns whether the packets of `spec` need a restored link that was still unusable at `started`.
+    fn was_link_lost(&self, spec: &CheckSpec, started: Time) -> bool {
+        self.restored_links
+            .as_ref()
+            .is_some_and(|(links, usable_at)| {
+                let is_restored = |hop: NextHop| links.contains(&hop.interface);
+                started < *usable_at
+                    && find_next_hops(spec, &self.options)
+                        .into_iter()
+                        .any(is_restored)
+            })
     }
 
     /// Returns whether the packets of `spec` need a link that is lost, and records that link.

@@ -123,7 +123,8 @@ fn under_the_units_filters_a_lost_link_makes_no_origin_down() {
         let families = values("RestrictAddressFamilies").join(" ");
         let denied = &(&expand("@privileged") | &expand("@resources")) - &allowed_calls();
         confine(agent, &families, &Vec::from_iter(denied).join(" "));
-        agent.write_origins(&origin("192.0.2.2:80"));
+        // One failure suffices, so even the probe that is under way when the link returns must not count.
+        agent.write_origins(&origin("192.0.2.2:80").replace("fall = 2", "fall = 1"));
         agent.start();
         agent.wait("Up", TIMEOUT, || agent.count(Up) == 1);
         let last_reasons = || {
