@@ -491,7 +491,7 @@ fn build_check_draft(
     Ok(CheckDraft {
         interval: options.timeout,
         timeout: options.timeout,
-        rule: HealthRule::counts(1, 1),
+        rule: HealthRule::RiseFall { rise: 1, fall: 1 },
         ..keys.build_draft(target.kind, &defaults, addr, name, verify)?
     })
 }

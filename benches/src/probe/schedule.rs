@@ -176,7 +176,7 @@ fn copies(targets: &[SocketAddrV4], wanted: usize) -> Vec<CheckDraft> {
 /// handshakes.
 fn mixed(mut specs: Vec<CheckDraft>) -> Vec<CheckDraft> {
     for (n, spec) in specs.iter_mut().enumerate() {
-        spec.rule = HealthRule::counts(1, 3);
+        spec.rule = HealthRule::RiseFall { rise: 1, fall: 3 };
         spec.kind = match n % 4 {
             0 | 2 => CheckDraft::http(spec.target, "/health").kind,
             1 => Kind::Tcp(TcpSpec { half_open: false }),

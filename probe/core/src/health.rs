@@ -160,7 +160,6 @@ impl Health {
 
     /// Records a passed or failed probe. Returns the transition if the verdict changes.
     pub fn record(&mut self, pass: bool) -> Option<Transition> {
-        let is_first = self.run == 0 && self.verdict == Verdict::Unknown;
         if pass == self.passing {
             self.run = self.run.saturating_add(1);
         } else {
@@ -168,12 +167,8 @@ impl Health {
             self.run = 1;
         }
         let to = match self.rule {
-            HealthRule::RiseFall {
-                rise,
-                fall,
-                initial,
-            } => {
-                if pass && (self.run >= rise || (is_first && initial == Verdict::Down)) {
+            HealthRule::RiseFall { rise, fall } => {
+                if pass && self.run >= rise {
                     Verdict::Up
                 } else if !pass && self.run >= fall {
                     Verdict::Down
@@ -207,6 +202,11 @@ impl Health {
     /// Shifts one outcome into the window and returns the resulting verdict. While the window is
     /// filling, the verdict changes as soon as the missing outcomes cannot affect it.
     fn update_window(&mut self, pass: bool, window: u8, threshold: u8) -> Verdict {
+        // An initial Down only awaits the first probe, as a new host does in Envoy. Requiring more
+        // would keep a healthy origin out of use for several intervals.
+        if pass && self.seen == 0 && self.rule.initial() == Verdict::Down {
+            (self.bits, self.seen) = (u64::MAX, window);
+        }
         let mask = u64::MAX >> (u64::BITS - u32::from(window));
         self.bits = ((self.bits << 1) | u64::from(pass)) & mask;
         self.seen = self.seen.saturating_add(1).min(window);
@@ -228,7 +228,7 @@ mod tests {
 
     use super::*;
 
-    const RULE: HealthRule = HealthRule::counts(2, 3);
+    const RULE: HealthRule = HealthRule::RiseFall { rise: 2, fall: 3 };
 
     fn record_outcomes(health: &mut Health, outcomes: &str) -> Vec<Transition> {
         outcomes
@@ -261,30 +261,6 @@ mod tests {
         assert!(record_outcomes(&mut health, "+-+").is_empty());
         assert_eq!(health.contradicting_outcomes(), 1);
         assert_eq!(record_outcomes(&mut health, "+")[0].to, Verdict::Up);
-    }
-
-    #[test]
-    fn a_check_that_begins_down_is_up_only_if_its_first_probe_passes() {
-        let rule = HealthRule::RiseFall {
-            rise: 3,
-            fall: 2,
-            initial: Verdict::Down,
-        };
-        for (outcomes, verdict) in [
-            ("+", Verdict::Up),
-            ("-++", Verdict::Unknown),
-            ("+--++", Verdict::Down),
-        ] {
-            let mut health = Health::new(rule);
-            record_outcomes(&mut health, outcomes);
-            assert_eq!(health.verdict(), verdict, "{outcomes}");
-        }
-        assert!(
-            Health::inherited(rule, Verdict::Down, 0)
-                .record(true)
-                .is_none()
-        );
-        assert!(Health::undecided(rule, 1, false).record(true).is_none());
     }
 
     #[test]
@@ -331,7 +307,7 @@ mod tests {
         for contrary in 0..=u8::MAX {
             for rule in [
                 RULE,
-                HealthRule::counts(1, 1),
+                HealthRule::RiseFall { rise: 1, fall: 1 },
                 HealthRule::Window {
                     window: 5,
                     threshold: 3,
@@ -384,16 +360,31 @@ mod tests {
     }
 
     #[test]
-    fn an_initial_down_starts_as_unknown() {
+    fn an_initial_down_ends_at_once_only_if_the_first_probe_passes() {
         let rule = HealthRule::Window {
             window: 5,
             threshold: 3,
             initial: Verdict::Down,
         };
-        let mut health = Health::new(rule);
-        assert_eq!(health.verdict(), Verdict::Unknown);
-        assert!(record_outcomes(&mut health, "++").is_empty());
-        assert_eq!(record_outcomes(&mut health, "+")[0].to, Verdict::Up);
+        for (outcomes, verdict) in [
+            ("", Verdict::Unknown),
+            ("+", Verdict::Up),
+            ("+--", Verdict::Up),
+            ("+---", Verdict::Down),
+            ("+---++", Verdict::Down),
+            ("-++", Verdict::Unknown),
+            ("-+++", Verdict::Up),
+        ] {
+            let mut health = Health::new(rule);
+            record_outcomes(&mut health, outcomes);
+            assert_eq!(health.verdict(), verdict, "{outcomes}");
+        }
+        assert!(
+            Health::inherited(rule, Verdict::Down, 0)
+                .record(true)
+                .is_none()
+        );
+        assert!(Health::undecided(rule, 1, false).record(true).is_none());
     }
 
     proptest! {
@@ -424,7 +415,7 @@ mod tests {
             fall in 1_u8..5,
             outcomes in proptest::collection::vec(any::<bool>(), 0..100),
         ) {
-            let mut health = Health::new(HealthRule::counts(rise, fall));
+            let mut health = Health::new(HealthRule::RiseFall { rise, fall });
             let mut wanted = Verdict::Unknown;
             for index in 0..outcomes.len() {
                 health.record(outcomes[index]);

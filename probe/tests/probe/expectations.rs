@@ -164,7 +164,7 @@ fn an_origin_that_says_so_is_down_at_once() {
         let spec = CheckDraft {
             interval: Duration::from_millis(400),
             timeout: Duration::from_millis(400),
-            rule: HealthRule::counts(9, 9),
+            rule: HealthRule::RiseFall { rise: 9, fall: 9 },
             ..http(addr, &[at_once])
         };
         let up = Inherited {

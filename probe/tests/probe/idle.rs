@@ -66,7 +66,7 @@ fn then(extra: &'static [u8]) -> impl Fn(&mut TcpStream) -> std::io::Result<()> 
 
 fn kept(addr: SocketAddr) -> CheckDraft {
     CheckDraft {
-        rule: HealthRule::counts(1, 1),
+        rule: HealthRule::RiseFall { rise: 1, fall: 1 },
         ..reusing(addr)
     }
 }

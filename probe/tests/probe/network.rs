@@ -232,7 +232,7 @@ fn nothing_lingers(backend: Backend) {
 /// Takes the link of the local interface down and up again.
 fn an_interface_without_a_link_measures_nothing(backend: Backend, far: &FarHost) {
     let mut bench = Bench::new(options(backend));
-    let rule = HealthRule::counts(1, 1);
+    let rule = HealthRule::RiseFall { rise: 1, fall: 1 };
     for addr in ["10.77.0.2:7999", "[fd77::2]:7999"] {
         run(&format!("{} ip link set vo down", far.enter()));
         let spec = CheckDraft {

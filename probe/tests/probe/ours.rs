@@ -94,7 +94,7 @@ fn watch(bench: &mut Bench, specs: impl Iterator<Item = CheckDraft>) -> Vec<Chec
         let spec = CheckDraft {
             interval: Duration::from_millis(500),
             timeout: Duration::from_millis(400),
-            rule: HealthRule::counts(1, 1),
+            rule: HealthRule::RiseFall { rise: 1, fall: 1 },
             ..spec
         };
         ids.push(spec.id());

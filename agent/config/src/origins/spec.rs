@@ -353,8 +353,7 @@ impl Keys for KeysWithDefaultHost<'_, '_> {
 /// Keys that this table omits are inherited from tables with a lower precedence.
 fn parse_health_rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
     let counts = layers.first_layer_with(&["rise", "fall"]);
-    let windows = layers.first_layer_with(&["window", "threshold"]);
-    let initial_layer = layers.first_layer_with(&["initial"]);
+    let windows = layers.first_layer_with(&["window", "threshold", "initial"]);
     let rise = parse_count(layers, "rise", RISE_FALL_MAX)?.unwrap_or(2);
     let fall = parse_count(layers, "fall", RISE_FALL_MAX)?.unwrap_or(3);
     let window = parse_count(layers, "window", WINDOW_MAX)?;
@@ -372,19 +371,12 @@ fn parse_health_rule(layers: &mut Layers<'_>) -> Result<HealthRule, KeyError> {
             } else {
                 "fall"
             },
-            "rise and fall cannot be combined with window or threshold",
+            "rise and fall cannot be combined with window, threshold or initial",
             "use either rise and fall, or window and threshold",
         ));
     }
-    let window_layer = windows.map(|layer| layer.min(initial_layer.unwrap_or(layer)));
-    if window_layer.is_none_or(|layer| counts.is_some_and(|counts| counts <= layer)) {
-        // The initial verdict of an overridden window is overridden with it.
-        let initial = initial.filter(|_| initial_layer != windows);
-        return Ok(HealthRule::RiseFall {
-            rise,
-            fall,
-            initial: initial.unwrap_or(Verdict::Unknown),
-        });
+    if windows.is_none_or(|layer| counts.is_some_and(|counts| counts < layer)) {
+        return Ok(HealthRule::RiseFall { rise, fall });
     }
     let (Some(window), Some(threshold)) = (window, threshold) else {
         return Err(KeyError::new(

@@ -1,12 +1,13 @@
 //! Converts one entry of `health_checks`, independently of endpoints and transport sockets.
 
 use toml::Value as Toml;
+use watchfire_probe_core::limits::WINDOW_MAX;
 
 use super::field::Field;
 use super::http;
 use super::protocol::{Protocol, read_alpn};
 use crate::keys::{KeyValues, Timing, step};
-use crate::remark::Severity;
+use crate::remark::{Remark, Severity};
 
 /// The fields that cannot change a verdict. Envoy accepts `alt_port`, but does not implement it.
 const UNRELATED: &str = "name alt_port initial_jitter interval_jitter interval_jitter_percent \
@@ -100,9 +101,7 @@ fn read_timing(check: Field<'_>, keys: &mut KeyValues) {
             keys.set_pace(&timing, check.line, remarks);
         }
         if let Some((rise, fall)) = rise.zip(fall) {
-            keys.set_counts(rise, fall, check.line, remarks);
-            // Envoy does not use a new host until it has passed a check.
-            keys.set("initial", "down");
+            set_thresholds(keys, rise, fall, check.line, remarks);
         }
     });
     const NO_TRAFFIC: &str =
@@ -113,6 +112,30 @@ fn read_timing(check: Field<'_>, keys: &mut KeyValues) {
     check.report_unconverted("no_traffic_healthy_interval", Severity::Note, NO_TRAFFIC);
     check.report_unconverted("unhealthy_edge_interval", Severity::Warning, EDGE);
     check.report_unconverted("healthy_edge_interval", Severity::Warning, EDGE);
+}
+
+/// Sets a window that turns a steady verdict after `rise` passes or `fall` failures. Envoy does not
+/// use a new host until it has passed a check, and only a window can start as Down.
+fn set_thresholds(keys: &mut KeyValues, rise: u64, fall: u64, line: usize, out: &mut Vec<Remark>) {
+    let window = rise.saturating_add(fall).saturating_sub(1);
+    let window = u8::try_from(window).ok().filter(|it| *it <= WINDOW_MAX);
+    if let Some((window, threshold @ 1..)) =
+        window.filter(|_| fall > 0).zip(u8::try_from(rise).ok())
+    {
+        keys.set("window", i64::from(window));
+        keys.set("threshold", i64::from(threshold));
+        keys.set("initial", "down");
+        return;
+    }
+    keys.set_counts(rise, fall, line, out);
+    out.push(Remark::new(
+        line,
+        "with these thresholds, a new host can receive requests before it has passed a probe",
+        format!(
+            "use thresholds of at least 1 whose sum is at most {}",
+            WINDOW_MAX + 1
+        ),
+    ));
 }
 
 fn read_tcp(tcp: Field<'_>, keys: &mut KeyValues) -> Protocol {

@@ -107,9 +107,15 @@ fn a_new_host_is_down_until_it_passes() {
         let thresholds = format!("healthy_threshold: {rise}, unhealthy_threshold: {fall}");
         http("").replace("healthy_threshold: 2, unhealthy_threshold: 3", &thresholds)
     };
-    for (rise, fall) in [(1, 1), (2, 3), (5, 1), (33, 33)] {
-        let keys = format!(r#"rise={rise}; fall={fall}; initial="down"; no window"#);
+    for (rise, fall, window) in [(1, 1, 1), (2, 3, 4), (5, 1, 5), (32, 33, 64)] {
+        let keys =
+            format!(r#"window={window}; threshold={rise}; initial="down"; no rise; no fall"#);
         assert_keys(&with(rise, fall), &keys);
+    }
+    for (rise, fall) in [(33, 33), (0, 3), (3, 0), (300, 1)] {
+        let converted = convert(&with(rise, fall));
+        assert!(converted.has_remark_with_help(CHECK_LINE, "before it has passed a probe"));
+        assert_eq!(converted.origins[0].keys.shown(&["window"]), "no window");
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct ProbeSettings {
 impl ProbeSettings {
     pub(crate) fn of(spec: &CheckSpec) -> Self {
         let (rise, fall) = match spec.rule {
-            HealthRule::RiseFall { rise, fall, .. } => (rise, fall),
+            HealthRule::RiseFall { rise, fall } => (rise, fall),
             HealthRule::Window {
                 window, threshold, ..
             } => (threshold, window - threshold + 1),

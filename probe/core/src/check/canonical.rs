@@ -2,7 +2,7 @@
 
 use core::net::SocketAddr;
 
-use watchfire_wire::{CheckId, Verdict};
+use watchfire_wire::CheckId;
 
 use super::addresses::Addresses;
 use super::draft::CheckDraft;
@@ -77,14 +77,9 @@ impl CheckDraft {
         out.write_optional_duration(self.fast_interval);
         out.write_optional_duration(self.down_interval);
         match self.rule {
-            HealthRule::RiseFall {
-                rise,
-                fall,
-                initial,
-            } => match initial {
-                Verdict::Unknown => out.0.extend_from_slice(&[0, rise, fall]),
-                _ => out.0.extend_from_slice(&[2, rise, fall, initial.code()]),
-            },
+            HealthRule::RiseFall { rise, fall } => {
+                out.0.extend_from_slice(&[0, rise, fall]);
+            }
             HealthRule::Window {
                 window,
                 threshold,

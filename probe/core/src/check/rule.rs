@@ -13,9 +13,6 @@ pub enum HealthRule {
         rise: u8,
         /// The number of consecutive failures that mark the check Down.
         fall: u8,
-        /// The verdict until there are enough outcomes to decide. If it is Down and the first probe
-        /// passes, the check is Up at once, as in Envoy.
-        initial: Verdict,
     },
     /// The verdict depends on the number of passes among the most recent outcomes.
     Window {
@@ -30,26 +27,17 @@ pub enum HealthRule {
 
 impl Default for HealthRule {
     fn default() -> Self {
-        Self::counts(2, 3)
+        Self::RiseFall { rise: 2, fall: 3 }
     }
 }
 
 impl HealthRule {
-    /// Returns the rule that counts consecutive outcomes, and begins with Unknown.
-    #[must_use]
-    pub const fn counts(rise: u8, fall: u8) -> Self {
-        Self::RiseFall {
-            rise,
-            fall,
-            initial: Verdict::Unknown,
-        }
-    }
-
     /// Returns the verdict that proxies see until there are enough outcomes to decide.
     #[must_use]
     pub const fn initial(self) -> Verdict {
         match self {
-            Self::RiseFall { initial, .. } | Self::Window { initial, .. } => initial,
+            Self::RiseFall { .. } => Verdict::Unknown,
+            Self::Window { initial, .. } => initial,
         }
     }
 }
@@ -57,16 +45,7 @@ impl HealthRule {
 impl fmt::Display for HealthRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::RiseFall {
-                rise,
-                fall,
-                initial: Verdict::Unknown,
-            } => write!(f, "rise {rise} fall {fall}"),
-            Self::RiseFall {
-                rise,
-                fall,
-                initial,
-            } => write!(f, "rise {rise} fall {fall}, initially {initial}"),
+            Self::RiseFall { rise, fall } => write!(f, "rise {rise} fall {fall}"),
             Self::Window {
                 window,
                 threshold,

@@ -114,7 +114,7 @@ fn the_id_depends_on_every_setting_and_nothing_else() {
             ..base.clone()
         },
         CheckDraft {
-            rule: HealthRule::counts(3, 3),
+            rule: HealthRule::RiseFall { rise: 3, fall: 3 },
             ..base.clone()
         },
         CheckDraft {
@@ -224,7 +224,7 @@ fn check_ids_are_pinned() {
     assert_eq!(id, "aa83a727cac2788ec82b6ac31c08ee8b");
     let once = |mut spec: CheckDraft| {
         (spec.interval, spec.timeout) = (Duration::from_millis(700), Duration::from_millis(700));
-        spec.rule = HealthRule::counts(1, 1);
+        spec.rule = HealthRule::RiseFall { rise: 1, fall: 1 };
         spec.id().to_string()
     };
     let local: SocketAddr = "127.0.0.1:9".parse().unwrap();
@@ -401,8 +401,11 @@ fn invalid_targets_and_rules_are_rejected() {
         assert!(spec.validate().is_err(), "{text}");
     }
     for rule in [
-        HealthRule::counts(0, 1),
-        HealthRule::counts(1, RISE_FALL_MAX + 1),
+        HealthRule::RiseFall { rise: 0, fall: 1 },
+        HealthRule::RiseFall {
+            rise: 1,
+            fall: RISE_FALL_MAX + 1,
+        },
         HealthRule::Window {
             window: 0,
             threshold: 0,

@@ -97,7 +97,7 @@ impl CheckDraft {
             egress.validate(target)?;
         }
         match self.rule {
-            HealthRule::RiseFall { rise, fall, .. } => {
+            HealthRule::RiseFall { rise, fall } => {
                 let fits = 1..=RISE_FALL_MAX;
                 if !fits.contains(&rise) || !fits.contains(&fall) {
                     return Err(SpecError::RiseFall { rise, fall });

@@ -307,19 +307,6 @@ fn the_layer_with_the_highest_precedence_selects_the_health_rule() {
         rule(&format!("{window}{GOOD}threshold = 2\n")),
         "2 of 5, initially unknown"
     );
-    let down = "initial = \"down\"\n";
-    for (defaults, own, expected) in [
-        (String::new(), down, "rise 2 fall 3, initially down"),
-        (
-            format!("[defaults]\n{down}"),
-            "fall = 1\n",
-            "rise 2 fall 1, initially down",
-        ),
-        (format!("{window}{down}"), "fall = 1\n", "rise 2 fall 1"),
-        (window.to_owned(), down, "3 of 5, initially down"),
-    ] {
-        assert_eq!(rule(&format!("{defaults}{GOOD}{own}")), expected);
-    }
     assert_rejected(
         &format!("{GOOD}rise = 2\nwindow = 5\nthreshold = 2\n"),
         4,

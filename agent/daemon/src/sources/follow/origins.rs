@@ -35,7 +35,7 @@ const NGINX_HANDSHAKE_KEYS: [&str; 5] = [
 ];
 
 /// The two sets of keys that define when a verdict changes, which exclude each other.
-const RULES: [&[&str]; 2] = [&["rise", "fall"], &["window", "threshold"]];
+const RULES: [&[&str]; 2] = [&["rise", "fall"], &["window", "threshold", "initial"]];
 
 /// A generated origins file.
 pub(super) struct Rendered {
@@ -392,9 +392,6 @@ pub fn combine(
     }
     for (chosen, other) in [(RULES[0], RULES[1]), (RULES[1], RULES[0])] {
         if chosen.iter().any(|it| settings.contains_key(*it)) {
-            if other == RULES[1] && keys.contains_key("window") {
-                keys.remove("initial");
-            }
             keys.retain(|key, _| !other.contains(&key));
         }
     }

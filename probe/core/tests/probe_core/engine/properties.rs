@@ -48,7 +48,7 @@ proptest! {
         let mut world = World::new(6);
         let spec = |n: u16, reuse: bool| {
             let mut spec = if n.is_multiple_of(2) { tcp_check(n) } else { http_check(n) };
-            spec.rule = HealthRule::counts(1, 1);
+            spec.rule = HealthRule::RiseFall { rise: 1, fall: 1 };
             if let Kind::Http(http) = &mut spec.kind {
                 http.reuse = reuse;
             }
