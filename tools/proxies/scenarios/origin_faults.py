@@ -2,8 +2,9 @@
 
 from proxies.harness.scenario import Event, Json, Pool
 
+SINGLE_ORIGIN = ("error", "refuse", "gone", "hang", "drain", "one-server")
 # The last two affect the whole pool, and are harmless: its latency rises, or only its health path fails.
-COMMON = ("error", "refuse", "gone", "hang", "drain", "one-server", "slow", "blip")
+COMMON = (*SINGLE_ORIGIN, "slow", "blip")
 # These add the status 500, an origin that fails half of its responses, and the status 403 for one server.
 ALL = (*COMMON, "error-500", "brown-out", "forbidden")
 

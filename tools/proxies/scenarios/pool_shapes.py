@@ -26,8 +26,8 @@ class Member:
     is_backup: bool
     workers: int = 1
     cost_s: float = 0
-    # The share of its requests that it always fails.
-    error_rate: float = 0
+    # The share of its requests that it always fails. No routing can spare them, so they do not count.
+    background: float = 0
     options: str = ""
 
 
@@ -67,7 +67,7 @@ class Shape:
 
     def describe(self, member: Member) -> scenario.Member:
         capacity = {"workers": member.workers, "cost_s": member.cost_s, "backlog_s": self.backlog_s}
-        behaviour = {"capacity": capacity, "error_rate": member.error_rate}
+        behaviour = {"capacity": capacity} | ({"background": member.background} if member.background else {})
         return scenario.Member(member.host, member.weight, member.is_backup, member.options, behaviour)
 
     def size_origins(self) -> None:
@@ -77,7 +77,7 @@ class Shape:
             capacity = self.rate * share / self.load
             member.workers = math.ceil(capacity * cost_s)
             member.cost_s = min(member.workers / capacity, COST_S[1])
-            member.error_rate = 0.01 * (self.rng.random() < 0.2)
+            member.background = 0.01 * (self.rng.random() < 0.2)
 
     def share(self, member: Member) -> float:
         return member.weight / sum(primary.weight for primary in self.primaries)

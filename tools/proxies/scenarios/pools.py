@@ -32,7 +32,7 @@ SPARED_BOUNDS = {"haproxy": 0.4, "varnish": 0.4, "nginx": 0.6, "envoy": 0.7}
 OTHER_BOUND = 1.05
 # The bound on the extra failures in harmless events, relative to their requests.
 HARMLESS_BOUND = 0.001
-# The requests from which that bound applies. In fewer, it is within the noise of the origins that always fail 1 %.
+# The requests from which that bound applies. In fewer, it is within the noise of the origins' queues.
 HARMLESS_SAMPLE = 20_000
 # A request that is under way when an event begins belongs to that event.
 LEAD_S = 0.3
@@ -78,7 +78,7 @@ def draw_events(proxy: str, shape: Shape, harmless: int, faults: int, timing: ra
         member = shape.rng.randrange(len(shape.primaries))
         at_s = begins + calm_s + index * FAULT_S
         event = origin_faults.create(at_s, kind, [shape.pool], member, shape.rng.uniform(8, 20), timing.randrange(shape.proxies))
-        can_spare = kind in origin_faults.COMMON and shape.can_spare(shape.members[member])
+        can_spare = kind in origin_faults.SINGLE_ORIGIN and shape.can_spare(shape.members[member])
         for detail in ("single", "session"):
             group, factor = ("spared", SPARED_BOUNDS[proxy]) if can_spare and detail == "single" else ("other", OTHER_BOUND)
             figures = "failed slow" if proxy in ("nginx", "envoy") else "failed"
