@@ -32,7 +32,7 @@ SPARED_BOUNDS = {"haproxy": 0.4, "varnish": 0.4, "nginx": 0.6, "envoy": 0.7}
 OTHER_BOUND = 1.05
 # The bound on the extra failures in harmless events, relative to their requests.
 HARMLESS_BOUND = 0.001
-# The requests from which that bound applies. In fewer, it is within the noise of the origins' queues.
+# The requests from which that bound applies. In fewer, a few chance failures would exceed it.
 HARMLESS_SAMPLE = 20_000
 # A request that is under way when an event begins belongs to that event.
 LEAD_S = 0.3
