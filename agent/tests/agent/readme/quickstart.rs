@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use serde_json::Value;
 use watchfire_testkit::{has_haproxy, has_nginx, in_sandbox};
@@ -15,6 +16,7 @@ use watchfire_testkit::{has_haproxy, has_nginx, in_sandbox};
 use super::markdown::{blocks_in, in_repository};
 use super::shell::{Shell, wait_until};
 use crate::library;
+use crate::support::WATCHFIRE;
 
 const PAGE: &str = "docs/start/quickstart.md";
 
@@ -73,7 +75,7 @@ listen shop
 ";
 
 const NGINX: &str = "
-load_module {module};
+load_module {modules}/ngx_http_watchfire_module.so;
 user root;
 pid /run/nginx.pid;
 events {}
@@ -216,22 +218,31 @@ fn haproxy_avoids_a_dead_origin() {
     });
 }
 
+/// Returns the directory of the nginx modules and their library. All tests of nginx share this build.
+fn build_nginx_modules() -> String {
+    let script = "from proxies.drivers.nginx import Nginx; print(Nginx.build(), end='')";
+    let output = Command::new("python3")
+        .args(["-Bc", script])
+        .current_dir(in_repository("tools"))
+        .env("WATCHFIRE", WATCHFIRE)
+        .env("WATCHFIRE_LIBRARY_DIR", library::build_library_dir())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
 #[test]
 fn nginx_avoids_a_dead_origin() {
     if !has_nginx() {
         return;
     }
     in_sandbox(|| {
-        let library = library::build_library_dir().display();
+        let modules = build_nginx_modules();
         let home = tempfile::tempdir().unwrap();
         let mut shell = start_origins(home.path());
-        shell.succeed(&format!(
-            "export WATCHFIRE_LIBRARY_DIR='{library}' LD_LIBRARY_PATH=$PWD
-             ln -s \"$WATCHFIRE_LIBRARY_DIR/libwatchfire_table.so\" libwatchfire_table.so.0
-             \"$AGENT/proxies/nginx/module/build.sh\" ."
-        ));
-        let module = home.path().join("ngx_http_watchfire_module.so");
-        let config = NGINX.replace("{module}", module.to_str().unwrap());
+        shell.succeed(&format!("export LD_LIBRARY_PATH='{modules}'"));
+        let config = NGINX.replace("{modules}", &modules);
         fs::write("/etc/nginx/nginx.conf", config).unwrap();
         fs::write("/etc/nginx/conf.d/shop.conf", NGINX_SITE).unwrap();
         shell.succeed("nginx");
