@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from proxies.harness import scenario
 from proxies.harness.configs.varnish import RETRY
-from proxies.harness.scenario import Check, Json, Pool
+from proxies.harness.scenario import Check, Event, Json, Pool
 
 T = TypeVar("T")
 # The shortest and the longest time for which a request occupies a worker.
@@ -50,6 +50,8 @@ class Shape:
         self.fall_on_status = 0
         # Whether a returning user must reach the same origin.
         self.has_sessions = False
+        # The time after which the proxy repeats an unanswered request, although the origin still works on it.
+        self.retries_after_s = math.inf
         count = rng.choice([2, 2, 3, 3, 4, 5, 6, 8])
         weights = pick(
             rng, (6, [1] * count), (3, [rng.randint(1, 4) for _ in range(count)]), (1, [19 * count] + [1] * (count - 1))
@@ -85,6 +87,11 @@ class Shape:
     def can_spare(self, member: Member) -> bool:
         """Returns whether the other origins have half of the weight, and the capacity for all requests."""
         return self.share(member) <= 0.5 and self.load <= 1 - self.share(member)
+
+    def risks_retry_storm(self, event: Event) -> bool:
+        """Returns whether `event` makes the proxy repeat requests on origins that lack the capacity for them."""
+        member = next(member for member in self.members if member.host in event.args["hosts"])
+        return event.kind == "pause" and event.args["seconds"] > self.retries_after_s and not self.can_spare(member)
 
     def limit(self, member: Member) -> int:
         """Returns a limit on one proxy's connections that lets the origin use all its workers."""
@@ -150,7 +157,10 @@ class Shape:
             member.options = f"max_conns={4 * self.limit(member)}" * has_limit
         extras = pick(rng, (4, ""), (2, f"zone {self.name} 64k;"), (2, "keepalive 8;"))
         retries = pick(rng, (5, "error timeout"), (3, "error timeout http_500 http_503"), (1, "off"))
-        timeouts = f"proxy_connect_timeout {rng.choice([1, 5])}s; proxy_read_timeout {rng.choice([1, 2, 60])}s;"
+        connect_s, read_s = rng.choice([1, 5]), rng.choice([1, 2, 60])
+        timeouts = f"proxy_connect_timeout {connect_s}s; proxy_read_timeout {read_s}s;"
+        if "timeout" in retries:
+            self.retries_after_s = read_s
         return {"upstream": f"{method} {extras}", "parameters": passive, "location": f"proxy_next_upstream {retries}; {timeouts}"}
 
     def draw_envoy(self) -> dict[str, Any]:

@@ -68,11 +68,16 @@ def draw_events(proxy: str, shape: Shape, harmless: int, faults: int, timing: ra
     pool = [shape.name]
     if events:
         ends = calm_s - LEAD_S
-        events[0].measures = [
-            Measure(f"{shape.name} is harmed", -LEAD_S, ends, "failed", pool, factor=1, plus=shape.rate),
-            Measure(f"{shape.name} moves users", -LEAD_S, ends, "moved", pool, reduction="distinct", factor=1),
-            Measure("harmless", -LEAD_S, ends, "failed", pool, factor=1, plus=HARMLESS_BOUND * shape.rate * calm_s, spans_run=True),
-        ]
+        events[0].measures = [Measure(f"{shape.name} moves users", -LEAD_S, ends, "moved", pool, reduction="distinct", factor=1)]
+        if any(map(shape.risks_retry_storm, events)):
+            # Such a pool collapses by chance, even in the proxy alone. One play cannot show harm, so it joins the real faults.
+            total = Measure("other", -LEAD_S, ends, "failed", pool, factor=OTHER_BOUND if faults else None, spans_run=True)
+            events[0].measures += [total, dataclasses.replace(total, name="other: retry-storm", factor=None)]
+        else:
+            events[0].measures += [
+                Measure(f"{shape.name} is harmed", -LEAD_S, ends, "failed", pool, factor=1, plus=shape.rate),
+                Measure("harmless", -LEAD_S, ends, "failed", pool, factor=1, plus=HARMLESS_BOUND * shape.rate * calm_s, spans_run=True),
+            ]
     for index in range(faults):
         kind = shape.rng.choice(FAULTS)
         member = shape.rng.randrange(len(shape.primaries))
