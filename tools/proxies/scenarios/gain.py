@@ -28,7 +28,7 @@ from proxies.harness.scenario import (
     Traffic,
     members_of,
 )
-from proxies.scenarios import duel, origin_faults, svg
+from proxies.scenarios import duel, origin_faults, svg, tight_pools
 
 # The figure of each side, by the figure's name.
 Figures = dict[str, dict[str, float]]
@@ -39,16 +39,22 @@ class Setup(NamedTuple):
     title: str
     detail: str
     options: Json
+    # The share of the time for which the origins are busy, if their capacity is limited.
+    load: float | None = None
 
 
 SETUPS = {
-    "haproxy": Setup("haproxy", "HAProxy", "default settings", {}),
+    "haproxy": Setup("haproxy", "HAProxy", "default settings", {"location": duel.EXAMPLE_OPTIONS["location"]}),
     "haproxy-retries": Setup("haproxy", "HAProxy", "with retry-on", {"lines": [*duel.REDISPATCH, duel.RETRY_ON]}),
     "varnish": Setup("varnish", "Varnish", "without retries", {}),
     "envoy": Setup("envoy", "Envoy", "with outlier detection", {}),
     "nginx": Setup("nginx", "nginx", "retries 503, but not 500", {}),
+    "haproxy-tight": Setup("haproxy", "HAProxy", "without spare capacity", {}, load=0.8),
 }
-POOLS, ORIGINS, RATE, BACKGROUND = 3, 3, 100, 0.01
+# A proxy on the library has no checks without an agent. It therefore joins this setup, whose proxy alone is its control.
+OWN, OWN_CONTROL = "hyper", "haproxy"
+LABELS = {name: (setup.title, setup.detail) for name, setup in SETUPS.items()} | {OWN: ("Your own proxy", "against HAProxy alone")}
+POOLS, ORIGINS, RATE, BACKGROUND = 3, 3, 50, 0.01
 PANELS = {"probes": "Probes per second and origin", "failed": "Failed client requests"}
 TITLE_WIDTH, PANEL_WIDTH, BAR_WIDTH, ROW_HEIGHT, TOP = 170, 315, 200, 42, 76
 
@@ -71,7 +77,12 @@ def create(name: str, servers: int, seed: int) -> Scenario:
     options = duel.OPTIONS[setup.proxy] | setup.options
     pools = [Pool(f"p{number}", members_of(number, ORIGINS), options=options) for number in range(POOLS)]
     events = [event for pool in pools for event in draw_faults(pool, random.Random(f"{seed}/{pool.name}"), servers)]
-    scenario = Scenario(f"busy-{name}", Site(setup.proxy, pools, servers), Traffic(RATE, BACKGROUND, keeps_alive=True), events)
+    if setup.load:
+        for pool in pools:
+            pool.rate = ORIGINS * RATE
+            tight_pools.set_capacity(pool, setup.load, backlog_s=1, cost_s=0.05)
+    site = Site(setup.proxy, pools, servers, examples=[OWN] * (name == OWN_CONTROL), examples_declare=True)
+    scenario = Scenario(f"busy-{name}", site, Traffic(RATE, BACKGROUND, keeps_alive=True), events, excuses_queues=bool(setup.load))
     periods = {"probes": scenario.length_s, "steady-probes": duel.STEADY_S}
     measures = [Measure(figure, 0, seconds, "probes", divisor=POOLS * ORIGINS * seconds) for figure, seconds in periods.items()]
     measures += [Measure(figure, 0, scenario.length_s, figure) for figure in ("failed", "slow")]
@@ -92,7 +103,8 @@ def draw_chart(results: dict[str, Figures], servers: int) -> str:
     for row, name in enumerate(results):
         y = TOP + ROW_HEIGHT * row
         shapes += [svg.stripe(y, ROW_HEIGHT)] * (row % 2 == 0)
-        shapes += [svg.text(10, y + 18, SETUPS[name].title, svg.BOLD), svg.text(10, y + 34, SETUPS[name].detail)]
+        proxy, detail = LABELS[name]
+        shapes += [svg.text(10, y + 18, proxy, svg.BOLD), svg.text(10, y + 34, detail)]
     for column, (figure, title) in enumerate(PANELS.items()):
         x = TITLE_WIDTH + PANEL_WIDTH * column
         shapes.append(svg.text(x, TOP - 8, title, svg.BOLD))
@@ -127,6 +139,9 @@ def main() -> int:
     campaign = Campaign(args)
     outcomes = campaign.run([create(name, args.servers, args.seed) for name in args.setups])
     results = {outcome.scenario.name.partition("-")[2]: outcome.values for outcome in outcomes}
+    if OWN_CONTROL in results:
+        own = {figure: {OURS: sides.pop(OWN), ALONE: sides[ALONE]} for figure, sides in results[OWN_CONTROL].items()}
+        results = {OWN: own} | results
     if args.json:
         print(json.dumps(results))
     else:
