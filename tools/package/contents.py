@@ -26,6 +26,7 @@ AGENT_FILES = {
         "agent/examples/agent.toml",
         "agent/examples/rollout.yml",
         "agent/table/examples/*.rs",
+        "agent/table/c/examples/proxy.c",
     ),
     "usr/share/doc/watchfire/examples/haproxy/": ("agent/proxies/haproxy/haproxy.cfg",),
     "usr/share/doc/watchfire/examples/nginx/": ("agent/proxies/nginx/*.lua",),

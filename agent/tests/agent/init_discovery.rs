@@ -316,6 +316,7 @@ fn a_proxy_user_needs_no_list() {
         assert!(text.contains(expected), "{expected}: {text}");
     }
     assert!(!text.contains("Define origins"), "{text}");
+    assert!(!text.contains("trial"), "{text}");
     let agent = AgentConfig::load(&home.path().join("etc/agent.toml")).unwrap();
     assert_eq!(agent.declarers, ["edge"]);
     assert!(agent.reports.unwrap().announcer.is_none() && agent.admin_group.is_none());

@@ -293,7 +293,7 @@ fn conclude(options: &Options, report: &Report, import: Option<&Import>) -> Resu
         print_json(report)?;
     } else {
         print_report(options, report, import);
-        steps::print(&report.steps);
+        steps::print(&report.steps, import.is_some());
         signals::print(report.lost_signals);
         probes::print(&report.probes);
         if let Some(summary) = &report.discovery {

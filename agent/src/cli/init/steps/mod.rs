@@ -219,10 +219,13 @@ pub(super) fn proxy_lines(import: &Import) -> String {
     }
 }
 
-pub(super) fn print(steps: &[Step]) {
+/// Prints `steps` by phase. Only a proxy whose configuration was converted `has_trial`.
+pub(super) fn print(steps: &[Step], has_trial: bool) {
     let mut number = 0;
     for steps in steps.chunk_by(|a, b| a.phase == b.phase) {
         let heading = match steps[0].phase {
+            Phase::Trial if !has_trial => "To check the origins:",
+            Phase::Steering if !has_trial => "To connect the proxy:",
             Phase::Trial => "To begin the trial, in which Watchfire steers no requests:",
             Phase::Steering => {
                 "To end the trial (if the configuration changes first, run this command again):"
