@@ -172,10 +172,7 @@ fn every_member_reports_an_origins_history_and_it_survives_a_crash() {
 
     // The history survives a crash.
     let agent = &mut pop.agents[0];
-    agent.wait("the persisted history", TIMEOUT, || {
-        let history = fs::read_to_string(agent.home.join("state/node-0.history"));
-        history.is_ok_and(|text| text.contains("\"op\":\"auto\""))
-    });
+    agent.wait_for_stored_history("auto", TIMEOUT);
     agent.kill();
     agent.start();
     agent.wait_for_status(TIMEOUT);

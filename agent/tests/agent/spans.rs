@@ -77,14 +77,7 @@ fn the_time_after_a_crash_has_no_record() {
     pop.wait_for(Down, 2, TIMEOUT);
     let agent = &mut pop.agents[0];
     agent.cli_ok(&["origin", "drain", "a", "--why", "deploy"]);
-    agent.wait("the persisted override", TIMEOUT, || {
-        let files = ["history", "db-wal"]
-            .map(|it| std::fs::read(agent.home.join(format!("state/node-0.{it}"))));
-        (files.iter()).all(|it| {
-            it.as_ref()
-                .is_ok_and(|it| String::from_utf8_lossy(it).contains("deploy"))
-        })
-    });
+    agent.wait_for_stored_history("deploy", TIMEOUT);
     agent.kill();
     std::thread::sleep(Duration::from_millis(2));
     let gap = format_time(now_ms());

@@ -128,6 +128,17 @@ impl Agent {
         drop(self.process.take().expect("the agent is running"));
     }
 
+    /// Waits until both files of the first agent's history contain `text`. Separate threads write them.
+    pub(crate) fn wait_for_stored_history(&self, text: &str, timeout: Duration) {
+        let has_text = |file: &str| {
+            let bytes = fs::read(self.home.join("state").join(file));
+            bytes.is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+        };
+        self.wait("the stored history", timeout, || {
+            has_text("node-0.history") && has_text("node-0.db-wal")
+        });
+    }
+
     pub(crate) fn signal(&self, which: nix::sys::signal::Signal) {
         signal(self.process.as_ref().expect("the agent is running"), which);
     }
