@@ -88,8 +88,6 @@ def main() -> int:
     files = {part: options.snapshot / f"{part}.txt" for part in options.only or PARTS}
     try:
         released = {part: parse(file.read_text(encoding="utf-8")) for part, file in files.items()}
-        if "state" in released:
-            released["state"] = {key: value for key, value in released["state"].items() if not f"{key} ".startswith(state.ONLY_READ)}
         accepted = upgrade_steps.parse(options.changelog.read_text(encoding="utf-8"))
         sandbox.enter()
         sandbox.start_servers()

@@ -116,6 +116,10 @@ LINK_MESSAGES = (
     "figures\ttrial\t1 21 20 7 6\n\0"
 )
 
+# A worker declares a pool, and then a version with an invalid check, so the agent persists the first one.
+POOL = "ndeclared\tc1f\ttcustomer\tkpath\tr2e\tkfall\tv{fall}\ts127.0.0.7:8080"
+DECLARATION = "text\t2e\t/declared\nbucket\t0\t{version} 2\npool\t{version}\t" + POOL + "\n\0"
+
 OPERATIONS = [
     "origin add added 127.0.0.1:8080 path=/added",
     "origin down forced --why maintenance",
@@ -182,6 +186,14 @@ def reject_envoy_update(program: Program, link: socket.socket) -> None:
     wait_until("the earlier version", lambda: "127.0.0.5" in retained.read_text())
 
 
+def declare_refused_pool(program: Program, link: socket.socket) -> None:
+    link.connect("table.link")
+    link.sendall(b"hello\tpools\tedge\t\n\0" + DECLARATION.format(version=1, fall="1").encode())
+    wait_for_verdict(program, "declared/127.0.0.7:8080", "up")
+    link.sendall(DECLARATION.format(version=2, fall="often").encode())
+    wait_until("the last valid check", (HOME / "state/edge-1.declared.json").exists)
+
+
 def read_history_frames(capture: socket.socket) -> Iterator[bytes]:
     """Yields the captured frames of gossip protocol 7. On loopback, each is one TCP segment."""
     with contextlib.suppress(BlockingIOError):
@@ -241,13 +253,15 @@ def main() -> None:
     # The peer stops last, so that the agent's state lists it as a member.
     with (
         socket.socket(socket.AF_UNIX) as envoy,
+        socket.socket(socket.AF_UNIX) as worker,
         program.agent("peer.toml"),
         program.agent("agent.toml"),
     ):
         operate(program)
         reject_envoy_update(program, envoy)
+        declare_refused_pool(program, worker)
         wait_until("the list of peers", (HOME / "state/edge-1.peers").exists)
-    shutil.copytree("state", directory / "state", ignore=shutil.ignore_patterns("*.lock"))
+    shutil.copytree("state", directory / "state", ignore=shutil.ignore_patterns("*.lock", "*.db-shm"))
     shutil.copy("agent.toml", directory)
     (directory / "history_exchange.txt").write_text(record_history_exchange(program), "utf-8")
 

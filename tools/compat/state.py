@@ -17,9 +17,6 @@ from surface import JSON_TYPES, Surface, add
 
 RECORDER = Path(__file__).resolve().with_name("record_state.py")
 
-# This build only reads these files. After a rollback, the last release continues from its own version of them.
-ONLY_READ = ("state edge-1.spans ",)
-
 
 def add_value(surface: Surface, entry: str, value: Any) -> None:
     """Adds the types in `value`, and each string that is one word, such as the name of a variant."""

@@ -334,6 +334,46 @@ fn the_state_of_0_7_0_is_found() {
 }
 
 #[test]
+fn the_state_of_0_8_0_is_found() {
+    watchfire_testkit::in_sandbox(|| assert_state_is_found("0.8.0", assert_files_since_0_4_0));
+}
+
+#[test]
+fn the_spans_and_the_last_valid_check_in_the_state_of_0_8_0_are_found() {
+    watchfire_testkit::in_sandbox(|| {
+        restore_state("0.8.0");
+        // Without this file, the spans can only come from `edge-1.db`.
+        fs::remove_file("state/edge-1.history").unwrap();
+        fs::write("origins.toml", "").unwrap();
+        Origin::on("0.0.0.0:8080", |path| match path {
+            "/declared" => Reply::Status(200),
+            _ => Reply::Status(503),
+        });
+        let _agent = start_agent();
+        // A worker of that release declares the pool with an invalid check.
+        let mut link = connect_link();
+        let pool = "ndeclared\tc2f\ttcustomer\tkfall\tvoften\ts127.0.0.7:8080";
+        let messages = format!("hello\tpools\tedge\t\n\0bucket\t0\t3 2\npool\t3\t{pool}\n\0");
+        link.write_all(messages.as_bytes()).unwrap();
+        let mut replies = BufReader::new(&link).split(0).map(Result::unwrap);
+        assert_eq!(replies.next().unwrap(), b"rights\ttrue\ttrue\n");
+        assert!(replies.next().unwrap().starts_with(b"refused\t3\t"));
+        wait_for_verdict("declared/127.0.0.7:8080", "up");
+
+        let report = query("outages --since 2024-12-31 --until 2025-01-02 --name *");
+        let outages = report["outages"].as_array().unwrap();
+        for expected in [
+            json!({ "origin": "blocked", "servers": ["edge-1"] }),
+            json!({ "origin": "shop", "kind": "down", "detail": "status 503" }),
+            json!({ "origin": "forced", "kind": "forced_down", "operator": "root@edge-1" }),
+        ] {
+            let found = outages.iter().find(|it| it["origin"] == expected["origin"]);
+            assert_includes(found.unwrap_or(&report), &expected);
+        }
+    });
+}
+
+#[test]
 fn the_name_of_a_peer_and_the_fallback_of_a_pool_in_the_state_of_0_7_0_are_found() {
     watchfire_testkit::in_sandbox(|| {
         restore_state("0.7.0");

@@ -1,14 +1,18 @@
-//! The library sends and reads the reports, heartbeats and link records of release 0.7.0, byte for byte.
+//! The library sends and reads the reports, heartbeats and link records of the releases, byte for byte.
 //!
-//! `tools/proxies/tests/test_released_messages.py` tests the agent's end. Never edit these messages.
+//! `tools/proxies/tests/test_released_messages.py` and `agent/tests/agent/released_state.rs` test the
+//! agent's end. Never edit these messages.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::SocketAddr;
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::time::Duration;
 
-use watchfire_table::link::{ConvertedCheck, Link};
-use watchfire_table::{Finding, LazyReader, Reporter, Severity, monotonic_ns};
+use watchfire_table::link::{ConvertedCheck, Link, pools};
+use watchfire_table::{
+    Client, ClientOptions, Finding, LazyReader, PoolOptions, Reporter, Severity, monotonic_ns,
+};
 
 use crate::common::{open_fresh_writer, temp_table};
 
@@ -143,4 +147,47 @@ fn a_link_sends_and_reads_the_released_records() {
     assert!(link.is_settled());
     // An empty value deletes a record.
     assert_eq!(read_message(&mut agent), "connect\tshop/a\t\n\0");
+}
+
+/// Replaces each hash in `message` with `#`, because the agent only compares them.
+fn mask_hashes(message: &str) -> String {
+    let parts = message.split_inclusive(|it: char| !it.is_ascii_hexdigit());
+    let parts = parts.map(|part| match part.len() {
+        ..10 => part.to_owned(),
+        length => format!("#{}", &part[length - 1..]),
+    });
+    parts.collect()
+}
+
+#[test]
+fn a_client_sends_and_reads_the_released_records_of_its_pools() {
+    let (_folder, path) = temp_table();
+    let _writer = open_fresh_writer(&path);
+    let listener = UnixListener::bind(path.with_extension("link")).unwrap();
+    let mut options = ClientOptions::default();
+    (options.table, options.reports) = (path, None);
+    let client = Client::with_options("edge", &options).unwrap();
+    let long = "/".repeat(300);
+    let mut options = PoolOptions::with_check([("fall", "2"), ("path", &long)]);
+    options.apply("tenant=customer").unwrap();
+    let server = SocketAddr::from(([192, 0, 2, 1], 80));
+    let pool = client.pool_with_options("shop", [server], &options);
+    client.tick();
+    let (stream, _) = listener.accept().unwrap();
+    stream.set_read_timeout(TIMEOUT).unwrap();
+    let mut agent = BufReader::new(stream);
+    assert_eq!(read_message(&mut agent), "hello\tpools\tedge\t\n\0");
+    let message = read_message(&mut agent);
+    let records = format!(
+        "bucket\t{}\t# 2\ntext\t#\t{long}\n\
+         pool\t#\tnshop\t#\ttcustomer\tkfall\tv2\tkpath\tr#\ts192.0.2.1:80\n\0",
+        pools::bucket_of("shop")
+    );
+    assert_eq!(mask_hashes(&message), records);
+
+    let hash = message.lines().nth(2).unwrap().split('\t').nth(1).unwrap();
+    let reply = format!("rights\ttrue\ttrue\n\0refused\t{hash}\ta reason\n\0");
+    agent.get_ref().write_all(reply.as_bytes()).unwrap();
+    client.tick();
+    assert!(pool.problem().unwrap().contains("a reason"));
 }
