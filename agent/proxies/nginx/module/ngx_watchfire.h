@@ -149,9 +149,7 @@ struct ngx_watchfire_upstream_s {
     ngx_msec_t marked_ms;
     /* The sum of the hashes of the servers that match no origin, as of the last scan. */
     uint64_t unmatched_hash;
-    /* The numbers of all servers and of the matched ones, as of the last scan. */
-    ngx_uint_t scanned_servers;
-    ngx_uint_t matched_servers;
+    ngx_uint_t marked_servers;
     ngx_watchfire_marks_t *marks;
     ngx_watchfire_return_t *latest_return; /* in shared memory */
 

@@ -261,6 +261,7 @@ mark_peers(ngx_watchfire_upstream_t *upstream, uint64_t now_ns)
     upstream->marks->is_for_overflow = upstream->is_exhausted;
     upstream->has_new_tries = 0;
     upstream->marked_ms = ngx_current_msec;
+    upstream->marked_servers = count;
     if (!upstream->evaluation.awaits_failure) {
         upstream->marks->is_open = 0;
     }

@@ -119,22 +119,21 @@ static void
 scan_unmatched(ngx_watchfire_upstream_t *upstream, ngx_uint_t *count, ngx_uint_t lines)
 {
     const ngx_watchfire_t *module = upstream->module;
-    uint64_t now_ns = watchfire_now_ns();
 
-    if (ngx_watchfire_lock_peers(upstream) != NGX_OK) {
+    upstream->unmatched_hash = 0;
+    upstream->is_scanned = upstream->evaluation.matched == upstream->marked_servers;
+    if (upstream->is_scanned || ngx_watchfire_lock_peers(upstream) != NGX_OK) {
         return;
     }
     const ngx_watchfire_peer_t *peers = module->peers.elts;
+    uint64_t now_ns = watchfire_now_ns();
 
-    upstream->unmatched_hash = 0;
-    upstream->scanned_servers = upstream->matched_servers = module->peers.nelts;
     for (ngx_uint_t i = 0; i < module->peers.nelts; i++) {
         char origin[WATCHFIRE_NAME_BYTES];
 
         if (watchfire_match(module->table, &peers[i].server, now_ns, origin, NULL) > 0) {
             continue;
         }
-        upstream->matched_servers--;
         upstream->unmatched_hash += hash_server(&peers[i].server);
         if ((*count)++ < lines) {
             log_unmatched_server(module, &peers[i].server);
@@ -176,7 +175,7 @@ log_unmatched(ngx_watchfire_t *module)
     }
 }
 
-/* Reports the result of the last scan to the agent, for `watchfire doctor`. */
+/* Reports the result of the last marking to the agent, for `watchfire doctor`. */
 static void
 send_heartbeat(const ngx_watchfire_t *module)
 {
@@ -191,8 +190,8 @@ send_heartbeat(const ngx_watchfire_t *module)
                                        latest->servers, latest->reason, watchfire_now_ns());
             latest->servers = 0;
         }
-        servers += upstreams[i]->scanned_servers;
-        matched += upstreams[i]->matched_servers;
+        servers += upstreams[i]->marked_servers;
+        matched += upstreams[i]->evaluation.matched;
     }
     watchfire_lazy_heartbeat(module->lazy, module->name, servers, matched, watchfire_now_ns());
 }
