@@ -163,7 +163,10 @@ fn imap_with_tls() {
     let Some(server) = servers::imaps(CERTIFICATE) else {
         return;
     };
-    // Dovecot ships no ping tool, and logs the end of every connection.
+    // Dovecot ships no ping tool, and logs the end of every connection. That includes the one
+    // that found its port open, which it handles only after it has started a process.
+    let has_logged = || server.log().contains("Disconnected");
+    wait_until("the first connection", &server, has_logged);
     let check = recipe("send-expect-tls", "imap", &server);
     let lines = logged_by(&server, || assert_outcome(&check, Outcome::Pass));
     assert!(lines.len() <= PROBES * backends().len(), "{lines:#?}");
