@@ -291,6 +291,16 @@ fn hung_disk() -> FaultyPop {
     trouble.start()
 }
 
+/// Starts an agent whose history database is damaged.
+fn damaged_history() -> FaultyPop {
+    let trouble = FaultyPop::new("damaged", 1);
+    let agent = &trouble.pop.agents[0];
+    let state = agent.home.join("state");
+    fs::create_dir_all(&state).unwrap();
+    fs::write(state.join(format!("{}.db", agent.name)), [b'x'; 4096]).unwrap();
+    trouble.start()
+}
+
 /// Stops a thread of an agent until the agent ends.
 fn stop_thread(agent: &Agent, thread: &str) -> Child {
     Command::new(repository().join("tools/package/stop-thread"))
@@ -353,6 +363,7 @@ fn every_alert_fires_for_its_cause() {
         waits(at),
         unloaded(at),
         hung_disk(),
+        damaged_history(),
         busy.start(),
         hung.start(),
         blocked("denied", port, 1),
