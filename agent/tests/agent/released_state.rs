@@ -175,6 +175,19 @@ fn assert_spans(release: &str) {
     assert!(json_lines(&file).iter().all(is_released), "{file}");
 }
 
+/// Asserts that the `report` of `outages` has each kind of span that the recorder provokes.
+fn assert_outages(report: &Value) {
+    let outages = report["outages"].as_array().unwrap();
+    for expected in [
+        json!({ "origin": "blocked", "servers": ["edge-1"] }),
+        json!({ "origin": "shop", "kind": "down", "detail": "status 503" }),
+        json!({ "origin": "forced", "kind": "forced_down", "operator": "root@edge-1" }),
+    ] {
+        let found = outages.iter().find(|it| it["origin"] == expected["origin"]);
+        assert_includes(found.unwrap_or(report), &expected);
+    }
+}
+
 fn agent_check_reply(name: &str) -> String {
     let mut stream = TcpStream::connect("127.0.0.1:5777").unwrap();
     writeln!(stream, "{name}").unwrap();
@@ -361,15 +374,7 @@ fn the_spans_and_the_last_valid_check_in_the_state_of_0_8_0_are_found() {
         wait_for_verdict("declared/127.0.0.7:8080", "up");
 
         let report = query("outages --since 2024-12-31 --until 2025-01-02 --name *");
-        let outages = report["outages"].as_array().unwrap();
-        for expected in [
-            json!({ "origin": "blocked", "servers": ["edge-1"] }),
-            json!({ "origin": "shop", "kind": "down", "detail": "status 503" }),
-            json!({ "origin": "forced", "kind": "forced_down", "operator": "root@edge-1" }),
-        ] {
-            let found = outages.iter().find(|it| it["origin"] == expected["origin"]);
-            assert_includes(found.unwrap_or(&report), &expected);
-        }
+        assert_outages(&report);
     });
 }
 

@@ -13,7 +13,7 @@ use watchfire_api::ServerHistory;
 use watchfire_wire::frame::{self, FrameBuf, NONCE_BYTES, Seal, Unsealed};
 
 use super::{
-    FIXTURE, TIMEOUT, assert_includes, restore_state, start_agent, start_agent_with, wait_until,
+    FIXTURE, TIMEOUT, assert_outages, restore_state, start_agent, start_agent_with, wait_until,
 };
 use crate::support::program::Running;
 use crate::support::watchfire;
@@ -199,15 +199,7 @@ fn a_member_of_0_7_0_gets_its_requests_and_its_outages_are_listed() {
         }
         let report = report.join().unwrap();
         assert_eq!(report["unanswered"], json!([]));
-        let outages = report["outages"].as_array().unwrap();
-        for expected in [
-            json!({ "origin": "blocked", "servers": ["edge-1"] }),
-            json!({ "origin": "shop", "kind": "down", "detail": "status 503" }),
-            json!({ "origin": "forced", "kind": "forced_down", "operator": "root@edge-1" }),
-        ] {
-            let found = outages.iter().find(|it| it["origin"] == expected["origin"]);
-            assert_includes(found.unwrap_or(&report), &expected);
-        }
+        assert_outages(&report);
     });
 }
 
