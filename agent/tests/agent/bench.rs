@@ -30,7 +30,8 @@ fn probe(options: &str) -> Value {
 }
 
 fn number(result: &Value, field: &str) -> f64 {
-    result[field].as_f64().expect(field)
+    let value = result[field].as_f64();
+    value.unwrap_or_else(|| panic!("{field} is missing in {result}"))
 }
 
 /// Starts an origin that responds after `delay_ms`, and returns it with its URL.
@@ -182,19 +183,21 @@ fn slow_origins_pass_with_a_longer_timeout_and_failures_have_reasons() {
 
 #[test]
 fn the_built_in_origins_pass_verified_tls_probes() {
+    // An unoptimized handshake takes 6 ms of CPU time. A prober that cannot keep up with its rate
+    // reports every failure as `late`, so the rate is low enough for a busy machine.
+    const LIGHT: &str = "--targets 2 --rate 5 --duration 1s --timeout 5s";
     for kind in ["https", "tls", "https --reuse"] {
-        let result = probe(&format!(
-            "--kind {kind} --targets 2 --rate 20 --duration 500ms --timeout 2s"
-        ));
+        let result = probe(&format!("--kind {kind} {LIGHT}"));
         assert!(
             number(&result, "ok") > 0.0 && result["failed"] == 0,
             "{result}"
         );
     }
-    let result =
-        probe("--kind https --key server_name=other.test --targets 2 --rate 20 --duration 500ms");
+    let result = probe(&format!(
+        "--kind https --key server_name=other.test {LIGHT}"
+    ));
     assert!(
-        number(&result["failed_by_reason"], "tls_name") > 0.0,
+        result["failed_by_reason"]["tls_name"].as_u64() > Some(0) && result["ok"] == 0,
         "{result}"
     );
 }
