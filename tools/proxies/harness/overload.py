@@ -22,10 +22,23 @@ PROXY_NAMES = ("haproxy", "nginx", "envoy", "cache-main")
 
 
 @dataclasses.dataclass
+class Wait:
+    """A period, and the longest times for which one proxy's threads together and one of its threads have waited for a core."""
+
+    began: float
+    ended: float
+    proxy_s: float
+    thread_s: float
+
+    def is_starved(self, tolerance: float) -> bool:
+        # A single thread cannot wait for longer than the period, so the tolerance applies only to the sum.
+        return max(self.proxy_s / tolerance, self.thread_s) > (self.ended - self.began) * WAIT_SHARE
+
+
+@dataclasses.dataclass
 class Samples:
     delays_s: list[float] = dataclasses.field(default_factory=list)
-    # The start and the end of each period, and the longest time that one proxy's threads have waited for a core in it.
-    waits: list[tuple[float, float, float]] = dataclasses.field(default_factory=list)
+    waits: list[Wait] = dataclasses.field(default_factory=list)
 
 
 def sample_delays(delays_s: list[float]) -> None:
@@ -39,25 +52,29 @@ def sample_delays(delays_s: list[float]) -> None:
         delays_s.append(time.monotonic() - began - 0.1)
 
 
-def read_waits_s() -> dict[str, float]:
-    """Returns the time that each proxy's threads have waited for a core, by its process ID."""
+def read_waits_s() -> dict[tuple[str, str], float]:
+    """Returns the time that each thread of a proxy has waited for a core, by its process ID and thread ID."""
     waits = {}
     for process in Path("/proc").glob("[0-9]*"):
         # A process or a thread can end at any time.
         with contextlib.suppress(OSError):
             if (process / "comm").read_text().strip() in PROXY_NAMES:
-                waits[process.name] = sum(int(file.read_text().split()[1]) for file in process.glob("task/*/schedstat")) / 1e9
+                for thread in process.glob("task/*"):
+                    waits[process.name, thread.name] = int((thread / "schedstat").read_text().split()[1]) / 1e9
     return waits
 
 
-def sample_waits(waits: list[tuple[float, float, float]]) -> None:
+def sample_waits(waits: list[Wait]) -> None:
     before = read_waits_s()
     while True:
         began = time.monotonic()
         time.sleep(WAIT_PERIOD_S)
         after = read_waits_s()
-        longest_s = max((after[pid] - before[pid] for pid in after.keys() & before.keys()), default=0)
-        waits.append((began, time.monotonic(), longest_s))
+        by_proxy = collections.defaultdict(list)
+        for key in after.keys() & before.keys():
+            by_proxy[key[0]].append(after[key] - before[key])
+        proxies = by_proxy.values()
+        waits.append(Wait(began, time.monotonic(), max(map(sum, proxies), default=0), max(map(max, proxies), default=0)))
         before = after
 
 
@@ -87,12 +104,14 @@ def omit_injected_timeouts(records: Sequence[Record], scenario: Scenario, starts
 
 def find_evidence(records: Sequence[Record], samples: Samples, stall_s: float) -> str:
     """Returns the evidence that the machine was overloaded, if there is any."""
+    if math.isinf(stall_s):
+        return ""
     stalls_s = (float(record.detail) for record in records if record.figure == "stall")
     if (longest_s := max(stalls_s, default=0)) > stall_s:
         return f"the machine stalled the origins for {longest_s:.2f} s"
     # A scenario that tolerates longer stalls also tolerates longer delays.
     tolerance = stall_s / Scenario.stall_s
-    starved = [(began, ended) for began, ended, wait_s in samples.waits if wait_s > (ended - began) * WAIT_SHARE * tolerance]
+    starved = [(wait.began, wait.ended) for wait in samples.waits if wait.is_starved(tolerance)]
     unanswered = (record.at for record in records if record.figure == "failed" and record.detail.endswith(":0"))
     if (timeouts := sum(any(began <= at < ended for began, ended in starved) for at in unanswered)) >= TIMEOUTS:
         return f"{timeouts} requests were not answered while a proxy was waiting for a core"

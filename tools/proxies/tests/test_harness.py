@@ -47,10 +47,11 @@ class Harness(unittest.TestCase):
             self.assertEqual(read(Measure("x", 0, 10, reduction=reduction), 100, records, [OURS]).values, {OURS: expected})
 
     def test_an_overloaded_machine_gives_no_result(self):
-        def is_void(stall_s=0.1, late=1, wait_s=0.1, timeouts=0, timeouts_at=4):
+        def is_void(stall_s=0.1, late=1, wait_s=0.1, timeouts=0, timeouts_at=4, threads=1, tolerated_s=0.3):
             records = [Record("stall", 0, "", "", str(stall_s)), *[Record("failed", timeouts_at, ALONE, "shop", "single:0")] * timeouts]
-            samples = overload.Samples([0.002] * (100 - late) + [0.06] * late, [(0, 3, 0.1), (3, 6, wait_s)])
-            return bool(overload.find_evidence(records, samples, 0.3))
+            waits = [overload.Wait(0, 3, 0.1, 0.1), overload.Wait(3, 6, wait_s, wait_s / threads)]
+            samples = overload.Samples([0.002] * (100 - late) + [0.06] * late, waits)
+            return bool(overload.find_evidence(records, samples, tolerated_s))
 
         self.assertFalse(is_void())
         self.assertTrue(is_void(stall_s=0.4))
@@ -59,6 +60,9 @@ class Harness(unittest.TestCase):
         self.assertFalse(is_void(wait_s=2, timeouts=500, timeouts_at=1))
         self.assertFalse(is_void(wait_s=2))
         self.assertFalse(is_void(timeouts=500))
+        self.assertTrue(is_void(wait_s=2, timeouts=500, threads=50))
+        self.assertFalse(is_void(wait_s=2, timeouts=500, threads=50, tolerated_s=1))
+        self.assertTrue(is_void(wait_s=2, timeouts=500, tolerated_s=1))
 
     def test_the_timeouts_of_an_injected_fault_are_no_evidence_of_an_overload(self):
         scenario = gain.create("varnish", 4, 1)
