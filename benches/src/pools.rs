@@ -108,11 +108,16 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     }
     sleep(SETTLING_TIME);
     let (agent, home, site) = servers.pop().ok_or("the POP has no server")?;
-    let peers = servers.into_iter();
-    let peers = peers.map(|(agent, _, site)| Ok((agent, Workers::start(&site, 1)?)));
+    // The servers share this machine's cores, which cannot fill all of their tables at once.
+    let mut peers = Vec::new();
+    for (index, (agent, _, site)) in (1..).zip(servers) {
+        progress::log(format_args!("server {index} declares its pools"));
+        peers.push((agent, Workers::start(&site, 1)?));
+    }
+    progress::log(format_args!("the measured server declares its pools"));
     let mut bench = Bench {
         agent,
-        peers: peers.collect::<Result<_>>()?,
+        peers,
         workers: Workers::start(&site, options.workers)?,
         options: &options,
         site: &site,

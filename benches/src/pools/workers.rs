@@ -91,6 +91,7 @@ impl Site {
 pub(super) struct Workers(Vec<(Pid, UnixStream)>);
 
 impl Workers {
+    /// Declares the pools of `site`, waits for their verdicts, and forks `count` workers.
     pub(super) fn start(site: &Site, count: u16) -> Result<Self> {
         let mut options = ClientOptions::default();
         (options.table, options.reports) = (site.table.clone(), None);
@@ -100,9 +101,7 @@ impl Workers {
             let options = Site::build_options(pool, "/health".into());
             client.pool_with_options(&format!("customer-{pool:06}"), servers, &options)
         }));
-        if count > 1 {
-            evaluate_pools(&client, &pools)?;
-        }
+        evaluate_pools(&client, &pools)?;
         let mut workers = Self(Vec::new());
         for _ in 0..count {
             let (socket, master) = UnixStream::pair()?;

@@ -59,7 +59,10 @@ impl FarmProcess {
 
     /// Starts a farm of `count` origins on `core`, with consecutive addresses from `first`.
     pub(crate) fn start_at(first: Ipv4Addr, count: u32, core: usize) -> io::Result<Self> {
-        let mut child = Command::new(std::env::current_exe()?)
+        // Origins that wait for the agents' CPU time would time out, and so cause further probes.
+        let mut child = Command::new("nice")
+            .args(["-n", "-20"])
+            .arg(std::env::current_exe()?)
             .args(["probe-farm", &count.to_string(), &core.to_string()])
             .arg(first.to_string())
             .stdin(Stdio::piped())
