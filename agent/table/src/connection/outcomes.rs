@@ -34,6 +34,10 @@ const OUTAGE_MS: u32 = 4_000;
 /// The time after its last failure at which a failing server is due for a retest.
 const RETEST_AFTER_MS: u32 = 5_000;
 
+/// The time by which the start of a retest is backdated. A proxy that times the try with its own clock can report that
+/// it began before its pick, and its success must count nevertheless.
+const RETEST_BACKDATE_MS: u32 = 100;
+
 /// The largest difference between the clock readings of two workers that race.
 const SKEW_MS: u32 = 1_000;
 
@@ -208,8 +212,8 @@ impl Outcomes {
     #[doc(hidden)]
     pub fn begin_retest(&self, now_ns: u64) {
         if self.try_state(now_ns) == TryState::DueForRetest {
-            let now_ms = (now_ns / 1_000_000) as u32;
-            self.failing_at_ms.store(now_ms.max(1), Relaxed);
+            let began_ms = ((now_ns / 1_000_000) as u32).wrapping_sub(RETEST_BACKDATE_MS);
+            self.failing_at_ms.store(began_ms.max(1), Relaxed);
         }
     }
 

@@ -278,3 +278,24 @@ fn sampled_successes_neither_turn_a_background_into_a_fault_nor_hide_one() {
         assert!(share > 0.0001 || sampled > successes / 2);
     }
 }
+
+#[test]
+fn a_retest_counts_if_the_proxy_dates_its_start_before_the_pick() {
+    let outcomes = Outcomes::default();
+    let succeed = |duration_ms, now_ns| {
+        let ended = TimedTry {
+            duration_ms,
+            timeout_ms: 0,
+            has_failed: Some(false),
+        };
+        outcomes.record_timed_success(ended, now_ns, || 0)
+    };
+    let (failed_ns, retest_ns) = (10_000_000_000, 16_000_000_000);
+    outcomes.record_successes(500);
+    assert!(outcomes.record(Tries::new(0, 0, 10), failed_ns).is_some());
+    assert_eq!(succeed(4, failed_ns), TryState::Failing);
+    outcomes.begin_retest(retest_ns);
+    // This try began before the failures.
+    assert_eq!(succeed(7_000, retest_ns), TryState::Failing);
+    assert_eq!(succeed(4, retest_ns), TryState::Normal);
+}
