@@ -183,8 +183,8 @@ fn slow_origins_pass_with_a_longer_timeout_and_failures_have_reasons() {
 
 #[test]
 fn the_built_in_origins_pass_verified_tls_probes() {
-    // An unoptimized handshake takes 6 ms of CPU time. A prober that cannot keep up with its rate
-    // reports every failure as `late`, so the rate is low enough for a busy machine.
+    // A failed handshake is repeated with OpenSSL, which can take 6 ms of CPU time. A prober that
+    // falls behind reports such a failure as `late`, so the rate is low enough for a busy machine.
     const LIGHT: &str = "--targets 2 --rate 5 --duration 1s --timeout 5s";
     for kind in ["https", "tls", "https --reuse"] {
         let result = probe(&format!("--kind {kind} {LIGHT}"));
